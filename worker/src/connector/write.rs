@@ -14,6 +14,7 @@ use common::value::RowBatch;
 use super::changes::{ApplyWork, TargetApplier};
 use super::error::Result;
 use super::pieces::Piece;
+use super::read::Portion;
 use crate::fresh::Current;
 
 /// An endpoint that can be a target.
@@ -113,6 +114,10 @@ pub trait TargetWriter: Send {
     /// to T's epoch, look at the ledger again, and open T. Every wait has a short lock timeout and
     /// the whole a deadline.
     async fn begin(&mut self, decided: Option<Epoch>) -> Result<Recovered>;
+
+    /// While this is small the server is to be spared: `load` leaves it no work for later, when nobody would
+    /// rest for it. Most never do.
+    fn keep_to(&mut self, _portion: Portion) {}
 
     /// Appends rows to T. All or an error, here or at `prepare`; a row the server would change or skip
     /// is an error.

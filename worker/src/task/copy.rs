@@ -199,6 +199,7 @@ async fn load(
     let mut request = ReadRequest::source(&table, spec.columns, spec.ranges);
     request.binary = table.binary;
     request.portion = ctx.pace.portion.clone();
+    writer.keep_to(ctx.pace.portion.clone());
     request.pinned = ctx.plan()?.follow != FollowMode::Off && table.change_key().is_empty();
     let transform = shaped::transform(ctx, &table)?;
     let (shared, pace) = (Arc::clone(&ctx.shared), Arc::clone(&ctx.pace));

@@ -1,6 +1,9 @@
 //! Rows into a table by COPY FROM STDIN, many batches in one statement: one for each costs the server
 //! a sixth more (measured, rows of 190 bytes in batches of 1 MiB). What the server thinks of a row is
 //! known at the statement's end, so that none is endless.
+//!
+//! The server gathers the rows of a statement and inserts 1,000 at once, after we have sent them: where it is
+//! to be spared, statements are short ([`Short`]).
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -14,6 +17,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::copybinary;
+use super::reader::WAY;
 use super::session::Session;
 use super::writer::Load;
 use crate::connector::{Error, Result};
@@ -33,6 +37,30 @@ pub enum Interrupted {
 
 /// The connection back, and the rows that the server says it took.
 type Ended = (PgConnection, std::result::Result<u64, Interrupted>);
+
+/// When a statement ends where the server is to be spared: with each batch, unless the server is so far away
+/// that the two answers that a statement waits for would be most of what a batch takes.
+#[derive(Default)]
+pub struct Short {
+    /// The least it took to begin one.
+    way: Option<Duration>,
+    /// Of the one under way.
+    batches: u128,
+}
+
+impl Short {
+    /// Whether the statement ends with the batch that was just sent. `begun_in`: what that took, if it was its
+    /// first.
+    pub fn ends(&mut self, begun_in: Option<Duration>) -> bool {
+        let more = self.way.unwrap_or_default().as_micros() / WAY.as_micros();
+        if let Some(took) = begun_in {
+            self.way = Some(self.way.map_or(took, |way| way.min(took)));
+            self.batches = 0;
+        }
+        self.batches += 1;
+        self.batches > more
+    }
+}
 
 /// One statement under way. It has the session's connection; dropped, it takes that with it.
 pub struct CopyIn {
@@ -168,4 +196,21 @@ async fn copy(
     }
     copy.send(&piece[..]).await.map_err(Interrupted::Driver)?;
     copy.finish().await.map_err(Interrupted::Driver)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn short_statements_are_longer_only_where_the_server_is_far() {
+        let mut short = Short::default();
+        let mut batches = |way: Duration| {
+            let mut begun_in = Some(way);
+            (1..100).find(|_| short.ends(begun_in.take()))
+        };
+        // One answer that is late says nothing of the way.
+        let seen = [WAY * 10, WAY * 10, WAY / 10, WAY * 10, WAY / 10].map(&mut batches);
+        assert_eq!(seen, [1, 11, 11, 1, 1].map(Some));
+    }
 }

@@ -27,7 +27,7 @@ const OWN_LOCALE: &str = "RESET lc_monetary";
 /// Of a row, until the first has come.
 const ROW_BYTES: usize = 1 << 10;
 /// Where answers are under way for longer, more is asked for at once.
-const WAY: Duration = Duration::from_millis(2);
+pub const WAY: Duration = Duration::from_millis(2);
 
 /// See [`SourceReader`].
 pub struct Reader {

@@ -15,9 +15,10 @@ use common::limits;
 use common::plan::TablePlan;
 use common::state::Decision;
 use common::value::RowBatch;
+use tokio::time::Instant;
 
 use super::copybinary;
-use super::copyin::CopyIn;
+use super::copyin::{CopyIn, Short};
 use super::copytext::{Encoder, Field};
 use super::packed::{self, Packing};
 use super::quote::{idents, qualified, text};
@@ -26,7 +27,7 @@ use super::{fence, prepared, types};
 use crate::connector::recovery::Server;
 use crate::connector::recovery::books::Books;
 use crate::connector::recovery::writer::{Loader, Writer};
-use crate::connector::{Error, Result, Role};
+use crate::connector::{Error, Portion, Result, Role};
 
 /// Into which table, and how.
 #[derive(Clone)]
@@ -91,8 +92,8 @@ impl Load {
 
     /// Turns the table's own triggers and foreign keys off for this session, if we may: a trigger
     /// would change rows, a foreign key ask for an order of tables. Not where a unique key can be
-    /// deferred: it is checked by a trigger too, and would be off with them (measured).
-    async fn quiet(&self, session: &mut Session) {
+    /// deferred: it is checked by a trigger too, and would be off with them (measured). False = they are on.
+    async fn quiet(&self, session: &mut Session) -> bool {
         let relation = text(&self.relation);
         let sql = format!(
             "SELECT set_config('session_replication_role', 'replica', false) WHERE NOT EXISTS \
@@ -101,7 +102,16 @@ impl Load {
              SELECT {relation}::regclass))"
         );
         // Without the right to say so, they act as they are defined.
-        let _ = session.run(&sql).await;
+        matches!(session.row(&sql).await, Ok(Some(_)))
+    }
+
+    async fn has_foreign_keys(&self, session: &mut Session) -> Result<bool> {
+        let relation = text(&self.relation);
+        let sql = format!(
+            "SELECT '1' FROM pg_catalog.pg_constraint WHERE contype = 'f' AND \
+             conrelid = to_regclass({relation}) LIMIT 1"
+        );
+        Ok(session.row(&sql).await?.is_some())
     }
 
     /// Writes the batch's rows: appends until there are so many bytes, fewer are the end.
@@ -153,6 +163,9 @@ pub struct Copying {
     packed: Option<(Packing, Arc<Load>)>,
     /// Under way, with the session's connection.
     copy: Option<CopyIn>,
+    portion: Portion,
+    /// None where foreign keys are checked at each statement's end: a row may refer to a later one.
+    short: Option<Short>,
 }
 
 impl Copying {
@@ -175,6 +188,8 @@ pub fn open(host: &Host, txn: TxnId, table: &TablePlan) -> Writer<Copying> {
         load: Arc::new(Load::copying(host, table)),
         packed: None,
         copy: None,
+        portion: Portion::default(),
+        short: None,
     };
     Writer::new(copying, txn)
 }
@@ -200,7 +215,10 @@ impl Loader for Copying {
     }
 
     async fn open(&mut self, session: &mut Session, _txn: &TxnId) -> Result<()> {
-        self.load.quiet(session).await;
+        let is_quiet = self.load.quiet(session).await;
+        if is_quiet || !self.load.has_foreign_keys(session).await? {
+            self.short = Some(Short::default());
+        }
         if !self.load.binary {
             let Load {
                 relation, fields, ..
@@ -213,12 +231,23 @@ impl Loader for Copying {
         Ok(())
     }
 
+    fn keep_to(&mut self, portion: Portion) {
+        self.portion = portion;
+    }
+
     async fn load(&mut self, session: &mut Session, batch: RowBatch) -> Result<()> {
         let (load, batch) = self.sent(batch);
         if let Some(other) = self.copy.take_if(|copy| !copy.is_by(&load)) {
             other.end(session).await?;
         }
+        let began = self.copy.is_none().then(Instant::now);
         self.copy = load.add(session, self.copy.take(), batch).await?;
+        if let Some(short) = self.short.as_mut().filter(|_| self.portion.is_small())
+            && short.ends(began.map(|began| began.elapsed()))
+            && let Some(copy) = self.copy.take()
+        {
+            copy.end(session).await?;
+        }
         Ok(())
     }
 

@@ -10,7 +10,7 @@ use common::value::RowBatch;
 
 use super::books::{Books, Claim, gone};
 use super::{Server, finish, take_over, undo};
-use crate::connector::{Error, Recovered, Result, TargetWriter};
+use crate::connector::{Error, Portion, Recovered, Result, TargetWriter};
 use crate::faults;
 
 /// What an engine does in T. Every step is all or an error.
@@ -22,6 +22,9 @@ pub trait Loader: Send {
     async fn connect(&mut self) -> Result<(Self::Session, Option<Books>)>;
 
     async fn open(&mut self, session: &mut Self::Session, txn: &TxnId) -> Result<()>;
+
+    /// See [`TargetWriter::keep_to`].
+    fn keep_to(&mut self, _portion: Portion) {}
 
     /// What the engine refuses of it is said here or by `check`.
     async fn load(&mut self, session: &mut Self::Session, batch: RowBatch) -> Result<()>;
@@ -123,6 +126,10 @@ impl<L: Loader> TargetWriter for Writer<L> {
         self.session = Some(session);
         self.books = Some(books);
         Ok(recovered)
+    }
+
+    fn keep_to(&mut self, portion: Portion) {
+        self.loader.keep_to(portion);
     }
 
     async fn load(&mut self, batch: RowBatch) -> Result<()> {

@@ -1,16 +1,20 @@
 //! What tells how busy a server is: a lock is no load, a server is one by any name, and a replica that says
-//! nothing is behind.
+//! nothing is behind. A target that is to be spared has done its work when a batch is loaded.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use common::schema::TableRef;
+use common::plan::Loaded;
+use common::schema::{CellForm, TableRef};
 use common::throttle::Level;
+use common::value::RowBatch;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use worker::connector::{Connector, Gauge};
+use worker::connector::{Connector, Gauge, Portion, Writable};
 
 use crate::harness::wait::{pause, secs};
-use crate::postgres::support::{connector, held_server, server};
+use crate::postgres::support::{
+    books, column, connector, database, held_server, job, plan, server, table, text, txn,
+};
 
 /// Seconds from 1970 to 2000, when PostgreSQL's time begins.
 const EPOCH: u64 = 946_684_800;
@@ -47,6 +51,45 @@ async fn a_server_is_told_from_its_locks_and_known_by_any_name() {
     assert!(same.has(&mark).await.expect("answered"));
     let mut another = gauge(&held_server().url("postgres")).await;
     assert!(!another.has(&mark).await.expect("answered"));
+}
+
+#[tokio::test]
+async fn a_target_that_is_spared_is_left_no_rows_to_insert_later() {
+    let server = server();
+    let target = database(server, "spared");
+    // A key that can be deferred keeps foreign keys on, as a role does that may not turn them off.
+    let make = "CREATE TABLE plain (id text, up text); CREATE TABLE tree (id text PRIMARY KEY, \
+                up text REFERENCES tree, UNIQUE (up, id) DEFERRABLE)";
+    server.sql("spared", make);
+    let job = job();
+    books(server, "spared", &job);
+    let is_open = "SELECT count(*) FROM pg_stat_activity WHERE datname = 'spared' AND state = 'active' \
+                   AND query LIKE 'COPY %'";
+    for (no, name, open) in [(0, "plain", "0"), (1, "tree", "1")] {
+        let columns = ["id", "up"].map(|name| column(name, "text", text()));
+        let plan = plan(&table(name, columns.to_vec()), CellForm::Native);
+        let mut writer = target.writer(txn(&job, no, 1), plan).await.expect("opened");
+        writer.begin(None).await.expect("begun");
+        let portion = Portion::default();
+        writer.keep_to(portion.clone());
+        let mut loaded = Loaded::default();
+        // The job is held back after its first row; each refers to the last.
+        for (id, open) in [("a", Some("1")), ("b", Some(open)), ("c", None)] {
+            let mut batch = RowBatch::new(2);
+            batch.push(id.as_bytes());
+            batch.push(b"c");
+            writer.load(batch).await.expect("loaded");
+            loaded.digest.rows += 1;
+            if let Some(open) = open {
+                assert_eq!(server.sql("spared", is_open), open, "{name}, {id}");
+            }
+            portion.set(1);
+        }
+        writer.prepare(loaded).await.expect("prepared");
+        writer.commit().await.expect("committed");
+        let rows = format!("SELECT count(*) FROM {name}");
+        assert_eq!(server.sql("spared", &rows), "3");
+    }
 }
 
 /// A replica, as far as the server can tell.
