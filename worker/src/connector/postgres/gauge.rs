@@ -1,5 +1,7 @@
 //! How busy a server is, by its statistics.
 
+use std::collections::VecDeque;
+
 use async_trait::async_trait;
 use common::code::Code;
 use common::schema::TableRef;
@@ -15,11 +17,14 @@ use crate::connector::{Error, Result, Role, own};
 const ACTIVE: &str = "SELECT count(*)::text FROM pg_catalog.pg_stat_activity WHERE state = 'active' \
      AND backend_type = 'client backend' AND pid <> pg_backend_pid()";
 
-/// A standby that has replayed all it was sent lacks nothing, however long ago that was. One that lacks
-/// something and has replayed no transaction since it was started is behind since then.
-const BEHIND: &str = "SELECT (CASE WHEN pg_last_wal_receive_lsn() = pg_last_wal_replay_lsn() THEN 0 \
-     ELSE extract(epoch FROM clock_timestamp() - coalesce(pg_last_xact_replay_timestamp(), \
-     pg_postmaster_start_time())) END)::text";
+/// See [`Standby`].
+const STANDBY: &str = "SELECT (SELECT (pg_last_wal_receive_lsn() - '0/0'::pg_lsn)::text FROM \
+     pg_catalog.pg_stat_wal_receiver), (pg_last_wal_replay_lsn() - '0/0'::pg_lsn)::text, \
+     (extract(epoch FROM coalesce(pg_last_xact_replay_timestamp(), pg_postmaster_start_time())) * 1000)::int8::text, \
+     (extract(epoch FROM clock_timestamp()) * 1000)::int8::text";
+
+/// Ten minutes of looks; what is received later counts as received with the last of them.
+const UNREPLAYED_MAX: usize = 600;
 
 /// What its sessions have told of their transactions, about once a second each, and how many have written,
 /// which is known at once.
@@ -40,6 +45,51 @@ pub struct Watcher {
     session: Session,
     host: Host,
     counted: Counted,
+    replay: Replay,
+}
+
+/// What a standby says of itself.
+struct Standby {
+    /// Places in the log. None = it isn't connected to its primary, and doesn't know what it lacks.
+    received: Option<u64>,
+    replayed: u64,
+    /// Of the last transaction that it has replayed; of its start, if there was none since.
+    committed_ms: u64,
+    now_ms: u64,
+}
+
+/// How far a standby is behind. The age of its last transaction says that only while new ones come: it also
+/// grows during a long transaction, as a partition's is, and while nobody writes.
+#[derive(Default)]
+struct Replay {
+    /// At the last look.
+    committed_ms: Option<u64>,
+    /// Up to where it had received the log at each look, and since when it lacks that.
+    unreplayed: VecDeque<(u64, u64)>,
+}
+
+impl Replay {
+    fn behind_ms(&mut self, seen: &Standby) -> u64 {
+        // So it is at the first look: who was behind before is told at once.
+        let is_news = self.committed_ms.replace(seen.committed_ms) != Some(seen.committed_ms);
+        let Some(received) = seen.received else {
+            return seen.now_ms.saturating_sub(seen.committed_ms);
+        };
+        let mut since = if is_news {
+            seen.committed_ms
+        } else {
+            seen.now_ms
+        };
+        if self.unreplayed.len() >= UNREPLAYED_MAX {
+            since = self.unreplayed.pop_back().map_or(since, |(_, since)| since);
+        }
+        self.unreplayed.push_back((received, since));
+        self.unreplayed.retain(|(place, _)| *place > seen.replayed);
+        let oldest = self.unreplayed.front();
+        oldest.map_or(0, |(_, since)| {
+            seen.now_ms.saturating_sub(seen.committed_ms.max(*since))
+        })
+    }
 }
 
 /// Transactions up to now.
@@ -92,6 +142,7 @@ pub async fn open(host: &Host) -> Result<Watcher> {
         session,
         host: host.clone(),
         counted: Counted::default(),
+        replay: Replay::default(),
     })
 }
 
@@ -116,7 +167,15 @@ impl Gauge for Watcher {
                             source:NAME";
                 return Err(wrong(what.to_owned()));
             }
-            return level("its lag", self.session.cell(BEHIND).await?);
+            let row = self.session.row(STANDBY).await?.unwrap_or_default();
+            let cell = |at: usize| -> Option<u64> { row.get(at)?.as_ref()?.parse().ok() };
+            let seen = Standby {
+                received: cell(0),
+                replayed: cell(1).unwrap_or(0),
+                committed_ms: cell(2).unwrap_or(0),
+                now_ms: cell(3).unwrap_or(0),
+            };
+            return Ok(Level(self.replay.behind_ms(&seen)));
         };
         let sql = format!("{LISTED}{}", text(name));
         let row = self.session.row(&sql).await?.unwrap_or_default();
@@ -204,5 +263,40 @@ mod tests {
             others = counted.add(told, written, second * 100, second * 100);
         }
         assert_eq!(others, 500);
+    }
+
+    /// Seconds behind at each look, one a second from second 100 on: received, replayed, last commit's second.
+    fn behind<const N: usize>(looks: [(Option<u64>, u64, u64); N]) -> [u64; N] {
+        let (mut replay, mut now_ms) = (Replay::default(), 99_000);
+        looks.map(|(received, replayed, committed)| {
+            now_ms += 1_000;
+            let seen = Standby {
+                received,
+                replayed,
+                committed_ms: committed * 1_000,
+                now_ms,
+            };
+            replay.behind_ms(&seen) / 1_000
+        })
+    }
+
+    #[test]
+    fn a_standby_that_was_behind_before_anybody_looked_is_told_at_once() {
+        let stopped = [(Some(9), 1, 40), (Some(9), 1, 40), (Some(9), 9, 90)];
+        assert_eq!(behind(stopped), [60, 61, 0]);
+        let catches_up = [(Some(5), 1, 40), (Some(7), 6, 50), (Some(9), 8, 60)];
+        assert_eq!(behind(catches_up), [60, 51, 42]);
+        let cut_off = [(None, 1, 40), (None, 1, 40)];
+        assert_eq!(behind(cut_off), [60, 61]);
+    }
+
+    #[test]
+    fn a_standby_that_keeps_up_with_a_long_transaction_isn_t_behind() {
+        let keeps_up = [(1, 1), (3, 2), (5, 4), (7, 6)];
+        let looks = keeps_up.map(|(received, replayed)| (Some(received), replayed, 40));
+        assert_eq!(behind(looks), [0; 4]);
+        let stops = [(1, 1), (3, 2), (5, 2), (7, 2), (9, 4)];
+        let looks = stops.map(|(received, replayed)| (Some(received), replayed, 40));
+        assert_eq!(behind(looks), [0, 0, 1, 2, 2]);
     }
 }
