@@ -17,7 +17,7 @@ use crate::following;
 use crate::output;
 use crate::prove;
 use bars::Bars;
-use rate::{Meter, eta_text, is_copied, total_share};
+use rate::{Meter, eta_text, is_copied, row_bytes, total_share};
 
 const PLAIN_INTERVAL: Duration = Duration::from_secs(5);
 const JSON_INTERVAL: Duration = Duration::from_secs(1);
@@ -226,9 +226,10 @@ fn eta(status: &JobStatus, meter: &Meter, rows: u64) -> Option<(Duration, Durati
     if ahead.is_empty() {
         return Some((fast, slow));
     }
+    let left = (rows, row_bytes(&status.tables));
     let by_clock = |alone: Duration| {
         let rate = rows as f64 / alone.as_secs_f64().max(0.001);
-        let ms = time_left(ahead, status.now_ms, rows, rate)?;
+        let ms = time_left(ahead, status.now_ms, left, rate)?;
         Some(Duration::from_millis(ms))
     };
     Some((by_clock(fast)?, by_clock(slow)?))

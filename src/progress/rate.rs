@@ -149,6 +149,24 @@ pub fn total_share(status: &JobStatus) -> Share {
     })
 }
 
+/// Bytes of a row that is still to be copied; of any row, where all are. By what was copied of its table, and
+/// before that by the source's estimate.
+pub fn row_bytes(tables: &[TableStatus]) -> f64 {
+    let all_copied = tables.iter().all(is_copied);
+    let (mut rows, mut bytes) = (0.0, 0.0);
+    for table in tables {
+        let each = match table.rows_copied {
+            0 => table.bytes_estimated as f64 / table.rows_estimated.max(1) as f64,
+            copied => table.bytes_copied as f64 / copied as f64,
+        };
+        let share = table_share(table);
+        let counted = if all_copied { share.of } else { share.left() } as f64;
+        rows += counted;
+        bytes += counted * each;
+    }
+    bytes / f64::max(rows, 1.0)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -183,5 +201,23 @@ mod tests {
         assert_eq!(eta_text(band), "5m10s – 6m00s");
         let same = (Duration::from_secs(9), Duration::from_secs(9));
         assert_eq!(eta_text(same), "~9 s");
+    }
+
+    #[test]
+    fn rows_that_are_left_are_as_long_as_those_of_their_tables() {
+        let table = |rows: u64, bytes: u64, committed: u32| -> TableStatus {
+            let table = serde_json::json!({
+                "name": "t", "rows_estimated": 100, "bytes_estimated": 5_000,
+                "rows_copied": rows, "bytes_copied": bytes, "rows_in_flight": 0,
+                "partitions": 2, "partitions_committed": committed,
+                "indexed": false, "verified": false, "digest": "",
+            });
+            serde_json::from_value(table).expect("a table")
+        };
+        let wide = || table(100, 100_000, 2);
+        // 50 rows of 20 bytes, and 100 of 50.
+        let left = [wide(), table(50, 1_000, 1), table(0, 0, 0)];
+        assert_eq!(row_bytes(&left) as u64, 40);
+        assert_eq!(row_bytes(&[wide()]) as u64, 1_000);
     }
 }

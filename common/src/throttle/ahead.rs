@@ -38,8 +38,13 @@ pub fn ahead(settings: &Throttle, now: Millis) -> Vec<Ahead> {
     ahead
 }
 
-/// How long `rows` take at `rate` a second with what is ahead, in milliseconds; None = no end in sight.
-pub fn time_left(ahead: &[Ahead], now: Millis, rows: u64, rate: f64) -> Option<u64> {
+/// How long `rows` of `row_bytes` each take at `rate` a second with what is ahead, in milliseconds; None = no end in sight.
+pub fn time_left(
+    ahead: &[Ahead],
+    now: Millis,
+    (rows, row_bytes): (u64, f64),
+    rate: f64,
+) -> Option<u64> {
     let mut left = rows as f64;
     for (at, span) in ahead.iter().enumerate() {
         let from = span.from_ms.max(now);
@@ -47,10 +52,13 @@ pub fn time_left(ahead: &[Ahead], now: Millis, rows: u64, rate: f64) -> Option<u
         if until.is_some_and(|until| until <= now) {
             continue;
         }
-        let rate = match (span.paused, span.rate.rows) {
-            (true, _) => 0.0,
-            (false, Some(most)) => rate.min(most as f64),
-            (false, None) => rate,
+        let by_rows = span.rate.rows.map(|most| most as f64);
+        let by_bytes = span.rate.bytes.map(|most| most as f64 / row_bytes.max(1.0));
+        let limits = by_rows.into_iter().chain(by_bytes);
+        let rate = if span.paused {
+            0.0
+        } else {
+            limits.fold(rate, f64::min)
         };
         let needed = left / rate * 1_000.0;
         let lasts = until.map_or(f64::INFINITY, |until| until.since(from) as f64);
@@ -80,15 +88,21 @@ mod tests {
             span(61_000, Some(50), false),
         ];
         // 10 s at 100, a pause of 50 s, and the rest at 50.
-        assert_eq!(time_left(&ahead, now, 900, 100.0), Some(9_000));
-        assert_eq!(time_left(&ahead, now, 1_100, 100.0), Some(62_000));
-        assert_eq!(time_left(&ahead, now, 1_100, 0.0), None);
-        assert_eq!(time_left(&ahead[..2], now, 1_100, 100.0), None);
+        assert_eq!(time_left(&ahead, now, (900, 10.0), 100.0), Some(9_000));
+        assert_eq!(time_left(&ahead, now, (1_100, 10.0), 100.0), Some(62_000));
+        assert_eq!(time_left(&ahead, now, (1_100, 10.0), 0.0), None);
+        assert_eq!(time_left(&ahead[..2], now, (1_100, 10.0), 100.0), None);
         // A rate that was just set holds for all that is left, however fast it was before.
         let mut settings = Throttle::default();
         assert!(super::ahead(&settings, now).is_empty());
         settings.max_rate.rows = Some(50);
         let limited = super::ahead(&settings, now);
-        assert_eq!(time_left(&limited, now, 900, 100.0), Some(18_000));
+        assert_eq!(time_left(&limited, now, (900, 10.0), 100.0), Some(18_000));
+        // Of rows and bytes, what allows less.
+        for (bytes, ms) in [(5_000, 18_000), (100, 90_000)] {
+            settings.max_rate.bytes = Some(bytes);
+            let limited = super::ahead(&settings, now);
+            assert_eq!(time_left(&limited, now, (900, 10.0), 100.0), Some(ms));
+        }
     }
 }
