@@ -10,7 +10,7 @@ use std::fmt;
 use crate::job::{Endpoint, JobSpec};
 use crate::schema::{Engine, ForeignKey, Member, TableRef, TableSchema};
 
-pub use self::onto::{as_planned, missed, onto};
+pub use self::onto::{missed, onto};
 
 /// What tools that alter a table while it is written to call the tables they make beside it: `_t_gho`,
 /// `_t_ghc`, `_t_del` (gh-ost, with a time before the ending if asked), `_t_new`, `_t_old`

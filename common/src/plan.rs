@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::others::as_planned;
 use self::others::{among, still_there};
 use crate::code::{Code, Failure};
 use crate::fidelity::{ColumnVerdict, Loss};
@@ -168,7 +169,7 @@ impl Plan {
     pub fn accept_anew(&mut self, spec: &JobSpec) {
         let sources: Vec<&TableSchema> = self.tables.iter().map(|table| &table.source).collect();
         // Some have a rule that the job hasn't, for names that an application gave them at the target.
-        let spec = naming::as_planned(spec, &self.tables, &sources);
+        let spec = as_planned(spec, &self.tables, &sources);
         for table in &mut self.tables {
             let rows = table.rows().clone();
             mapping::accept_anew(&rows, &table.target, &mut table.columns, &spec);
@@ -261,7 +262,7 @@ pub fn plan_among(
         .collect();
     let there = catalog.there.as_ref();
     let there = there.map_or(&[][..], |there| &there.tables);
-    let spec = &naming::as_planned(spec, others, &sources);
+    let spec = &as_planned(spec, others, &sources);
     let spec = &naming::onto(spec, &sources, there, (from, to));
     let shaping = shaped(&catalog, spec, others)?;
     let schemas: Vec<&TableSchema> = shaping.tables.iter().map(|table| &table.schema).collect();

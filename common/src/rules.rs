@@ -1,6 +1,7 @@
 //! What a job changes on the way, table by table: the "cleaning" of a migration. Pure data; what
 //! it does to rows is in [`crate::transform`].
 
+use std::collections::BTreeMap;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
@@ -69,6 +70,12 @@ impl TableRule {
             .iter()
             .find(|computed| computed.column == name)
     }
+}
+
+/// Where the rule of each table is; the first counts.
+pub(crate) fn places_of(rules: &[TableRule]) -> BTreeMap<String, usize> {
+    let places = rules.iter().enumerate().rev();
+    places.map(|(at, rule)| (rule.table.clone(), at)).collect()
 }
 
 impl ColumnRule {

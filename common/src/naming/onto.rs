@@ -1,12 +1,11 @@
 //! Tables that an application made itself, under names of another case: PostgreSQL's are mostly lower, those of
 //! an application on MySQL often not, and both mean the same to it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use crate::engine::Names;
 use crate::job::{JobSpec, TargetMode};
-use crate::plan::TablePlan;
-use crate::rules::{ColumnRule, TableRule};
+use crate::rules::{ColumnRule, TableRule, places_of};
 use crate::schema::{Engine, TableRef, TableSchema};
 
 use super::target;
@@ -51,30 +50,6 @@ pub fn onto(
             Some(at) => spec.rules[at] = rule,
             None if rule.rename.is_some() || !rule.columns.is_empty() => spec.rules.push(rule),
             None => {}
-        }
-    }
-    spec
-}
-
-/// Where the rule of each table is; the first counts.
-fn places_of(rules: &[TableRule]) -> BTreeMap<String, usize> {
-    let places = rules.iter().enumerate().rev();
-    places.map(|(at, rule)| (rule.table.clone(), at)).collect()
-}
-
-/// The job with the rules that its tables were planned with, which [`onto`] may have added.
-pub fn as_planned(spec: &JobSpec, planned: &[TablePlan], tables: &[&TableSchema]) -> JobSpec {
-    let mut spec = spec.clone();
-    let is_there: BTreeSet<String> = tables.iter().map(|table| table.full_name()).collect();
-    let mut places = places_of(&spec.rules);
-    let rules = planned.iter().filter_map(|table| table.rule.as_ref());
-    for rule in rules.filter(|rule| is_there.contains(&rule.table)) {
-        match places.get(&rule.table) {
-            Some(at) => spec.rules[*at].clone_from(rule),
-            None => {
-                places.insert(rule.table.clone(), spec.rules.len());
-                spec.rules.push(rule.clone());
-            }
         }
     }
     spec

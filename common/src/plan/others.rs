@@ -1,10 +1,11 @@
 //! The tables among which a copy of some of them is planned.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::TablePlan;
 use crate::job::JobSpec;
+use crate::rules::places_of;
 use crate::schema::{InspectedTable, TableSchema};
 
 /// Without those that the source has no more, unless it has made them again: nothing is called like them any more, in
@@ -24,6 +25,24 @@ pub fn still_there<'a>(
         !reload.gone.contains(&name) || is_here(&name)
     };
     Cow::Owned(others.iter().filter(is_there).cloned().collect())
+}
+
+/// The job with the rules that its tables were planned with, which [`crate::naming::onto`] may have added.
+pub fn as_planned(spec: &JobSpec, planned: &[TablePlan], tables: &[&TableSchema]) -> JobSpec {
+    let mut spec = spec.clone();
+    let is_there: BTreeSet<String> = tables.iter().map(|table| table.full_name()).collect();
+    let mut places = places_of(&spec.rules);
+    let rules = planned.iter().filter_map(|table| table.rule.as_ref());
+    for rule in rules.filter(|rule| is_there.contains(&rule.table)) {
+        match places.get(&rule.table) {
+            Some(at) => spec.rules[*at].clone_from(rule),
+            None => {
+                places.insert(rule.table.clone(), spec.rules.len());
+                spec.rules.push(rule.clone());
+            }
+        }
+    }
+    spec
 }
 
 /// The others with `tables` in their places or after them, and where each of these is.

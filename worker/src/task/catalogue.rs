@@ -88,7 +88,7 @@ async fn changed(ctx: &TaskContext) -> Result<Vec<SchemaDifference>> {
     let mut tables = inspect::chosen_of(spec, tables);
     inspect::cut_dangling_keys(&mut tables, &[]);
     let present: Vec<&TableSchema> = tables.iter().collect();
-    let spec = &naming::as_planned(spec, &plan.tables, &present);
+    let spec = &plan::as_planned(spec, &plan.tables, &present);
     let whole = |schema| InspectedTable {
         schema,
         key: KeySample::default(),
