@@ -11,19 +11,16 @@ use common::id::{JobUid, PartitionNo, TableNo};
 use common::task::Part;
 
 use super::apply;
-use super::books::{BOOKS, Books, Opened};
+use super::books::Books;
 use super::bucket::Bucket;
 use super::kept::{Schema, Table};
 use super::later::{self, File, Later};
+use super::noted::{self, REMEMBERED_MAX};
 use super::resolve;
 use super::shelf::{self, Link, folder_of};
 use crate::connector::{Error, Result};
 
-/// Backups that are remembered by this process: each partition opens its own.
-const REMEMBERED_MAX: usize = 8;
 static WHOLE: Mutex<BTreeMap<String, Backup>> = Mutex::new(BTreeMap::new());
-/// Schemas of those that are being made, by their digests.
-static SCHEMAS: Mutex<BTreeMap<String, Arc<Schema>>> = Mutex::new(BTreeMap::new());
 
 /// See the module.
 #[derive(Clone)]
@@ -59,7 +56,7 @@ impl Backup {
         let unfinished = if name.is_empty() {
             None
         } else {
-            schema(&folder).await?
+            noted::schema(&folder).await?
         };
         if let Some(schema) = unfinished
             && folder.get(common::archive::MANIFEST).await?.is_none()
@@ -163,31 +160,6 @@ impl Backup {
     }
 }
 
-/// The schema of a backup that a job is making in this folder; None = none is at work there.
-pub async fn schema(folder: &Bucket) -> Result<Option<Arc<Schema>>> {
-    match Books(folder.clone()).opened().await? {
-        Some(opened) => schema_of(folder, opened).await.map(Some),
-        None => Ok(None),
-    }
-}
-
-/// The schema that a job has noted in this folder.
-pub async fn schema_of(folder: &Bucket, opened: Opened) -> Result<Arc<Schema>> {
-    let known = || SCHEMAS.lock().unwrap_or_else(PoisonError::into_inner);
-    let found = known().get(&opened.schema.sha256).cloned();
-    if let Some(found) = found {
-        return Ok(found);
-    }
-    let text = folder.read(&opened.schema).await?;
-    let schema = Arc::new(Schema::parse(&opened.schema.path, &text)?);
-    let mut known = known();
-    if known.len() >= REMEMBERED_MAX {
-        known.clear();
-    }
-    known.insert(opened.schema.sha256, Arc::clone(&schema));
-    Ok(schema)
-}
-
 /// The folder of the backup that a job makes; None = it has made none.
 pub async fn of_job(archive: &Bucket, job: &JobUid) -> Result<Option<Bucket>> {
     let names = archive.folders().await?;
@@ -195,9 +167,4 @@ pub async fn of_job(archive: &Bucket, job: &JobUid) -> Result<Option<Bucket>> {
         .into_iter()
         .find(|name| common::archive::is_of_job(name, job));
     Ok(own.map(|name| archive.within(&name)))
-}
-
-/// Removes a job's notes.
-pub async fn forget(folder: &Bucket) -> Result<()> {
-    folder.within(BOOKS).clear().await
 }

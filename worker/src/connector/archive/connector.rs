@@ -4,14 +4,14 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use common::archive::{Moment, backup_name, is_backup_name};
+use common::archive::{backup_name, is_backup_name};
 use common::change::Mark;
 use common::check::{Check, End};
 use common::code::Code;
 use common::engine::archive::{self, Until};
 use common::epoch::TxnId;
 use common::fault::Fault;
-use common::id::{JobUid, Millis};
+use common::id::JobUid;
 use common::job::{Endpoint, JobSpec};
 use common::plan::{Plan, TablePlan};
 use common::schema::{
@@ -34,6 +34,7 @@ use super::layout::Layout;
 use super::merge;
 use super::parent;
 use super::resolve;
+use super::shelf::now;
 use super::source::{Files, Reader};
 use super::writer::Writer;
 use crate::connector::answers::unasked;
@@ -43,7 +44,6 @@ use crate::connector::{
     Writable, archived,
 };
 use crate::faults;
-use crate::meter::now_ms;
 use crate::secret::Secrets;
 
 /// Rows that are looked at for their types.
@@ -285,11 +285,6 @@ impl Archive {
         books.open(&opened).await?;
         faults::point(Fault::CreateAfterBooks).await
     }
-}
-
-/// The time of this machine, for people.
-pub fn now() -> Moment {
-    Moment(Millis(now_ms()))
 }
 
 /// What the backup that a job begins now is called.

@@ -30,6 +30,7 @@ mod kept;
 mod later;
 mod layout;
 mod merge;
+mod noted;
 pub mod parent;
 mod place;
 mod profile;

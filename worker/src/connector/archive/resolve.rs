@@ -10,13 +10,12 @@ use common::fault::Fault;
 use common::id::{Millis, PartitionNo, TableNo};
 
 use super::apply;
-use super::backup;
 use super::books::{BOOKS, Books, OBJECTS, Opened, Record};
 use super::bucket::Bucket;
-use super::connector::now;
 use super::kept::Schema;
+use super::noted;
 use super::parent;
-use super::shelf;
+use super::shelf::{self, now};
 use crate::connector::{Error, ResolveWork, Result};
 use crate::faults;
 
@@ -60,7 +59,7 @@ pub async fn run(archive: &Bucket, folder: Bucket, work: &ResolveWork) -> Result
     };
     faults::point(Fault::ResolveBeforeForget).await?;
     sweep(&folder, &manifest).await?;
-    backup::forget(&folder).await?;
+    noted::forget(&folder).await?;
     faults::point(Fault::ResolveAfterForget).await?;
     Ok(ended)
 }

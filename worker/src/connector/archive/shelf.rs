@@ -22,11 +22,17 @@ use super::books::Books;
 use super::bucket::{Bucket, Created, Entry};
 use super::journal::CHANGES;
 use crate::connector::{Error, Result};
+use crate::meter::now_ms;
 
 /// Manifests read at a time.
 const READS: usize = 16;
 /// No backup takes longer: one that began so long before another ended isn't asked whether it is the newer.
 const LONGEST_MS: u64 = 31 * 86_400_000;
+
+/// The time of this machine, for people.
+pub fn now() -> Moment {
+    Moment(Millis(now_ms()))
+}
 
 fn permanent(failure: Failure) -> Error {
     Error {

@@ -17,11 +17,11 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::backup;
 use super::books::{Books, Record, data};
 use super::encode;
 use super::kept;
 use super::layout::{CHANGE_COLUMNS, Layout};
+use super::noted;
 use crate::connector::{Error, Recovered, Result, TargetWriter};
 use crate::faults;
 
@@ -66,7 +66,7 @@ pub struct Work {
 impl Work {
     /// Of a table of `engine` that a job is copying.
     pub async fn of(books: &Books, table: &TablePlan, engine: Engine) -> Result<Work> {
-        let schema = backup::schema(&books.0).await?;
+        let schema = noted::schema(&books.0).await?;
         let objects = schema.as_ref().map_or(&[][..], |schema| &schema.objects);
         Work::new(table, engine, objects)
     }
@@ -85,7 +85,7 @@ impl Work {
 impl Work {
     /// Of the changes of a table.
     pub async fn of_changes(books: &Books, table: &TablePlan, engine: Engine) -> Result<Work> {
-        let schema = backup::schema(&books.0).await?;
+        let schema = noted::schema(&books.0).await?;
         let objects = schema.as_ref().map_or(&[][..], |schema| &schema.objects);
         let layout = Layout::of_changes(&table.target, table.form, engine, objects)?;
         let rows = table.rows().copied_columns();
@@ -207,7 +207,7 @@ impl TargetWriter for Writer {
         }
         faults::point(Fault::TargetAfterFence).await?;
         self.begun = true;
-        let schema = backup::schema_of(&self.books.0, opened).await?;
+        let schema = noted::schema_of(&self.books.0, opened).await?;
         let work = Work::new(&self.plan, self.engine, &schema.objects)?;
         self.start(work);
         self.stage = Stage::Loading;
