@@ -3,6 +3,7 @@
 in turn, turn after turn, in one run, on private servers with equal settings. See README.md."""
 
 import argparse
+import dataclasses
 import pathlib
 import shutil
 import signal
@@ -32,6 +33,8 @@ def arguments():
     parser.add_argument("--slow", action="store_true", help="the peers that take minutes too")
     parser.add_argument("--dir", type=pathlib.Path, help="where the servers live and stay (else a temporary folder)")
     parser.add_argument("--sterna", type=pathlib.Path, default=ROOT / "target/release/sterna", help="the binary")
+    parser.add_argument("--before", type=pathlib.Path, help="another build of Sterna: each cell of Sterna's is run "
+                        "with it too, in the same turn")
     parser.add_argument("--report", type=pathlib.Path, default=ROOT / "target/peers.md", help="where the report goes")
     return parser.parse_args()
 
@@ -44,7 +47,21 @@ def chosen(options, pair):
     missing = [cell for cell in wanted if cell.needs and not shutil.which(cell.needs)]
     for cell in missing:
         print(f"not measured, {cell.needs} is missing: {cell.name}", file=sys.stderr)
-    return [cell for cell in wanted if cell not in missing]
+    found = []
+    for cell in wanted:
+        if options.before and cell.name.startswith("sterna"):
+            found.append(with_build(cell, options.before))
+        if cell not in missing:
+            found.append(cell)
+    return found
+
+
+def with_build(cell, binary):
+    """A cell of Sterna's, run by another binary."""
+    def by_it(step):
+        return lambda bench: step(dataclasses.replace(bench, sterna=binary))
+
+    return dataclasses.replace(cell, name=f"before: {cell.name}", prepare=by_it(cell.prepare), act=by_it(cell.act))
 
 
 def check_rows(bench, cell):
@@ -107,6 +124,8 @@ def main():
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     if not options.sterna.exists():
         raise SystemExit(f"{options.sterna} is not there: cargo build --release")
+    if options.before and not options.before.exists():
+        raise SystemExit(f"{options.before} is not there")
     version = subprocess.run([options.sterna, "--version"], capture_output=True, text=True, check=True).stdout.strip()
     temporary = None if options.dir else tempfile.TemporaryDirectory(prefix="sterna-peers-")
     folder = options.dir or pathlib.Path(temporary.name)
