@@ -39,16 +39,18 @@ struct Next {
 }
 
 async fn sequences(session: &mut Session, host: &Host, work: &GuardWork) -> Result<Vec<Sequence>> {
+    // Each name is looked up once: in a join's condition it would be for each sequence again.
     let sql = format!(
-        "SELECT c.oid::regclass::text AS name, v.no::int8 AS table, quote_ident(a.attname) AS column, \
+        "WITH v AS MATERIALIZED (SELECT to_regclass(name)::oid AS oid, no FROM unnest({}) WITH ORDINALITY \
+         t(name, no)) SELECT c.oid::regclass::text AS name, v.no::int8 AS table, quote_ident(a.attname) AS column, \
          o.refobjid::regclass::text AS relation, EXISTS (SELECT FROM pg_index i WHERE i.indrelid = \
          o.refobjid AND i.indkey[0] = o.refobjsubid AND i.indpred IS NULL AND i.indisvalid AND EXISTS (SELECT \
          FROM pg_type y WHERE y.oid = a.atttypid AND y.typcategory = 'N')) AS is_indexed, \
          q.seqincrement AS step FROM pg_sequence q JOIN pg_class c ON c.oid = q.seqrelid JOIN pg_namespace \
          n ON n.oid = c.relnamespace LEFT JOIN pg_depend o ON o.classid = 'pg_class'::regclass AND o.objid = \
          c.oid AND o.refclassid = 'pg_class'::regclass AND o.refobjsubid > 0 AND o.deptype IN ('a', 'i') \
-         LEFT JOIN pg_attribute a ON a.attrelid = o.refobjid AND a.attnum = o.refobjsubid LEFT JOIN unnest({}) \
-         WITH ORDINALITY v(name, no) ON to_regclass(v.name) = o.refobjid WHERE {SCHEMAS} AND {} AND \
+         LEFT JOIN pg_attribute a ON a.attrelid = o.refobjid AND a.attnum = o.refobjsubid LEFT JOIN v ON \
+         v.oid = o.refobjid WHERE {SCHEMAS} AND {} AND \
          (o.refobjid IS NULL OR v.no IS NOT NULL) ORDER BY c.oid",
         names(host, &work.tables),
         own("pg_class", "c.oid")
