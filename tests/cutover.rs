@@ -1,10 +1,12 @@
 //! Cutover and the way back, with applications at work: between private servers, through the real PgBouncer.
 
 mod choices;
+mod late;
 mod pairs;
 mod scene;
 mod stop;
 mod told;
+mod undone;
 
 use std::process::{Child, Command, Stdio};
 use std::time::{SystemTime, UNIX_EPOCH};

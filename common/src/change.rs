@@ -140,6 +140,11 @@ impl Apart {
         self.aside.is_empty() && self.newcomers.is_empty()
     }
 
+    /// Every table that the source has is followed: those that aren't were dropped there.
+    pub fn is_all_followed(&self) -> bool {
+        self.newcomers.is_empty() && self.aside.values().all(|aside| aside.gone)
+    }
+
     /// Adds what another one has.
     pub fn merge(&mut self, other: &Apart) {
         for (no, aside) in &other.aside {

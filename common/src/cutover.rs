@@ -3,9 +3,11 @@
 
 pub mod back;
 mod decide;
+pub mod definitions;
 pub mod numbers;
 mod stop;
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -207,6 +209,12 @@ pub struct Move {
     /// nobody will see it.
     #[serde(default)]
     pub proven: Proven,
+    /// No round has come to its commit point yet: the job itself feeds the target.
+    #[serde(default)]
+    pub is_first: bool,
+    /// Tables of the plan that the source has dropped: they have no guards and no counters.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub dropped: BTreeSet<TableNo>,
 }
 
 /// Whether the rows of both ends are known to be equal.
@@ -252,6 +260,9 @@ pub enum Act {
     Lift {
         side: Side,
     },
+    /// Of a first round that is given up: remove the source's triggers and events that were made at the target.
+    /// They would act on what is applied there from now on.
+    TakeBack,
 }
 
 impl Act {
@@ -266,6 +277,16 @@ impl Act {
             Act::Open { .. } => "open",
             Act::Disarm { .. } => "disarm",
             Act::Lift { .. } => "lift",
+            Act::TakeBack => "take_back",
+        }
+    }
+
+    /// It lets applications go on, and so needs no server but the one that it is about: the other may be gone.
+    pub fn lets_go(&self) -> bool {
+        match self {
+            Act::Hook { hook, .. } => *hook != HookKind::Hold,
+            Act::Open { .. } | Act::Disarm { .. } | Act::Lift { .. } => true,
+            Act::Look | Act::Arm | Act::Close | Act::Settle | Act::TakeBack => false,
         }
     }
 }

@@ -377,6 +377,8 @@ mod tests {
             dry_run: false,
             held: false,
             proven: Proven::Never,
+            is_first: true,
+            dropped: Default::default(),
         }));
         assert_eq!(free.take(false), None);
         assert_eq!(free.beyond(&TaskKind::Objects), None);

@@ -61,6 +61,8 @@ pub enum TaskKind {
     Drop { table: TableNo },
     /// What the plan's objects need the data for: views, triggers, sequence values, …
     Objects,
+    /// PostgreSQL's large objects once more, while a cutover's writers stand: no log tells of them.
+    LargeObjects,
     /// Read the table back at the target (or, with `at_source`, again at the source) and compare
     /// its digest with the one recorded while copying.
     Verify {
@@ -162,6 +164,9 @@ pub enum FollowTo {
     Open,
     /// To where the log ends when the task begins, strictly.
     Now,
+    /// The same, after it has noted in the mark which tables have got indexes and foreign keys: not every log
+    /// tells of these.
+    BeforeCutover,
 }
 
 /// A partition that was assigned and isn't committed: its transactions are ended by `decided` (the
@@ -191,6 +196,7 @@ impl TaskKind {
             TaskKind::ForeignKeys { .. } => "foreign_keys",
             TaskKind::Drop { .. } => "drop",
             TaskKind::Objects => "objects",
+            TaskKind::LargeObjects => "large_objects",
             TaskKind::Verify {
                 at_source: false, ..
             } => "verify",
@@ -232,6 +238,7 @@ impl TaskKind {
             | TaskKind::Cutover(_)
             | TaskKind::Follow { .. }
             | TaskKind::Drop { .. }
+            | TaskKind::LargeObjects
             | TaskKind::Catalogue { .. }
             | TaskKind::Compare { .. }
             | TaskKind::Examine { .. }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use common::check::{Check, Grade};
 use common::code::{Code, Failure};
 use common::cutover::Side;
-use common::state::Step;
+use common::state::{Step, refusal};
 use common::status::{CutoverStatus, JobStatus};
 use tokio::time::sleep;
 
@@ -76,7 +76,7 @@ pub async fn lead(
         );
         consent::agreed(&question).await?;
     }
-    client.cut_over(job, "begin", &to.to_string()).await?;
+    begin(job, to, client).await?;
     if !how.wait {
         let next = format!("next: sterna cutover status -j {job}");
         output::note(global.quiet, &next);
@@ -104,9 +104,32 @@ pub async fn lead(
     show(&status, global)
 }
 
+/// What the cluster refuses by itself may not be all that is in the way: both ends are asked for the rest.
+async fn begin(job: &str, to: Side, client: &Client) -> Result<()> {
+    match client.cut_over(job, "begin", &to.to_string()).await {
+        Err(first) if first.code == Code::CutoverRefused => {
+            let status = looked(job, to, client).await.ok();
+            let cutover = status.and_then(|status| status.cutover);
+            let cutover = cutover.filter(|cutover| is_in_the_way(cutover));
+            Err(cutover.map_or(first, |cutover| refusal(&cutover.checks)))
+        }
+        begun => begun.map(drop),
+    }
+}
+
+async fn looked(job: &str, to: Side, client: &Client) -> Result<JobStatus> {
+    client.cut_over(job, "look", &to.to_string()).await?;
+    until_over(job, client, |_| {}).await
+}
+
+fn is_in_the_way(cutover: &CutoverStatus) -> bool {
+    let mut checks = cutover.checks.iter();
+    checks.any(|check| check.grade == Grade::Failed)
+}
+
 /// Tells of each step when it is over, and why one is tried again.
 fn telling(quiet: bool) -> impl FnMut(&CutoverStatus) {
-    let (mut told, mut warned, mut again, mut by_hand) = (0, 0, None, None);
+    let (mut told, mut warned, mut again, mut by_hand) = (0, Vec::new(), None, None);
     move |cutover: &CutoverStatus| {
         if cutover.by_hand != by_hand {
             by_hand.clone_from(&cutover.by_hand);
@@ -114,10 +137,10 @@ fn telling(quiet: bool) -> impl FnMut(&CutoverStatus) {
             line.for_each(|line| output::note(quiet, &line));
         }
         let warnings = warnings(cutover);
-        for line in warnings.iter().skip(warned) {
+        for line in warnings.iter().filter(|line| !warned.contains(*line)) {
             output::note(quiet, line);
         }
-        warned = warnings.len();
+        warned = warnings;
         for step in cutover.took.iter().skip(told) {
             let line = format!("{:34} {}", step.step.title(), following::seconds(step.ms));
             output::note(quiet, &line);
@@ -158,8 +181,7 @@ fn warnings(cutover: &CutoverStatus) -> Vec<String> {
 
 /// Asks both ends, and says what was found; 13 if something is in the way.
 async fn look(job: &str, to: Side, client: &Client, global: &Global) -> Result<u8> {
-    client.cut_over(job, "look", &to.to_string()).await?;
-    let status = until_over(job, client, |_| {}).await?;
+    let status = looked(job, to, client).await?;
     let Some(cutover) = &status.cutover else {
         return Err(Failure::new(Code::Internal, "nothing was found out"));
     };
@@ -170,11 +192,7 @@ async fn look(job: &str, to: Side, client: &Client, global: &Global) -> Result<u
         Output::Json => output::json(&status)?,
         Output::Table => output::line(&findings(&status, cutover))?,
     }
-    let failed = cutover
-        .checks
-        .iter()
-        .any(|check| check.grade == Grade::Failed);
-    Ok(if failed {
+    Ok(if is_in_the_way(cutover) {
         Code::CutoverRefused.exit()
     } else {
         0
@@ -212,15 +230,11 @@ fn findings(status: &JobStatus, cutover: &CutoverStatus) -> String {
         ),
         None => "how long writes would stand still isn't known: nothing follows now".to_owned(),
     });
-    let failed = cutover
-        .checks
-        .iter()
-        .any(|check| check.grade == Grade::Failed);
     let command = match cutover.to {
         Side::Target => "cutover",
         Side::Source => "reverse",
     };
-    lines.push(if failed {
+    lines.push(if is_in_the_way(cutover) {
         format!(
             "the {} keeps the authority: what FAIL names comes first",
             cutover.authority

@@ -5,7 +5,7 @@ use super::scene::Scene;
 use crate::faults::hands::{Holder, texts};
 use crate::faults::pool::{Engine, Server};
 use crate::follow::ends;
-use crate::harness::lab::Database;
+use crate::harness::lab::{Database, Kind};
 use crate::harness::oracle::values;
 use crate::harness::process::Dir;
 use crate::harness::wait::{secs, until};
@@ -79,6 +79,10 @@ impl Pair {
         let tables = tables(engines[0], pair.cascades());
         pair.source.exec(&tables).await;
         Some(pair)
+    }
+
+    pub fn target_server(&mut self) -> &mut Server {
+        self.servers[1].as_mut().expect("asked only of servers")
     }
 
     /// What MariaDB's foreign keys delete is in no log: such a table isn't followed, forth nor back.
@@ -177,6 +181,17 @@ async fn meddled(scene: &Scene, target: &Database) {
     target.exec(&[gone]).await;
 }
 
+async fn has_index(side: &Database, name: &str) -> bool {
+    let listed = match side.kind {
+        Kind::Postgres => "pg_indexes WHERE indexname",
+        Kind::Sqlite => "sqlite_master WHERE name",
+        Kind::Mariadb | Kind::Mysql9 => {
+            "information_schema.statistics WHERE table_schema = DATABASE() AND index_name"
+        }
+    };
+    number(side, &format!("SELECT COUNT(*) FROM {listed} = '{name}'")).await > 0
+}
+
 async fn there_and_back(from: Engine, to: Engine) {
     let dir = Dir::new();
     let Some(pair) = Pair::new([from, to], &dir).await else {
@@ -189,9 +204,11 @@ async fn there_and_back(from: Engine, to: Engine) {
         pair.until_same().await;
         meddled(&scene, target).await;
     }
+    source.exec(&["CREATE INDEX late ON bill (price)"]).await;
     let there = ("cutover", target, source);
     for (verb, new, old) in [there, ("reverse", source, target), there] {
         scene.lead(verb).await;
+        assert!(has_index(new, "late").await, "after {verb}");
         refuses(old).await;
         last = pair.work(new, last).await;
         pair.until_same().await;

@@ -23,13 +23,24 @@ impl Scene {
         hooks: &str,
         env: &[(&str, String)],
     ) -> Scene {
+        Scene::follow_by(dir, (source, target), hooks, env, &[]).await
+    }
+
+    /// The same with more options of the command.
+    pub async fn follow_by(
+        dir: Dir,
+        (source, target): (&str, &str),
+        hooks: &str,
+        env: &[(&str, String)],
+        options: &[&str],
+    ) -> Scene {
         let job = format!(
             "version = 1\nname = \"shop\"\n[source]\nurl = \"{source}\"\n[target]\nurl = \"{target}\"\n\
              [follow]\nmode = \"live\"\n[cutover]\nmax_write_stop = \"200s\"\n{hooks}"
         );
         let (file, state) = (dir.file("job.toml"), dir.file("state"));
         std::fs::write(&file, job).expect("written");
-        let mut clone = Sterna::new(dir.path(), &["clone", "-f", &file]);
+        let mut clone = Sterna::new(dir.path(), &["clone", "-f", &file]).args(options);
         for (key, value) in env {
             clone = clone.env(key, value);
         }

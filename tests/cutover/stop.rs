@@ -38,7 +38,7 @@ async fn led(scene: &Scene, verb: &str, applications: [&Application; 2], is_firs
     scene.ask(&[verb, "--yes"]).await.expect_ok();
     let guarded = |status: &Value| {
         let step = status["cutover"]["step"].as_str().unwrap_or_default();
-        !["checking", "arming"].contains(&step)
+        !["checking", "defining", "arming"].contains(&step)
     };
     scene.until("both sides to be guarded", guarded).await;
     let does = if is_first { Does::Tries } else { Does::Writes };
@@ -76,9 +76,9 @@ async fn measured(engine: Engine) {
     let target = ends::database(engine, two.as_ref(), &dir, "target", None).await;
     source.exec(&tables(engine)).await;
     source.exec(&more_tables(engine, count)).await;
+    let scene = Scene::follow(dir, &source.url, &target.url, "", &[]).await;
     // Nobody can compare so many while writes stand: that is for the day before.
-    let settings = "max_proof_age = \"none\"\n";
-    let scene = Scene::follow(dir, &source.url, &target.url, settings, &[]).await;
+    scene.ask(&["verify"]).await.expect_ok();
     let at_source = Application::start('s', &source);
     let at_target = Application::start('t', &target);
     at_source.set(Does::Writes).await;

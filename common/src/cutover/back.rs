@@ -2,7 +2,7 @@
 //! are what they were, so their own types are the plan (`mapping/onto.rs`), and values are guarded against
 //! them; names are turned round here, and what can't be is named.
 
-use crate::check::{Check, End};
+use crate::check::{Check, End, Grade};
 use crate::code::{Code, Failure};
 use crate::cutover::{CutoverOptions, Reverse, Side};
 use crate::engine::spelling;
@@ -51,6 +51,19 @@ pub fn closed(plan: &Plan) -> Option<Check> {
             .means(means)
             .fix(WITHOUT),
     )
+}
+
+/// What is in the way of the way back alone is in no other's: it says how to go without one, and counts only if one
+/// is `asked` for.
+pub fn only_where_asked(found: &mut Vec<Check>, asked: bool) {
+    let is_of_it = |check: &Check| check.name.starts_with("way-back-");
+    found.retain(|check| asked || !is_of_it(check));
+    for check in found {
+        let is_said = check.fixes.iter().any(|fix| fix == WITHOUT);
+        if is_of_it(check) && check.grade == Grade::Failed && !is_said {
+            check.fixes.push(WITHOUT.to_owned());
+        }
+    }
 }
 
 fn one_way(table: &TablePlan) -> Vec<String> {

@@ -57,7 +57,7 @@ fn of_round(
             );
             abort(Failure::new(Code::CutoverAborted, what))
         }
-        Step::Checking | Step::Arming if waited_ms > CUTOVER_PREPARE_MS => {
+        Step::Checking | Step::Defining | Step::Arming if waited_ms > CUTOVER_PREPARE_MS => {
             let what = format!("{} took more than {} s", step.title(), waited_ms / 1_000);
             abort(Failure::new(Code::CutoverAborted, what))
         }

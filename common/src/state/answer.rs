@@ -43,7 +43,11 @@ impl Job {
             }
             (TaskKind::Drop { table }, TaskResult::Done) => _ = self.dropped.insert(*table),
             (
-                TaskKind::Create | TaskKind::Key { .. } | TaskKind::Objects | TaskKind::Release,
+                TaskKind::Create
+                | TaskKind::Key { .. }
+                | TaskKind::Objects
+                | TaskKind::LargeObjects
+                | TaskKind::Release,
                 TaskResult::Done,
             ) => {}
             (TaskKind::Secure, TaskResult::Secured(secured)) => self.take_secured(secured, None),

@@ -9,10 +9,12 @@
 //!   itself, then by a job of its own with the ends exchanged, see `reverse.rs`. Each begins at a place
 //!   in its source's log that was read while both sides were closed, so that none meets what another wrote.
 //!
-//! `steps.rs` has what each step begins with, `undo.rs` the way out, `gone.rs` what becomes of a new side that
+//! `steps.rs` has what each step begins with, `define.rs` the keys that came late, `undo.rs` the way out,
+//! `gone.rs` what becomes of a new side that
 //! is gone right behind the commit point, `by_hand.rs` what only the user can do.
 
 mod by_hand;
+mod define;
 mod gone;
 mod proof;
 mod reverse;
@@ -36,6 +38,8 @@ use crate::state::{Applied, EventKind, Intent, Job, Phase, Rejected, State};
 pub enum Step {
     /// Both ends are asked for what could be in the way. All that a dry run does.
     Checking,
+    /// Indexes and foreign keys that came to the source since the copy are made. Nobody follows meanwhile.
+    Defining,
     /// Gates and the reverse stream's log are made ready while the application works on.
     Arming,
     /// Until the new side is near enough. Left by [`super::Command::StopWrites`].
@@ -92,6 +96,7 @@ impl Step {
     pub fn title(self) -> &'static str {
         match self {
             Step::Checking => "checks",
+            Step::Defining => "indexes and keys made",
             Step::Arming => "gates and way back made ready",
             Step::Nearing => "near enough",
             Step::Holding => "clients held",
@@ -152,7 +157,7 @@ pub struct Cutover {
     /// Why it was given up.
     #[serde(default)]
     pub failure: Option<Failure>,
-    /// Of one that is given up: what is done once more, and not before when, see `undo.rs`.
+    /// What is left to do at its end, and not before when, see `undo.rs`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub once_more: Vec<(Act, Millis)>,
     /// Of one that only looks: the last that did more.
@@ -282,7 +287,7 @@ impl State {
         let apart = &self.jobs.get(&stream)?.apart;
         let what = "some tables were made or altered since the cutover began, and aren't followed: \
                     `sterna status` names them";
-        (!apart.is_empty()).then(|| Failure::new(Code::CutoverAborted, what))
+        (!apart.is_all_followed()).then(|| Failure::new(Code::CutoverAborted, what))
     }
 
     /// The round, if it stands at this step.
@@ -379,7 +384,7 @@ impl Job {
         if self.authority == to {
             return Err(wrong(format!("the {to} has the authority already")));
         }
-        if !self.apart.is_empty() {
+        if !self.apart.is_all_followed() {
             let what = "some tables of the source aren't followed: `sterna status` names them";
             return Err(wrong(what));
         }
@@ -396,7 +401,7 @@ impl Job {
 }
 
 /// Why a round doesn't begin: everything that failed, with its figure.
-pub(super) fn refusal(found: &[Check]) -> Failure {
+pub fn refusal(found: &[Check]) -> Failure {
     let failed = found.iter().filter(|check| check.grade == Grade::Failed);
     let mut what = Vec::new();
     let mut fixes = Vec::new();

@@ -10,12 +10,11 @@ use crate::epoch::{Lease, Unit};
 use crate::id::{JobId, Millis, TableNo, WorkerId};
 use crate::job::FollowMode;
 use crate::limits::FOLLOW_STEADY_MS;
-use crate::naming::is_helper;
 use crate::plan::Plan;
 use crate::schema::SourceMark;
 use crate::state::{Applied, EventKind, Intent, Job, Phase, Rejected, State, Task, TaskStage};
 use crate::task::{Compared, FollowTo, Survey, TaskKind};
-use crate::verify::{SchemaDifference, since};
+use crate::verify::since;
 
 impl State {
     /// Ends the following of a job; remembered where it isn't there yet.
@@ -238,7 +237,7 @@ impl Job {
 
     /// Foreign keys that came while the source was followed, and those that couldn't be checked while a table was
     /// copied again. False if there are none.
-    fn add_last_keys(&mut self) -> bool {
+    pub(super) fn add_last_keys(&mut self) -> bool {
         let joined = { self.live_tasks() }.any(|task| matches!(task.kind, TaskKind::Join(_)));
         let altered = { self.followed.as_ref() }.is_some_and(|mark| !mark.altered.is_empty());
         let came = altered && !self.is_older() && !self.spec.has_rows();
@@ -300,7 +299,7 @@ impl Job {
     }
 
     /// See [`Plan::surveyed`].
-    fn is_older(&self) -> bool {
+    pub(super) fn is_older(&self) -> bool {
         self.plan.as_ref().is_some_and(|plan| !plan.surveyed)
     }
 
@@ -370,11 +369,6 @@ impl Job {
         self.unmoved.contains(&table) && !other && !self.spec.has_rows()
     }
 
-    fn has_table(&self, name: &str) -> bool {
-        let mut tables = { self.plan.iter() }.flat_map(|plan| &plan.tables);
-        tables.any(|table| table.source.full_name() == name)
-    }
-
     /// What can't be carried any more is told of; a table or column that one end lacks is an error.
     pub(super) fn take_surveyed(&mut self, found: Survey) -> Result<(), Failure> {
         (self.changed, self.unmoved) = (found.changed, found.unmoved);
@@ -382,21 +376,11 @@ impl Job {
         let gone = self.gone_tables();
         self.changed
             .retain(|one| one.kind != "table" || !gone.contains(&one.object));
-        let rows =
-            |one: &&SchemaDifference| matches!(one.kind.as_str(), "table" | "column" | "generated");
-        // What a tool left there that altered a table is told of too, and no more.
-        let is_left = |one: &&SchemaDifference| {
-            let is_new = one.kind == "table" && one.found.is_none();
-            is_new && is_helper(&one.object, |name| self.has_table(name))
-        };
-        let lost = self.changed.iter().filter(rows);
-        // A source that may change may have rows of another moment, and drop what was copied; what the
-        // target lacks altogether is missing all the same.
-        let is_missing = |one: &SchemaDifference| one.expected.is_some() && one.found.is_none();
-        let counts = |one: &&SchemaDifference| !self.spec.allow_changing_source || is_missing(one);
-        let lost: Vec<&SchemaDifference> = { lost.filter(|one| !is_left(one)) }
-            .filter(counts)
-            .collect();
+        let plan = self
+            .plan
+            .as_deref()
+            .expect("there is nothing to survey before");
+        let lost = since::lost(&self.changed, plan, &self.spec);
         if lost.is_empty() {
             Ok(())
         } else {

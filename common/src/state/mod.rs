@@ -37,7 +37,7 @@ mod worker;
 
 pub use check::Violation;
 pub use command::{Applied, Command, Decision, Entry, Intent, Rejected, WorkerHello};
-pub use cutover::{Cutover, Step, too_long};
+pub use cutover::{Cutover, Step, refusal, too_long};
 pub use event::{Event, EventKind};
 pub use job::{Job, SourceProof, TableTotals};
 pub use phase::{Ending, Phase};

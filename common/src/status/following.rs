@@ -137,7 +137,7 @@ fn stage(job: &Job) -> FollowStage {
     });
     match (to, &job.secured) {
         (Some(FollowTo::EndOfCopy), _) => FollowStage::Replaying,
-        (Some(FollowTo::Open), _) => FollowStage::Following,
+        (Some(FollowTo::Open | FollowTo::BeforeCutover), _) => FollowStage::Following,
         (Some(FollowTo::Now), _) => FollowStage::Finishing,
         (None, None) => FollowStage::Securing,
         (None, Some(_)) if job.phase <= Phase::Copying => FollowStage::Secured,

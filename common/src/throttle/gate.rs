@@ -65,6 +65,7 @@ pub fn obeys(kind: &TaskKind) -> Obeys {
         TaskKind::Inspect { .. }
         | TaskKind::Cutover(_)
         | TaskKind::Drain(_)
+        | TaskKind::LargeObjects
         | TaskKind::Create
         | TaskKind::Secure
         | TaskKind::Release

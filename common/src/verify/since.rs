@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::code::{Code, Failure};
 use crate::id::TableNo;
 use crate::job::JobSpec;
-use crate::naming::as_typed;
+use crate::naming::{as_typed, is_helper};
 use crate::plan::{self, Plan, TablePlan};
 use crate::schema::{Catalog, There};
 use crate::task::Compared;
@@ -144,21 +144,40 @@ pub fn note(one: &SchemaDifference) -> String {
     )
 }
 
-/// Tables and columns that one end lacks; `followed` is whether the job can copy a table again.
-pub fn failure(lost: &[&SchemaDifference], spec: &JobSpec, followed: bool) -> Failure {
-    let mut what: Vec<String> = { lost.iter().take(NAMED_MAX) }
-        .map(|one| said(one))
-        .collect();
-    if let Some(more) = lost.len().checked_sub(NAMED_MAX).filter(|more| *more > 0) {
-        what.push(format!("{more} more"));
+/// The first of them in one line, and how many more there are.
+pub fn listed(all: &[SchemaDifference]) -> String {
+    let mut what: Vec<String> = all.iter().take(NAMED_MAX).map(said).collect();
+    if all.len() > NAMED_MAX {
+        what.push(format!("{} more", all.len() - NAMED_MAX));
     }
+    what.join("; ")
+}
+
+/// Those of `changed` by which rows or values are lost: tables and columns that one end lacks.
+pub fn lost(changed: &[SchemaDifference], plan: &Plan, spec: &JobSpec) -> Vec<SchemaDifference> {
+    let is_planned = |name: &str| plan.tables.iter().any(|one| one.source.full_name() == name);
+    let is_lost = |one: &&SchemaDifference| {
+        let of_rows = matches!(one.kind.as_str(), "table" | "column" | "generated");
+        // What a tool left there that altered a table is told of, and no more.
+        let is_new = one.kind == "table" && one.found.is_none();
+        let is_left = is_new && is_helper(&one.object, is_planned);
+        // A source that may change may have rows of another moment, and drop what was copied; what the
+        // target lacks altogether is missing all the same.
+        let is_missing = one.expected.is_some() && one.found.is_none();
+        of_rows && !is_left && (!spec.allow_changing_source || is_missing)
+    };
+    changed.iter().filter(is_lost).cloned().collect()
+}
+
+/// The error for what is [`lost`]; `followed` is whether the job can copy a table again.
+pub fn failure(lost: &[SchemaDifference], spec: &JobSpec, followed: bool) -> Failure {
     let code = if followed {
         Code::SchemaDrift
     } else {
         Code::SourceChanged
     };
-    let failure = Failure::new(code, what.join("; "));
-    let is_gone = |one: &&&SchemaDifference| one.kind == "table" && one.expected.is_none();
+    let failure = Failure::new(code, listed(lost));
+    let is_gone = |one: &&SchemaDifference| one.kind == "table" && one.expected.is_none();
     let copied: BTreeSet<&str> = { lost.iter() }
         .filter(|one| !is_gone(one))
         .map(|one| one.object.as_str())

@@ -106,6 +106,12 @@ fn writers_go_on_though_a_lost_worker_s_program_stops_them_late() {
 }
 
 #[test]
+fn clients_go_on_though_a_lost_worker_s_program_holds_them_late() {
+    let ended = World::new(1, Bug::None).hold_late();
+    assert_eq!(ended, (Some(Step::Done), false));
+}
+
+#[test]
 fn who_writes_before_a_late_commit_point_is_noticed() {
     let mut world = World::new(1, Bug::None).stopped_by(&Stop::ReadOnly);
     let why = world.switch_late();

@@ -106,7 +106,7 @@ impl World {
     pub fn step(&mut self, new: Side, act: &Act, turn: u64, asleep: bool) -> Said {
         match act {
             Act::Look => return Ok(TaskResult::Checked(Vec::new())),
-            Act::Hook { .. } => {}
+            Act::Hook { .. } | Act::TakeBack => {}
             Act::Arm => {
                 self.arm(new, turn, true, asleep)?;
                 self.arm(new.other(), turn, false, asleep)?;

@@ -79,6 +79,7 @@ fn asked(kind: &TaskKind, from: Side, to: Side) -> Vec<Side> {
                 ..
             } => vec![step.to.other()],
             Act::Hook { .. } => Vec::new(),
+            Act::TakeBack => vec![Side::Target],
             Act::Open { side } | Act::Disarm { side } | Act::Lift { side } => vec![side],
         },
         _ => vec![from, to],

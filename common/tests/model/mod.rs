@@ -263,6 +263,7 @@ impl Model {
             | TaskKind::Index { .. }
             | TaskKind::ForeignKeys { .. }
             | TaskKind::Drop { .. }
+            | TaskKind::LargeObjects
             | TaskKind::Objects => TaskResult::Done,
         }
     }

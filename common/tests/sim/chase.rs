@@ -54,7 +54,7 @@ impl Chase {
         };
         let end = match to {
             FollowTo::Open => Log::end(wire.now),
-            FollowTo::EndOfCopy | FollowTo::Now => end,
+            FollowTo::EndOfCopy | FollowTo::Now | FollowTo::BeforeCutover => end,
         };
         if let Some(until) = self.open.take() {
             let at = self.at;

@@ -79,7 +79,8 @@ fn absent(plan: &Plan, known: &Apart, changed: &[SchemaDifference]) -> Vec<Table
         .collect()
 }
 
-async fn changed(ctx: &TaskContext) -> Result<Vec<SchemaDifference>> {
+/// What the target has otherwise than the source's catalogue asks for by now.
+pub async fn changed(ctx: &TaskContext) -> Result<Vec<SchemaDifference>> {
     let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
     let source = ctx.source()?;
     let mut seen = source.inspect(Role::Source, spec).await?;

@@ -6,12 +6,15 @@ use std::collections::BTreeSet;
 use common::check::{Check, Grade};
 use common::code::{Code, ErrorClass};
 use common::cutover::numbers::carried;
-use common::cutover::{Act, HookCall, HookKind, Move, Proven, Reverse, Side, Stop, back};
+use common::cutover::{
+    Act, HookCall, HookKind, Move, Proven, Reverse, Side, Stop, back, definitions,
+};
 use common::epoch::Unit;
 use common::fault::Fault;
+use common::id::TableNo;
 use common::job::JobSpec;
 use common::naming;
-use common::plan::{self, Plan};
+use common::plan::{self, Plan, TablePlan};
 use common::schema::TableSchema;
 use common::task::TaskResult;
 
@@ -20,7 +23,7 @@ use crate::connector::{
     CheckRequest, Connector, Error, GuardWork, Others, Place, Result, Role, others,
 };
 use crate::meter::Wait;
-use crate::task::inspect;
+use crate::task::{catalogue, inspect, objects};
 use crate::unit::TaskContext;
 use crate::{faults, hook};
 
@@ -48,7 +51,7 @@ fn point_behind(act: &Act) -> Fault {
         Act::Close => Fault::CutoverClosed,
         Act::Settle => Fault::CutoverSettled,
         Act::Open { .. } => Fault::CutoverOpened,
-        Act::Disarm { .. } | Act::Lift { .. } => Fault::CutoverDisarmed,
+        Act::Disarm { .. } | Act::Lift { .. } | Act::TakeBack => Fault::CutoverDisarmed,
     }
 }
 
@@ -58,45 +61,46 @@ async fn take(ctx: &TaskContext, step: Move) -> Result<TaskResult> {
         Act::Look => TaskResult::Checked(Box::pin(look(ctx, &step)).await?),
         Act::Arm => {
             // Nobody writes at the new side: with its gate closed nobody will by mistake.
-            End::open(ctx, new)?.arm(ctx, &step, true).await?;
+            End::open(ctx, &step, new)?.arm(ctx, &step, true).await?;
             faults::point(Fault::CutoverArmMidway).await?;
-            let (old, new) = (End::open(ctx, old)?, End::open(ctx, new)?);
+            let (old, new) = (End::open(ctx, &step, old)?, End::open(ctx, &step, new)?);
             old.arm(ctx, &step, false).await?;
             // Writers will stand for those alone that give out numbers from here on.
-            if let Err(error) = bring_counters(ctx, (&old, &new), step.to).await {
+            if let Err(error) = bring_counters(ctx, &step, (&old, &new)).await {
                 tracing::info!(lease = %ctx.lease, %error, "counters are raised later");
             }
             TaskResult::Done
         }
         Act::Hook { hook, authority } => {
             if hook == HookKind::Hold {
-                End::open(ctx, old)?.still_guarded().await?;
+                End::open(ctx, &step, old)?.still_guarded().await?;
             }
             call(ctx, &step, hook, authority).await?;
             TaskResult::Done
         }
         Act::Close => {
-            let end = End::open(ctx, old)?;
+            let end = End::open(ctx, &step, old)?;
             if !step.held {
                 end.still_guarded().await?;
             }
             ctx.meter.timed(Wait::Source, end.close(ctx, &step)).await?;
             TaskResult::Done
         }
-        Act::Settle => settle(ctx, new).await?,
+        Act::Settle => settle(ctx, &step).await?,
+        Act::TakeBack => Box::pin(objects::take_back(ctx)).await?,
         Act::Open { side } => {
-            let end = End::open(ctx, side)?;
+            let end = End::open(ctx, &step, side)?;
             end.connector.guardable()?.open(&end.work).await?;
             end.told(ctx, &step, HookKind::Open).await?;
             TaskResult::Done
         }
         Act::Disarm { side } => {
-            let end = End::open(ctx, side)?;
+            let end = End::open(ctx, &step, side)?;
             end.connector.guardable()?.disarm(&end.work).await?;
             TaskResult::Done
         }
         Act::Lift { side } => {
-            let end = End::open(ctx, side)?;
+            let end = End::open(ctx, &step, side)?;
             let guard = end.connector.guardable()?;
             guard.raise(&end.work, &[]).await?;
             guard.disarm(&end.work).await?;
@@ -107,21 +111,44 @@ async fn take(ctx: &TaskContext, step: Move) -> Result<TaskResult> {
 }
 
 async fn look(ctx: &TaskContext, step: &Move) -> Result<Vec<Check>> {
-    let (old, new) = (End::open(ctx, step.to.other())?, End::open(ctx, step.to)?);
+    let (old, new) = (
+        End::open(ctx, step, step.to.other())?,
+        End::open(ctx, step, step.to)?,
+    );
     let way_back = way_back(ctx, step, (&old, &new));
     let left = Box::pin(left_behind(ctx, step, &old));
     let together = closed_together(ctx, &old, &new);
-    let others = Box::pin(new.others(step.proven));
+    let others = Box::pin(new.others(ctx, step.proven));
+    let definitions = Box::pin(definitions(ctx, step));
     let ends = async { tokio::join!(old.look(Place::Old), new.look(Place::New)) };
-    let (ends, way_back, left, together, others) =
-        tokio::join!(ends, way_back, left, together, others);
-    let others = vec![others?];
-    let found = [ends.0?, ends.1?, others, way_back?, left, together?].concat();
+    let (ends, way_back, left, together, others, definitions) =
+        tokio::join!(ends, way_back, left, together, others, definitions);
+    let others = [others?].into_iter().chain(definitions).collect();
+    let mut found = [ends.0?, ends.1?, others, way_back?, left, together?].concat();
+    back::only_where_asked(&mut found, ctx.job.spec.cutover.reverse);
     match checks::in_the_way(&found) {
         // A server that is away for a moment is no reason to refuse.
         Some(error) if !step.dry_run && error.class == ErrorClass::Transient => Err(error),
         _ => Ok(found),
     }
+}
+
+/// What came to the source's catalogue since the copy. Whatever is led back to has been an applications' database.
+async fn definitions(ctx: &TaskContext, step: &Move) -> Option<Check> {
+    let plan = ctx
+        .plan()
+        .ok()
+        .filter(|plan| plan.surveyed && step.is_first)?;
+    let dropped = step.dropped.iter();
+    let dropped = dropped.filter_map(|no| plan.tables.get(no.0 as usize));
+    let dropped: BTreeSet<String> = dropped.map(|table| table.source.full_name()).collect();
+    Some(match catalogue::changed(ctx).await {
+        Ok(mut changed) => {
+            changed.retain(|one| !dropped.contains(&one.object));
+            definitions::foreseen(&changed, plan, &ctx.job.spec)
+        }
+        Err(error) => definitions::unknown(error.failure),
+    })
 }
 
 /// What is read-only as a whole may have the new side in it.
@@ -153,7 +180,7 @@ async fn way_back(ctx: &TaskContext, step: &Move, (old, new): (&End, &End)) -> R
         feeds: step.to.other(),
         unlike: Vec::new(),
     };
-    let stream = back::stream(job, plan, |_| true, reverse);
+    let stream = back::stream(job, plan, |no| !step.dropped.contains(&no), reverse);
     let request = CheckRequest {
         role: Role::Source,
         spec: stream.clone(),
@@ -199,7 +226,7 @@ async fn led_back(stream: &JobSpec, old: &End, new: &End) -> Result<Plan> {
 /// Tables at the side with the authority that the other one isn't fed with: its stream has those of the
 /// cutover before, and what was made since would stay behind.
 async fn left_behind(ctx: &TaskContext, step: &Move, old: &End) -> Vec<Check> {
-    if step.round == 1 {
+    if step.is_first {
         // Whoever follows the source looks for them.
         return Vec::new();
     }
@@ -245,17 +272,18 @@ async fn left_behind(ctx: &TaskContext, step: &Move, old: &End) -> Vec<Check> {
 }
 
 /// What the old side would have given next isn't given again by the new one.
-async fn bring_counters(ctx: &TaskContext, (old, new): (&End, &End), to: Side) -> Result<()> {
+async fn bring_counters(ctx: &TaskContext, step: &Move, (old, new): (&End, &End)) -> Result<()> {
     let numbers = old.connector.guardable()?.numbers(&old.work).await?;
-    let numbers = carried(ctx.plan()?, to, numbers);
+    let numbers = carried(&kept(ctx, step)?, step.to, numbers);
     let raising = new.connector.guardable()?.raise(&new.work, &numbers);
     ctx.meter.timed(Wait::Target, raising).await
 }
 
 /// With both sides closed: what the new one's log has from here on are the applications' own changes.
-async fn settle(ctx: &TaskContext, to: Side) -> Result<TaskResult> {
-    let (old, new) = (End::open(ctx, to.other())?, End::open(ctx, to)?);
-    bring_counters(ctx, (&old, &new), to).await?;
+async fn settle(ctx: &TaskContext, step: &Move) -> Result<TaskResult> {
+    let old = End::open(ctx, step, step.to.other())?;
+    let new = End::open(ctx, step, step.to)?;
+    bring_counters(ctx, step, (&old, &new)).await?;
     faults::point(Fault::CutoverSettleMidway).await?;
     Ok(TaskResult::Placed(
         new.connector.followable()?.log_end().await?,
@@ -278,6 +306,23 @@ async fn call(ctx: &TaskContext, step: &Move, kind: HookKind, authority: Side) -
     hook::run(hook, &call, ctx.shared.exec_hooks, &ctx.current()).await
 }
 
+/// The plan without the tables that the source has dropped. Gates and counters know tables by their places in it.
+fn kept(ctx: &TaskContext, step: &Move) -> Result<Plan> {
+    let mut plan = ctx.plan()?.clone();
+    let mut numbers = (0u32..).map(TableNo);
+    let mut is_dropped = || numbers.next().is_some_and(|no| step.dropped.contains(&no));
+    plan.tables.retain(|_| !is_dropped());
+    Ok(plan)
+}
+
+fn at(side: Side, tables: Vec<TablePlan>) -> Vec<TableSchema> {
+    let schema = |table: TablePlan| match side {
+        Side::Source => table.source,
+        Side::Target => table.target,
+    };
+    tables.into_iter().map(schema).collect()
+}
+
 /// One end of the job, and what its gate is asked with.
 struct End {
     side: Side,
@@ -286,15 +331,11 @@ struct End {
 }
 
 impl End {
-    fn open(ctx: &TaskContext, side: Side) -> Result<End> {
+    fn open(ctx: &TaskContext, step: &Move, side: Side) -> Result<End> {
         let connector = match side {
             Side::Source => ctx.source()?,
             Side::Target => ctx.target()?,
         };
-        let tables = ctx.plan()?.tables.iter().map(|table| match side {
-            Side::Source => table.source.clone(),
-            Side::Target => table.target.clone(),
-        });
         let task = match ctx.lease.unit {
             Unit::Task(no) => u64::from(no.0),
             Unit::Partition(_) => 0,
@@ -304,7 +345,7 @@ impl End {
             name: ctx.job.spec.name.clone(),
             end: side.end(),
             turn: task << 32 | u64::from(ctx.lease.epoch.0),
-            tables: tables.collect(),
+            tables: at(side, kept(ctx, step)?.tables),
             stop: match side {
                 Side::Source => ctx.job.spec.cutover.stop.clone(),
                 Side::Target => Stop::Triggers,
@@ -353,8 +394,13 @@ impl End {
     }
 
     /// Who has written here while the other side had the authority. What can't be told is no reason to stay.
-    async fn others(&self, proven: Proven) -> Result<Check> {
-        let found = self.connector.guardable()?.others(&self.work).await;
+    async fn others(&self, ctx: &TaskContext, proven: Proven) -> Result<Check> {
+        // By the numbers that they had when following began.
+        let all = GuardWork {
+            tables: at(self.side, ctx.plan()?.tables.clone()),
+            ..self.work.clone()
+        };
+        let found = self.connector.guardable()?.others(&all).await;
         let found = found.unwrap_or_else(|error| Others::Unknown(error.failure.what));
         let (end, job) = (self.work.end, &self.work.name);
         Ok(others::judged(end, job, found, proven))

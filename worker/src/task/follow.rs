@@ -31,7 +31,7 @@ use self::read::Reading;
 use self::show::Show;
 pub use self::write::{Set, as_altered, take_over};
 use crate::connector::changes::{Drift, Event};
-use crate::connector::{Connector, Held, Result};
+use crate::connector::{Connector, Held, Result, Role};
 use crate::meter::Wait;
 use crate::unit::TaskContext;
 
@@ -177,7 +177,8 @@ impl<'a> Follow<'a> {
         let mut set = self.ctx.meter.timed(Wait::Target, opening).await?;
         self.show.applied(set.mark());
         self.looked = None;
-        if self.to == FollowTo::Now && !self.exact && self.may_grow() {
+        let is_last = matches!(self.to, FollowTo::Now | FollowTo::BeforeCutover);
+        if is_last && !self.exact && self.may_grow() {
             self.look_for_tables(&mut set).await?;
         }
         if self.has_news(&set) {
@@ -240,10 +241,14 @@ impl<'a> Follow<'a> {
 
     /// Asks the source for tables that the job's patterns choose and that weren't there before.
     async fn look_for_tables(&mut self, set: &mut Set<'_>) -> Result<()> {
-        let plans = set.there();
-        let looking = look::newcomers(self.ctx, &*self.source, &plans);
-        let newcomers = self.ctx.meter.timed(Wait::Source, looking).await?;
+        let looking = self.source.inspect(Role::Source, &self.ctx.job.spec);
+        let tables = self.ctx.meter.timed(Wait::Source, looking).await?.tables;
         self.looked = Some(Instant::now());
+        if self.to == FollowTo::BeforeCutover {
+            let keyed = drift::with_new_keys(self.ctx, set, &tables);
+            set.note_keys(keyed).await?;
+        }
+        let newcomers = look::among(self.ctx, tables, &set.there())?;
         set.note_newcomers(newcomers).await
     }
 

@@ -28,6 +28,7 @@ mod verify;
 use std::sync::Arc;
 
 use common::change::FollowMode;
+use common::cutover::Act;
 use common::directive::{JobContext, Order, Outcome};
 use common::fault::Fault;
 use common::plan::Plan;
@@ -60,9 +61,7 @@ pub fn run(input: UnitInput) -> BoxFuture<'static, Ended> {
                 .await?;
             faults::point(Fault::WorkerAfterContext).await?;
             match &input.directive.order {
-                Order::Run { task } if is_after_following(task) => {
-                    as_followed(job, &input.shared).await
-                }
+                Order::Run { task } => as_it_is_for(task, job, &input.shared).await,
                 _ => Ok(beside(job)),
             }
         };
@@ -156,6 +155,7 @@ async fn dispatch(ctx: &TaskContext, kind: TaskKind) -> Result<TaskResult> {
         TaskKind::ForeignKeys { table } => foreign_keys::run(ctx, table).await,
         TaskKind::Drop { table } => dropped::run(ctx, table).await,
         TaskKind::Objects => pieces::after(ctx, objects::run(ctx).await?).boxed().await,
+        TaskKind::LargeObjects => pieces::after(ctx, TaskResult::Done).boxed().await,
         TaskKind::Verify {
             table,
             at_source,
@@ -187,6 +187,22 @@ async fn dispatch(ctx: &TaskContext, kind: TaskKind) -> Result<TaskResult> {
             completes,
             partitions,
         } => resolve::run(ctx, (units, partitions), (drop_bookkeeping, completes)).await,
+    }
+}
+
+/// The job as a task has to see it.
+async fn as_it_is_for(
+    task: &TaskKind,
+    job: Arc<JobContext>,
+    shared: &Shared,
+) -> Result<Arc<JobContext>> {
+    match task {
+        // If the target is gone, by the tables that are known without it.
+        TaskKind::Cutover(step) if matches!(step.act, Act::Lift { .. }) => {
+            Ok(as_followed(Arc::clone(&job), shared).await.unwrap_or(job))
+        }
+        task if is_after_following(task) => as_followed(job, shared).await,
+        _ => Ok(beside(job)),
     }
 }
 
@@ -233,6 +249,7 @@ fn needs_plan(kind: &TaskKind) -> bool {
         | TaskKind::ForeignKeys { .. }
         | TaskKind::Drop { .. }
         | TaskKind::Objects
+        | TaskKind::LargeObjects
         | TaskKind::Verify { .. }
         | TaskKind::Catalogue { .. }
         | TaskKind::Compare { .. }
@@ -243,6 +260,9 @@ fn needs_plan(kind: &TaskKind) -> bool {
 
 /// Works on tables that may have been altered, or have come, while the job followed.
 fn is_after_following(kind: &TaskKind) -> bool {
+    if let TaskKind::Cutover(step) = kind {
+        return !step.act.lets_go();
+    }
     matches!(
         kind,
         TaskKind::Index { .. }
@@ -251,6 +271,5 @@ fn is_after_following(kind: &TaskKind) -> bool {
             | TaskKind::Objects
             | TaskKind::Verify { .. }
             | TaskKind::Catalogue { .. }
-            | TaskKind::Cutover(_)
     )
 }

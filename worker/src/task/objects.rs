@@ -4,6 +4,8 @@
 use std::collections::BTreeSet;
 
 use common::change::FollowMode;
+use common::cutover::definitions;
+use common::schema::SchemaObject;
 use common::task::{TaskKind, TaskResult};
 
 use crate::connector::Result;
@@ -29,5 +31,20 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
         objects.extend(ctx.meter.timed(Wait::Source, asking).await?);
     }
     ctx.define_with(TaskKind::Objects, plan.tables.clone(), objects)
+        .await
+}
+
+/// Removes those that would act on what is applied at the target, or beside it.
+pub async fn take_back(ctx: &TaskContext) -> Result<TaskResult> {
+    let plan = ctx.plan()?;
+    // No target has one of this kind, so its statements are run.
+    let removal = |object: &SchemaObject| SchemaObject {
+        kind: format!("removal of {}", object.kind),
+        statements: object.undo.clone(),
+        undo: Vec::new(),
+        ..object.clone()
+    };
+    let removals = definitions::acting(plan).map(removal).collect();
+    ctx.define_with(TaskKind::Objects, plan.tables.clone(), removals)
         .await
 }

@@ -1,11 +1,15 @@
 //! Whether the rows of both ends are known to be equal before writers are stopped, or will be.
 
+use crate::change::Secured;
 use crate::check::{Check, End};
 use crate::code::Code;
-use crate::cutover::{Act, Proven};
-use crate::id::{JobId, TaskNo};
+use crate::cutover::{Act, Proven, definitions};
+use crate::id::{JobId, TableNo, TaskNo};
+use crate::limits::{CUTOVER_PROVE_BYTES, CUTOVER_PROVE_TABLES};
+use crate::plan::TablePlan;
 use crate::state::{Job, Phase, State, Task};
 use crate::task::TaskKind;
+use crate::verify::{Counts, SchemaDifference};
 
 impl State {
     /// Whether both ends were compared not long ago, or are small enough to be compared meanwhile.
@@ -26,20 +30,18 @@ impl State {
         let fix = format!("sterna verify -j {}", job.spec.name);
         let failed =
             |found: String| Check::failed(name, both, Code::CutoverRefused, found).fix(fix.clone());
-        match self.last_proof_of(stream) {
-            None => failed("the two ends were never compared".to_owned()),
-            Some(proof) if crate::status::exit_code(proof) != 0 => {
-                failed("the last comparison found differences".to_owned())
-            }
-            Some(proof) => {
-                let age_ms = self.now.since(proof.ended_at.unwrap_or_default());
-                let minutes = age_ms / 60_000;
-                if age_ms <= max_ms {
-                    Check::passed(name, both, format!("equal {minutes} min ago"))
-                } else {
-                    failed(format!("the last comparison is {minutes} min old"))
-                }
-            }
+        let Some(proof) = self.last_proof_of(id) else {
+            return failed("the two ends were never compared".to_owned());
+        };
+        if let Some(flaw) = proof.flaw_for(job) {
+            return failed(format!("the last comparison found {flaw}"));
+        }
+        let age_ms = self.now.since(proof.ended_at.unwrap_or_default());
+        let minutes = age_ms / 60_000;
+        if age_ms <= max_ms {
+            Check::passed(name, both, format!("equal {minutes} min ago"))
+        } else {
+            failed(format!("the last comparison is {minutes} min old"))
         }
     }
 
@@ -66,20 +68,49 @@ impl State {
         if stream.tables_to_prove().is_some() {
             return Proven::Meanwhile;
         }
-        let proof = self.last_proof_of(stream);
-        match proof.filter(|proof| crate::status::exit_code(proof) == 0) {
+        let proof = self.last_proof_of(id);
+        match proof.filter(|proof| proof.flaw_for(&self.jobs[&id]).is_none()) {
             Some(proof) => Proven::Before(self.now.since(proof.submitted_at)),
             None => Proven::Never,
         }
     }
 
-    fn last_proof_of(&self, stream: &Job) -> Option<&Job> {
+    /// In whichever direction: no cutover makes the two sides differ, so one that is made right after another needs
+    /// no new comparison.
+    fn last_proof_of(&self, id: JobId) -> Option<&Job> {
+        let feeds = |no: JobId, job: &Job| job.spec.reverse.as_ref().map_or(no, |way| way.of) == id;
+        let streams: Vec<&Job> = { self.jobs() }
+            .filter_map(|(no, job)| feeds(no, job).then_some(job))
+            .collect();
         let mut proofs = self.jobs.values().rev();
-        proofs.find(|proof| proof.is_proof_of(stream))
+        proofs.find(|proof| streams.iter().any(|stream| proof.is_proof_of(stream)))
     }
 }
 
 impl Job {
+    /// Of a comparison: why the job `main` can't be cut over by it. Keys that the cutover makes are no reason.
+    fn flaw_for(&self, main: &Job) -> Option<String> {
+        let mut rows = Counts::default();
+        for verdict in &self.verdicts {
+            rows.merge(&verdict.counts);
+        }
+        let is_made = |one: &&SchemaDifference| {
+            let plan = main.plan.as_deref();
+            plan.is_some_and(|plan| definitions::is_made(one, plan, &main.spec))
+        };
+        let schema = self.plan.iter().flat_map(|plan| &plan.schema_differences);
+        let found = [
+            (rows.differing(), "rows that differ"),
+            (rows.in_flight, "rows that changed whenever it looked"),
+            (
+                schema.filter(|one| !is_made(one)).count() as u64,
+                "differences of the schemas",
+            ),
+        ];
+        let mut found = found.into_iter().filter(|(count, _)| *count > 0);
+        found.next().map(|(count, what)| format!("{count} {what}"))
+    }
+
     /// It compared all that the stream carries.
     fn is_proof_of(&self, stream: &Job) -> bool {
         let crate::job::Purpose::Verify(options) = &self.spec.purpose else {
@@ -93,6 +124,76 @@ impl Job {
             && options.following.as_ref() == Some(&stream.uid)
             && same
     }
+
+    /// Bytes and numbers of the tables, the largest first.
+    fn sizes(&self) -> Vec<(u64, u32)> {
+        let tables = self.plan.iter().flat_map(|plan| &plan.tables);
+        let totals = (0u32..).zip(tables.zip(&self.totals));
+        let size = |table: &TablePlan, bytes: u64| table.source.bytes_estimate.max(bytes);
+        let sizes = totals.map(|(no, (table, totals))| (size(table, totals.bytes), no));
+        let is_there = |(_, no): &(u64, u32)| !self.apart.aside.contains_key(&TableNo(*no));
+        let mut sizes: Vec<(u64, u32)> = sizes.filter(is_there).collect();
+        sizes.sort_unstable_by(|one, other| other.cmp(one));
+        sizes
+    }
+
+    /// All tables, if they can be compared while writes stand; else they must have been compared before.
+    pub fn tables_to_prove(&self) -> Option<Vec<TableNo>> {
+        self.plan.as_ref()?;
+        // The largest begins first.
+        let sizes = self.sizes();
+        let all = fitting(&sizes).len() == sizes.len();
+        all.then(|| sizes.iter().map(|(_, no)| TableNo(*no)).collect())
+    }
+
+    /// What is compared while writes stand: all tables, or, where they were compared before, as many as fit of
+    /// those that were written to.
+    pub fn last_proofs(&self, were_compared: bool) -> Vec<TableNo> {
+        if let Some(all) = self.tables_to_prove() {
+            return all;
+        }
+        let Some(mark) = self.followed.as_ref().filter(|_| were_compared) else {
+            return Vec::new();
+        };
+        let mut sizes = self.sizes();
+        sizes.retain(|(_, no)| mark.touched.contains(&TableNo(*no)));
+        sizes.reverse();
+        let some = fitting(&sizes).iter();
+        some.map(|(_, no)| TableNo(*no)).collect()
+    }
+
+    /// Both ends stand still: whatever differs is a difference.
+    pub(super) fn add_last_proofs(&mut self, were_compared: bool) {
+        let (Some(mark), Some(secured)) = (&self.followed, &self.secured) else {
+            return;
+        };
+        let at = Secured {
+            position: mark.position.clone(),
+            identity: secured.identity.clone(),
+        };
+        for table in self.last_proofs(were_compared) {
+            let totals = &mut self.totals[table.0 as usize];
+            (totals.unread, totals.verified, totals.written_since) = (1, false, false);
+            self.add_task(TaskKind::Compare {
+                table,
+                at: at.clone(),
+                part: None,
+                spec: None,
+                still: true,
+            });
+        }
+    }
+}
+
+/// The first of them that are compared in about a second. Each table takes its time, however small it is.
+fn fitting(sizes: &[(u64, u32)]) -> &[(u64, u32)] {
+    let mut bytes = 0;
+    let few = sizes.iter().take(CUTOVER_PROVE_TABLES);
+    let fits = few.take_while(|(size, _)| {
+        bytes += size;
+        bytes <= CUTOVER_PROVE_BYTES
+    });
+    &sizes[..fits.count()]
 }
 
 #[cfg(test)]
@@ -123,6 +224,8 @@ mod tests {
             dry_run: false,
             held: false,
             proven: Proven::Before(0),
+            is_first: true,
+            dropped: Default::default(),
         })));
         let options = VerifyOptions {
             following: Some(main.uid.clone()),
@@ -149,5 +252,18 @@ mod tests {
             other => panic!("{other:?}"),
         });
         assert_eq!(told, Some(Proven::Before(60_000)));
+    }
+
+    #[test]
+    fn as_many_tables_are_compared_as_there_is_time_for() {
+        let small: Vec<(u64, u32)> = (0..20).map(|no| (1, no)).collect();
+        assert_eq!(fitting(&small).len(), CUTOVER_PROVE_TABLES);
+        let half = CUTOVER_PROVE_BYTES / 2;
+        assert_eq!(
+            fitting(&[(half, 0), (half, 1), (1, 2)]),
+            [(half, 0), (half, 1)]
+        );
+        assert!(fitting(&[(half * 3, 0), (1, 1)]).is_empty());
+        assert!(fitting(&[]).is_empty());
     }
 }

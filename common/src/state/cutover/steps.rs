@@ -1,13 +1,10 @@
 //! What each step of a round begins with, and which follows when its tasks are done.
 
-use crate::change::Secured;
 use crate::check::{Check, Grade};
 use crate::code::{Code, Failure};
 use crate::cutover::{Act, HookKind, Move, Proven, Side};
-use crate::id::{JobId, TableNo};
-use crate::limits::{CUTOVER_PROVE_BYTES, CUTOVER_PROVE_TABLES};
-use crate::plan::TablePlan;
-use crate::state::cutover::{Step, refusal, wrong};
+use crate::id::{JobId, Millis};
+use crate::state::cutover::{Cutover, Step, refusal, wrong};
 use crate::state::{EventKind, Job, Phase, Rejected, State, TaskStage};
 use crate::task::{Drain, FollowTo, TaskKind, TaskResult};
 
@@ -34,6 +31,10 @@ impl State {
             return self.undo_cutover(id, failure);
         }
         while let Some(next) = self.next_step(id) {
+            let job = self.jobs.get_mut(&id).expect("it has a round");
+            if job.add_rest_of_step(self.now) {
+                return;
+            }
             self.begin_step(id, next);
         }
     }
@@ -42,7 +43,7 @@ impl State {
     /// side to where the old one's log ends: writers needn't stand until their time is over.
     fn stands_in_vain(&self, id: JobId) -> Option<Failure> {
         let cutover = self.jobs.get(&id)?.cutover.as_deref()?;
-        if cutover.step.stops_writes() {
+        if cutover.step.stops_writes() || cutover.step == Step::Defining {
             self.left_out(cutover.stream)
         } else {
             None
@@ -58,8 +59,8 @@ impl State {
         if !is_asked || cutover.reverse.is_some() || !cutover.step.is_before_commit() {
             return None;
         }
-        if cutover.step == Step::Checking {
-            // It is made in the next step, if it can be.
+        if cutover.step < Step::Arming {
+            // It is made in that step, if it can be.
             let closed = job.one_way(cutover.to)?;
             return Some(refusal(&[closed]));
         }
@@ -90,7 +91,7 @@ impl State {
     pub fn is_waited_for(&self, id: JobId) -> bool {
         let main = self.cutover_with(id).and_then(|id| self.jobs.get(&id));
         let round = main.and_then(|main| main.cutover.as_deref());
-        round.is_some_and(|round| round.step != Step::Checking)
+        round.is_some_and(|round| round.step >= Step::Arming)
     }
 
     fn next_step(&self, id: JobId) -> Option<Step> {
@@ -104,7 +105,8 @@ impl State {
         }
         match cutover.step {
             Step::Checking if cutover.dry_run => Some(Step::Done),
-            Step::Checking => Some(Step::Arming),
+            Step::Checking => Some(Step::Defining),
+            Step::Defining => Some(Step::Arming),
             Step::Arming => self.is_reverse_ready(id).then_some(Step::Nearing),
             Step::Holding => Some(Step::Closing),
             Step::Closing => Some(Step::Draining),
@@ -138,13 +140,12 @@ impl State {
             (cutover.step, cutover.step_since) = (step, now);
         }
         let (round, to, stream) = (cutover.round, cutover.to, cutover.stream);
-        if matches!(step, Step::Done | Step::Resuming)
-            && let Some(stopped) = cutover.stopped_at
-        {
-            cutover.stood_ms.get_or_insert(now.since(stopped));
+        if matches!(step, Step::Done | Step::Resuming) {
+            cutover.note_stood(now);
         }
         match step {
             Step::Checking => job.add_move(Act::Look),
+            Step::Defining => self.begin_defining(id),
             Step::Arming => self.arm(id, stream),
             Step::Holding => job.add_hook(HookKind::Hold, to.other()),
             Step::Closing => job.add_move(Act::Close),
@@ -155,11 +156,12 @@ impl State {
             Step::Looking => self.drain(stream, DrainTo::Look),
             Step::Opening => job.add_move(Act::Open { side: to }),
             Step::Switching => job.add_hook(HookKind::Switch, to),
-            Step::Releasing => job.add_hook(HookKind::Release, to),
+            Step::Releasing => job.add_releasing(),
             Step::Undoing => job.add_undoing(),
             Step::Resuming => job.add_resuming(),
             Step::Disarming => job.add_disarming(),
-            Step::Nearing | Step::Ready | Step::Done | Step::Undone => {}
+            Step::Undone => self.follow_on(stream),
+            Step::Nearing | Step::Ready | Step::Done => {}
         }
         self.log(Some(id), EventKind::CutoverStep { round, step });
         if step.is_over() {
@@ -219,16 +221,40 @@ impl State {
 
     fn prove(&mut self, id: JobId, stream: JobId) {
         let job = self.jobs.get_mut(&id).expect("callers hold the id");
-        if job.phase == Phase::Following && !job.can_follow_on() {
-            job.add_last_objects();
-        }
+        let is_first = job.phase == Phase::Following;
+        // Large objects are among them.
+        let makes_objects = is_first && !job.can_follow_on() && job.add_last_objects();
         let were_compared = job.spec.cutover.max_proof_age_ms.is_some();
         let stream = self.jobs.get_mut(&stream).expect("a round has a stream");
+        if stream.spec.large_objects && !makes_objects {
+            stream.add_task(TaskKind::LargeObjects);
+        }
         stream.add_last_proofs(were_compared);
     }
 }
 
+impl Cutover {
+    /// Writers go on.
+    fn note_stood(&mut self, now: Millis) {
+        if let Some(stopped) = self.stopped_at {
+            self.stood_ms.get_or_insert(now.since(stopped));
+        }
+    }
+}
+
 impl Job {
+    /// Of a step whose tasks are done: those that had to wait for them. False if there are none.
+    fn add_rest_of_step(&mut self, now: Millis) -> bool {
+        match self.cutover.as_deref_mut() {
+            Some(cutover) if cutover.step == Step::Defining => self.add_definitions(),
+            Some(cutover) if cutover.step == Step::Releasing => {
+                cutover.note_stood(now);
+                self.add_once_more()
+            }
+            _ => false,
+        }
+    }
+
     /// What a worker found or did. `Ok(Err)`: the round is given up for it.
     pub(in crate::state) fn take_step(
         &mut self,
@@ -254,7 +280,8 @@ impl Job {
                 | Act::Hook { .. }
                 | Act::Open { .. }
                 | Act::Disarm { .. }
-                | Act::Lift { .. },
+                | Act::Lift { .. }
+                | Act::TakeBack,
                 TaskResult::Done,
             ) => {}
             (act, result) => {
@@ -278,6 +305,8 @@ impl Job {
             dry_run,
             held,
             proven: Proven::Never,
+            is_first: self.phase == Phase::Following,
+            dropped: self.apart.aside.keys().copied().collect(),
         })));
     }
 
@@ -309,7 +338,8 @@ impl Job {
     /// Goes on beside the steps: none waits for it.
     pub(super) fn is_beside(&self, kind: &TaskKind) -> bool {
         match kind {
-            TaskKind::Follow { .. } | TaskKind::Release => true,
+            TaskKind::Follow { .. } => kind.is_endless(),
+            TaskKind::Release => true,
             // Of a side that was gone when it had lost the authority, see `gone.rs`.
             TaskKind::Cutover(step) => step.act == Act::Close && step.to == self.authority,
             _ => false,
@@ -329,92 +359,5 @@ impl Job {
                 self.restage_task(no, TaskStage::Dropped);
             }
         }
-    }
-
-    /// Bytes and numbers of the tables, the largest first.
-    fn sizes(&self) -> Vec<(u64, u32)> {
-        let tables = self.plan.iter().flat_map(|plan| &plan.tables);
-        let totals = (0u32..).zip(tables.zip(&self.totals));
-        let size = |table: &TablePlan, bytes: u64| table.source.bytes_estimate.max(bytes);
-        let sizes = totals.map(|(no, (table, totals))| (size(table, totals.bytes), no));
-        let mut sizes: Vec<(u64, u32)> = sizes.collect();
-        sizes.sort_unstable_by(|one, other| other.cmp(one));
-        sizes
-    }
-
-    /// All tables, if they can be compared while writes stand; else they must have been compared before.
-    pub fn tables_to_prove(&self) -> Option<Vec<TableNo>> {
-        self.plan.as_ref()?;
-        // The largest begins first.
-        let sizes = self.sizes();
-        let all = fitting(&sizes).len() == sizes.len();
-        all.then(|| sizes.iter().map(|(_, no)| TableNo(*no)).collect())
-    }
-
-    /// What is compared while writes stand: all tables, or, where they were compared before, as many as fit of
-    /// those that were written to.
-    pub fn last_proofs(&self, were_compared: bool) -> Vec<TableNo> {
-        if let Some(all) = self.tables_to_prove() {
-            return all;
-        }
-        let Some(mark) = self.followed.as_ref().filter(|_| were_compared) else {
-            return Vec::new();
-        };
-        let mut sizes = self.sizes();
-        sizes.retain(|(_, no)| mark.touched.contains(&TableNo(*no)));
-        sizes.reverse();
-        let some = fitting(&sizes).iter();
-        some.map(|(_, no)| TableNo(*no)).collect()
-    }
-
-    /// Both ends stand still: whatever differs is a difference.
-    fn add_last_proofs(&mut self, were_compared: bool) {
-        let (Some(mark), Some(secured)) = (&self.followed, &self.secured) else {
-            return;
-        };
-        let at = Secured {
-            position: mark.position.clone(),
-            identity: secured.identity.clone(),
-        };
-        for table in self.last_proofs(were_compared) {
-            let totals = &mut self.totals[table.0 as usize];
-            (totals.unread, totals.verified, totals.written_since) = (1, false, false);
-            self.add_task(TaskKind::Compare {
-                table,
-                at: at.clone(),
-                part: None,
-                spec: None,
-                still: true,
-            });
-        }
-    }
-}
-
-/// The first of them that are compared in about a second. Each table takes its time, however small it is.
-fn fitting(sizes: &[(u64, u32)]) -> &[(u64, u32)] {
-    let mut bytes = 0;
-    let few = sizes.iter().take(CUTOVER_PROVE_TABLES);
-    let fits = few.take_while(|(size, _)| {
-        bytes += size;
-        bytes <= CUTOVER_PROVE_BYTES
-    });
-    &sizes[..fits.count()]
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn as_many_tables_are_compared_as_there_is_time_for() {
-        let small: Vec<(u64, u32)> = (0..20).map(|no| (1, no)).collect();
-        assert_eq!(fitting(&small).len(), CUTOVER_PROVE_TABLES);
-        let half = CUTOVER_PROVE_BYTES / 2;
-        assert_eq!(
-            fitting(&[(half, 0), (half, 1), (1, 2)]),
-            [(half, 0), (half, 1)]
-        );
-        assert!(fitting(&[(half * 3, 0), (1, 1)]).is_empty());
-        assert!(fitting(&[]).is_empty());
     }
 }

@@ -1,12 +1,14 @@
 //! The way out of a round before its commit point, and what a job that was cut over leaves.
 
 use crate::code::{Code, Failure};
-use crate::cutover::{Act, HookKind, Side};
+use crate::cutover::{Act, HookKind, Side, definitions};
+use crate::epoch::Epoch;
 use crate::id::{JobId, Millis, TaskNo};
 use crate::limits::FOLLOW_ATTEMPTS_MAX;
+use crate::plan::Plan;
 use crate::state::cutover::by_hand::LET_GO_ON;
 use crate::state::cutover::{Step, wrong};
-use crate::state::{Applied, Ending, EventKind, Job, Phase, Rejected, State, TaskStage};
+use crate::state::{Applied, Ending, EventKind, Job, Phase, Rejected, State, Task, TaskStage};
 use crate::task::{FollowTo, TaskKind};
 
 impl State {
@@ -76,7 +78,10 @@ impl State {
     /// Everything becomes as it was: the old side takes writes, and is followed.
     pub(super) fn undo_cutover(&mut self, id: JobId, mut failure: Failure) {
         let job = self.jobs.get_mut(&id).expect("callers hold the id");
-        let once_more = job.left_at_work();
+        let mut once_more = job.left_at_work();
+        // Nobody follows until that is gone.
+        let acts_at_target = job.has_made_what_acts();
+        once_more.extend(acts_at_target.then_some((Act::TakeBack, Millis(0))));
         job.drop_steps();
         // What was made for a round that didn't come about is made, and refreshed, again.
         if job.phase == Phase::Following {
@@ -87,7 +92,7 @@ impl State {
         };
         let (round, stream, reverse) = (cutover.round, cutover.stream, cutover.reverse.take());
         let next = match (cutover.step, cutover.stopped_at) {
-            (Step::Checking, _) => Step::Undone,
+            (Step::Checking | Step::Defining, _) => Step::Undone,
             (_, Some(_)) => Step::Undoing,
             _ => Step::Disarming,
         };
@@ -107,20 +112,31 @@ impl State {
         }
         // Whoever sealed the new side has the fence of following, and perhaps nobody knows of it: only a new
         // task can follow there.
-        if next == Step::Undoing {
+        if next == Step::Undoing || acts_at_target {
             self.end_following(stream);
         }
-        let is_own = stream == id;
-        let stream = self.jobs.get_mut(&stream).expect("a round has a stream");
-        if !is_own {
-            stream.drop_steps();
+        let fed = self.jobs.get_mut(&stream).expect("a round has a stream");
+        if stream != id {
+            fed.drop_steps();
         }
+        if acts_at_target {
+            fed.waits = true;
+        } else {
+            self.follow_on(stream);
+        }
+        self.step_cutover(id);
+    }
+
+    /// The stream of a round that is given up goes on as before it.
+    pub(super) fn follow_on(&mut self, stream: JobId) {
+        let Some(stream) = self.jobs.get_mut(&stream) else {
+            return;
+        };
         (stream.waits, stream.closely) = (false, false);
         let follows = stream.phase == Phase::Following && stream.ending.is_none();
         if follows && !stream.has_open_follow() {
             stream.add_follow(FollowTo::Open);
         }
-        self.step_cutover(id);
     }
 
     /// Whether a failure that would stop a job is the business of its round: before the commit point the
@@ -161,6 +177,15 @@ impl Job {
         open.any(|no| matches!(self.tasks[no.0 as usize].kind, TaskKind::Follow { .. }))
     }
 
+    /// Triggers or events of the source may be at the target, by this round.
+    fn has_made_what_acts(&self) -> bool {
+        let is_begun = |task: &Task| task.kind == TaskKind::Objects && task.epoch > Epoch(0);
+        let acts = |plan: &Plan| definitions::acting(plan).next().is_some();
+        self.phase == Phase::Following
+            && self.plan.as_deref().is_some_and(acts)
+            && self.live_tasks().any(is_begun)
+    }
+
     fn drop_objects(&mut self) {
         for task in &mut self.tasks {
             if task.kind == TaskKind::Objects && task.stage == TaskStage::Done {
@@ -180,23 +205,41 @@ impl Job {
         }
     }
 
+    pub(super) fn add_releasing(&mut self) {
+        self.add_hook(HookKind::Release, self.authority);
+        let mut once_more = self.left_at_work();
+        // Whoever stops writers at the old side late does no harm.
+        once_more.retain(|(act, _)| matches!(act, Act::Hook { .. }));
+        if let Some(cutover) = self.cutover.as_deref_mut() {
+            cutover.once_more = once_more;
+        }
+    }
+
     /// After a first cutover that came to nothing neither side is guarded; later both stay so.
     pub(super) fn add_disarming(&mut self) {
         if self.phase == Phase::Following {
             self.add_move(Act::Disarm { side: Side::Source });
             self.add_move(Act::Disarm { side: Side::Target });
         }
+        self.add_once_more();
+    }
+
+    /// False if the round has left nothing for its end.
+    pub(super) fn add_once_more(&mut self) -> bool {
         let round = self.cutover.as_deref_mut();
         let once_more = round.map(|cutover| std::mem::take(&mut cutover.once_more));
+        let before = self.tasks.len();
         for (act, not_before) in once_more.unwrap_or_default() {
             let no = TaskNo(self.tasks.len() as u32);
             self.add_move(act);
             self.restage_task(no, TaskStage::Waiting { not_before });
         }
+        self.tasks.len() > before
     }
 
     /// A worker that is lost leaves a program of the user's behind, which may stop writers, or hold clients, when
-    /// they were let go on. What undoes that is done once more when the program's time is over.
+    /// they were let go on, or lead them over in the next round. When the program's time is over they are let go on once
+    /// more, and no round begins before.
     fn left_at_work(&self) -> Vec<(Act, Millis)> {
         let (round, authority) = (self.cutover.as_deref(), self.authority);
         let mut once_more = Vec::new();
@@ -215,11 +258,11 @@ impl Job {
                     (HookKind::Close, Act::Open { side: authority })
                 }
                 Act::Hook {
-                    hook: HookKind::Hold,
+                    hook: lost @ (HookKind::Hold | HookKind::Switch),
                     ..
                 } => {
                     let hook = HookKind::Release;
-                    (HookKind::Hold, Act::Hook { hook, authority })
+                    (*lost, Act::Hook { hook, authority })
                 }
                 _ => continue,
             };

@@ -22,22 +22,42 @@ impl World {
         format!("{:?}", cutover.and_then(|cutover| cutover.failure.as_ref()))
     }
 
-    /// Whoever has a program of the user's stop writers dies, the round is given up, and only then the program is done.
-    /// Whether writers go on in the end.
-    pub fn close_late(&mut self) -> bool {
-        self.lead_to_target(Step::Closing);
-        let closes =
-            |kind: &TaskKind| matches!(kind, TaskKind::Cutover(step) if step.act == Act::Close);
+    /// The worker that is given this step next dies before it has said anything.
+    fn lose_who(&mut self, takes: impl Fn(&Act) -> bool) {
+        let takes = |kind: &TaskKind| matches!(kind, TaskKind::Cutover(step) if takes(&step.act));
         for _ in 0..100 {
             self.model.view.now = self.model.view.now.plus(TICK_MS);
             self.leader();
             self.tell();
-            if let Some(at) = self.work.iter().position(|work| closes(&work.kind)) {
+            if let Some(at) = self.work.iter().position(|work| takes(&work.kind)) {
                 let work = self.work.remove(at);
-                self.lose(work.worker);
-                break;
+                return self.lose(work.worker);
             }
         }
+        panic!("nobody took that step");
+    }
+
+    /// Whoever has a program of the user's hold clients dies, another goes on, and the program is done when they were
+    /// released. Where the round ends, and whether clients are held then.
+    pub fn hold_late(&mut self) -> (Option<Step>, bool) {
+        self.hold_clients();
+        self.lead_to_target(Step::Holding);
+        self.lose_who(|act| matches!(act, Act::Hook { .. }));
+        self.lead_to_target(Step::Releasing);
+        while self.held {
+            self.tick();
+        }
+        self.held = true;
+        self.until_over();
+        let cutover = { self.model.state.job(JOB) }.and_then(|job| job.cutover.as_deref());
+        (cutover.map(|cutover| cutover.step), self.held)
+    }
+
+    /// Whoever has a program of the user's stop writers dies, the round is given up, and only then the program is done.
+    /// Whether writers go on in the end.
+    pub fn close_late(&mut self) -> bool {
+        self.lead_to_target(Step::Closing);
+        self.lose_who(|act| *act == Act::Close);
         let aborted = self.model.apply(Command::AbortCutover {
             job: JOB,
             round: None,

@@ -218,6 +218,42 @@ async fn alter(
     }
 }
 
+/// The plans of those among the source's `tables` that have got an index or a foreign key, and whose rows are read as
+/// before.
+pub fn with_new_keys(
+    ctx: &TaskContext,
+    set: &Set<'_>,
+    tables: &[TableSchema],
+) -> BTreeMap<TableNo, TablePlan> {
+    let has_more = |before: &TableSchema, now: &TableSchema| {
+        { now.indexes.iter() }.any(|index| !before.indexes.contains(index)) || {
+            now.foreign_keys.iter()
+        }
+        .any(|key| !before.foreign_keys.contains(key))
+    };
+    let present: BTreeMap<String, &TableSchema> = { tables.iter() }
+        .map(|table| (table.full_name(), table))
+        .collect();
+    let keyed = |(no, before): (TableNo, TablePlan)| {
+        let present = present.get(&before.source.full_name())?;
+        if set.mark().apart.aside.contains_key(&no) || !has_more(&before.source, present) {
+            return None;
+        }
+        // One that can't be planned is named by whoever looks at the catalogue next.
+        let table = TablePlan {
+            split: before.split,
+            ..planned(ctx, set, present).ok()?
+        };
+        let is_keyed = has_more(&before.target, &table.target);
+        (is_keyed && reads_alike(&before.source, &table.source)).then_some((no, table))
+    };
+    (0u32..)
+        .map(TableNo)
+        .zip(set.plans())
+        .filter_map(keyed)
+        .collect()
+}
+
 /// The plan of a table as it is now, among the others.
 fn planned(
     ctx: &TaskContext,

@@ -6,20 +6,10 @@ use common::naming;
 use common::plan::TablePlan;
 use common::schema::TableSchema;
 
-use crate::connector::{Connector, Result, Role};
+use crate::connector::Result;
 use crate::unit::TaskContext;
 
-/// Those that the job's patterns choose and its plan hasn't.
-pub async fn newcomers(
-    ctx: &TaskContext,
-    source: &dyn Connector,
-    plans: &[TablePlan],
-) -> Result<BTreeSet<String>> {
-    let seen = source.inspect(Role::Source, &ctx.job.spec).await?;
-    among(ctx, seen.tables, plans)
-}
-
-/// The same among the source's tables.
+/// Those among the source's tables that the job's patterns choose and its plan hasn't.
 pub fn among(
     ctx: &TaskContext,
     tables: Vec<TableSchema>,

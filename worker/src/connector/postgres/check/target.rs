@@ -23,7 +23,8 @@ pub async fn run(ask: &mut Asker<'_>) -> Vec<Check> {
     checks.push(ask.settled("privileges", answer).await);
     let answer = existing(ask).await;
     checks.push(ask.settled("existing-tables", answer).await);
-    if ask.request.spec.large_objects {
+    // Those at a side that a cutover leads back to are the job's own.
+    if ask.request.spec.large_objects && ask.request.spec.reverse.is_none() {
         let answer = large_objects(ask).await;
         checks.push(ask.settled("large-objects", answer).await);
     }

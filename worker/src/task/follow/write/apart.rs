@@ -1,7 +1,7 @@
 //! Tables that aren't followed, those that came, and new copies that take the place of old ones: all of
 //! it stands in the mark.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use common::change::{Aside, Joining, Mark};
@@ -41,6 +41,15 @@ impl Set<'_> {
         } else {
             self.write_mark().await
         }
+    }
+
+    /// Tables that have got indexes or foreign keys. Their rows are applied as before.
+    pub async fn note_keys(&mut self, tables: BTreeMap<TableNo, TablePlan>) -> Result<()> {
+        if tables.is_empty() {
+            return Ok(());
+        }
+        self.next.altered.extend(tables);
+        self.write_mark().await
     }
 
     /// What the source is to deliver beyond the mark.

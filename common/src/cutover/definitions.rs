@@ -1,0 +1,62 @@
+//! What the target needs beside its rows before applications come: which of the source's definitions a first
+//! cutover makes, which it only tells of, and which it takes back when it is given up.
+
+use crate::check::{Check, End};
+use crate::code::{Code, Failure};
+use crate::job::JobSpec;
+use crate::plan::Plan;
+use crate::schema::SchemaObject;
+use crate::verify::{SchemaDifference, since};
+
+const NAME: &str = "definitions";
+
+/// Before a cutover: of what the source's catalogue has become since `plan` was made.
+pub fn foreseen(changed: &[SchemaDifference], plan: &Plan, spec: &JobSpec) -> Check {
+    let lost = since::lost(changed, plan, spec);
+    if !lost.is_empty() {
+        let failure = since::failure(&lost, spec, true);
+        let check = Check::failed(NAME, End::Both, failure.code, failure.what);
+        let check = check.means("applications would miss rows at the target");
+        return failure.fixes.into_iter().fold(check, Check::fix);
+    }
+    let is_made = |one: &SchemaDifference| is_made(one, plan, spec);
+    let (made, others): (Vec<_>, Vec<_>) = changed.iter().cloned().partition(is_made);
+    if others.is_empty() && !made.is_empty() {
+        let found = format!("{}: made before writes are stopped", since::listed(&made));
+        return Check::passed(NAME, End::Both, found);
+    }
+    left(&others)
+}
+
+/// Whether the first cutover of the job with this plan mends that by itself.
+pub fn is_made(one: &SchemaDifference, plan: &Plan, spec: &JobSpec) -> bool {
+    let keys = &plan.target.engine.facts().keys;
+    let can = one.kind == "index" || (one.kind == "foreign_key" && !keys.in_definition);
+    can && one.found.is_none() && plan.surveyed && !spec.has_rows()
+}
+
+/// Where a catalogue couldn't be read. The cutover reads both again, and needs them then.
+pub fn unknown(why: Failure) -> Check {
+    Check::warning(NAME, End::Both, why.code, why.what)
+        .means("what came to the source since the copy isn't known")
+}
+
+/// Of what the target has otherwise than the source, and nobody will make.
+pub fn left(changed: &[SchemaDifference]) -> Check {
+    if changed.is_empty() {
+        return Check::passed(
+            NAME,
+            End::Both,
+            "the target lacks nothing that came to the source",
+        );
+    }
+    Check::warning(NAME, End::Both, Code::SchemaDrift, since::listed(changed))
+        .means("it was changed after the job was planned, and isn't carried: make it so at the target by hand")
+}
+
+/// The plan's objects that write at the target by themselves, also while it is only followed into.
+pub fn acting(plan: &Plan) -> impl Iterator<Item = &SchemaObject> {
+    let fire = plan.target.engine.facts().objects.triggers_see_applied;
+    let acts = move |one: &&SchemaObject| one.kind == "event" || (fire && one.kind == "trigger");
+    plan.objects.iter().filter(acts)
+}

@@ -1,0 +1,96 @@
+//! What came to a source while it was followed, and no log tells of: keys, a view, a table that was dropped, large
+//! objects. With more tables than are compared while writes stand.
+
+use super::pairs::{FIRST, GIVEN_UP, Pair};
+use super::scene::Scene;
+use crate::faults::hands::{Holder, texts};
+use crate::faults::pool::Engine;
+use crate::harness::postgres::bin;
+use crate::harness::process::Dir;
+
+/// Writes a large object at the side that has the authority, in its last moment.
+fn hold_hook() -> String {
+    let psql = bin().join("psql").display().to_string();
+    let sql = "SELECT lo_from_bytea(9000 + $STERNA_ROUND, 'last')";
+    let shell = format!("{psql} -X \"$STERNA_URL\" -c \"{sql}\"");
+    let hold = format!("{{ exec = [\"sh\", \"-c\", {shell:?}], timeout = \"120s\" }}");
+    format!("hold = {hold}\nrelease = {{ exec = [\"true\"] }}\n")
+}
+
+/// Nothing is compared yet, and a transaction writes at the target: one refusal names both.
+async fn refused_for_all(scene: &Scene, pair: &Pair) {
+    let mut stranger = Holder::of(&pair.target).await;
+    for sql in ["BEGIN", "INSERT INTO t1 VALUES (1, 1)"] {
+        stranger.run(sql).await.expect("there is no gate yet");
+    }
+    let refused = scene.ask(&["cutover", "--yes"]).await;
+    stranger.let_go().await;
+    assert_eq!(refused.code, GIVEN_UP, "{refused}");
+    for named in ["never compared", "other-writers"] {
+        assert!(refused.stderr.contains(named), "{named}: {refused}");
+    }
+}
+
+async fn late() {
+    let dir = Dir::new();
+    let engines = [Engine::PostgresPrepared; 2];
+    let pair = Pair::new(engines, &dir).await.expect("never off");
+    let (source, target) = (&pair.source, &pair.target);
+    let more = (0..8).map(|no| format!("CREATE TABLE t{no} (id serial PRIMARY KEY, n int)"));
+    source.exec(&more.collect::<Vec<_>>()).await;
+    let (urls, options) = (
+        (&*source.url, &*target.url),
+        ["--drift", "apply", "--large-objects"],
+    );
+    let scene = Scene::follow_by(dir, urls, &hold_hook(), &[], &options).await;
+    refused_for_all(&scene, &pair).await;
+    let came = [
+        "DROP TABLE t0",
+        "ALTER TABLE t1 ADD CONSTRAINT one_each UNIQUE (n)",
+        "ALTER TABLE t2 ADD CONSTRAINT of_t1 FOREIGN KEY (n) REFERENCES t1 (n)",
+        "CREATE VIEW recent AS SELECT * FROM bill",
+        "SELECT setval('t7_id_seq', 70)",
+    ];
+    source.exec(&came).await;
+    let is_known = |status: &serde_json::Value| status["notes"].to_string().contains("t0");
+    scene.until("the table to be missed", is_known).await;
+    let last = pair.work(source, FIRST).await;
+    // The keys are missed, and that is in no cutover's way.
+    let compared = scene.ask(&["verify"]).await;
+    assert!(
+        compared.stdout.contains("schema: 2 differences"),
+        "{compared}"
+    );
+    let looked = scene.ask(&["cutover", "--dry-run"]).await;
+    looked.expect_ok();
+    let told = looked
+        .stdout
+        .lines()
+        .find(|line| line.contains("definitions"));
+    let told = told.is_some_and(|line| line.starts_with("WARN") && line.contains("recent"));
+    assert!(told, "{looked}");
+    scene.lead("cutover").await;
+    let keys = "SELECT conname::text FROM pg_constraint WHERE conname IN ('one_each', 'of_t1') AND convalidated";
+    assert_eq!(texts(target, keys).await.len(), 2);
+    assert_eq!(
+        texts(target, "SELECT nextval('t7_id_seq')::text").await,
+        ["71"]
+    );
+    let last = pair.work(target, last).await;
+    // By the same comparison.
+    scene.lead("reverse").await;
+    pair.work(source, last).await;
+    let blobs =
+        "SELECT oid || encode(lo_get(oid), 'escape') FROM pg_largeobject_metadata ORDER BY oid";
+    for side in [source, target] {
+        assert_eq!(texts(side, blobs).await, ["9001last", "9002last"]);
+    }
+    let dir = scene.complete().await;
+    pair.end().await;
+    drop(dir);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_no_log_tells_of_is_there_before_the_applications_or_is_named() {
+    Box::pin(late()).await;
+}

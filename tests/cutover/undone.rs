@@ -1,0 +1,88 @@
+//! Cutovers that are given up when writers stand: without the target, and with the source's triggers made there.
+
+use serde_json::Value;
+
+use super::pairs::{FIRST, Pair};
+use super::scene::Scene;
+use crate::faults::hands::{Holder, texts};
+use crate::faults::pool::Engine;
+use crate::harness::hold::Hold;
+use crate::harness::process::{Dir, read};
+use crate::harness::wait::{secs, until};
+
+/// Where a worker stands last before the commit point.
+const LAST: &str = "cutover-settled";
+
+async fn until_last_step(scene: &Scene) {
+    scene.ask(&["cutover", "--yes"]).await.expect_ok();
+    let settles = |status: &Value| status["cutover"]["step"] == "settling";
+    scene.until("everything to be carried over", settles).await;
+}
+
+async fn without_target() {
+    let dir = Dir::new();
+    let engines = [Engine::PostgresPrepared; 2];
+    let mut pair = Pair::new(engines, &dir).await.expect("never off");
+    let (calls, hold) = (dir.file("calls"), Hold::new());
+    let hook = format!("{{ exec = [\"sh\", \"-c\", \"echo $STERNA_HOOK >> {calls}\"] }}");
+    let hooks = format!("hold = {hook}\nrelease = {hook}\n");
+    let held = [("STERNA_FAULT", hold.at(LAST))];
+    let scene = Scene::follow(dir, &pair.source.url, &pair.target.url, &hooks, &held).await;
+    until_last_step(&scene).await;
+    pair.target_server().kill();
+    let meanwhile = async {
+        until("clients to be released", secs(60), || async {
+            read(calls.as_ref()).contains("release").then_some(())
+        })
+        .await;
+        let last = pair.work(&pair.source, FIRST).await;
+        pair.target_server().run().await;
+        last
+    };
+    let abort = ["cutover", "abort"];
+    let (aborted, last) = tokio::join!(scene.ask(&abort), Box::pin(meanwhile));
+    aborted.expect_ok();
+    hold.let_go();
+    pair.work(&pair.source, last).await;
+    pair.until_same().await;
+    let dir = scene.complete().await;
+    pair.end().await;
+    drop(dir);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn writers_go_on_at_the_source_while_the_target_is_gone() {
+    Box::pin(without_target()).await;
+}
+
+async fn with_triggers() {
+    let dir = Dir::new();
+    let pair = Pair::new([Engine::Mariadb; 2], &dir).await;
+    let pair = pair.expect("never off");
+    let (source, target) = (&pair.source, &pair.target);
+    let trigger = "CREATE TRIGGER more BEFORE INSERT ON word FOR EACH ROW SET NEW.n = NEW.n + 10";
+    source.exec(&[trigger]).await;
+    let hold = Hold::new();
+    let held = [("STERNA_FAULT", hold.at(LAST))];
+    let scene = Scene::follow(dir, &source.url, &target.url, "reverse = false\n", &held).await;
+    until_last_step(&scene).await;
+    scene.ask(&["cutover", "abort"]).await.expect_ok();
+    hold.let_go();
+    pair.work(source, FIRST).await;
+    pair.until_same().await;
+    scene.lead("cutover").await;
+    let mut session = Holder::of(target).await;
+    let written = session.run("INSERT INTO word VALUES ('last', 1)").await;
+    written.expect("it is the authority");
+    session.let_go().await;
+    let last = "SELECT CAST(n AS char) FROM word WHERE word = 'last'";
+    assert_eq!(texts(target, last).await, ["11"]);
+    let dir = scene.complete().await;
+    pair.end().await;
+    drop(dir);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_source_s_triggers_act_at_the_target_only_when_it_has_the_authority() {
+    Box::pin(with_triggers()).await;
+}
