@@ -46,6 +46,10 @@ const WHOLE: &[Fault] = &[
     Fault::CutoverReleased,
 ];
 
+/// What hooks do.
+const FAILS: &str = "exit 1";
+const HANGS: &str = "sleep 600";
+
 /// What befalls a round at each of these steps; from round to round it is the next blow's turn.
 fn plan(steps: impl IntoIterator<Item = Fault>, round: usize, blows: &[Blow]) -> Vec<Planned> {
     let steps = steps.into_iter().enumerate();
@@ -117,13 +121,14 @@ async fn cut_over(engine: Engine, whole: bool) {
     };
     for turn in 0..rounds {
         let given_up = GIVEN_UP.iter().copied().take(if turn == 0 { 3 } else { 2 });
-        scene.hook("hold", "exit 1");
+        scene.hook("hold", if turn == 1 { HANGS } else { FAILS });
         let given_up = plan(given_up, turn, &blows);
         Box::pin(round(&mut scene, "cutover", given_up, true)).await;
         // Each hook works when it is called once more.
-        scene.hook_once("hold", "exit 75");
-        scene.hook_once("switch", "exit 1");
-        scene.hook_once("release", "sleep 600");
+        let once = [["exit 75", FAILS, HANGS], [HANGS, HANGS, FAILS]][turn % 2];
+        for (hook, does) in ["hold", "switch", "release"].into_iter().zip(once) {
+            scene.hook_once(hook, does);
+        }
         let there = plan(some(0), turn, &blows);
         Box::pin(round(&mut scene, "cutover", there, false)).await;
         let back = plan(some(1), turn + blows.len() / 2, &blows);

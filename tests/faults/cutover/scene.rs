@@ -1,5 +1,5 @@
 //! The job that is cut over: two small databases, each on a server of its own, three coordinators, a worker
-//! that stands at each step for a moment, and the blows that meet it there.
+//! that stands at each step until it is seen there, and the blows that meet it there.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,12 +14,10 @@ use crate::follow::ends;
 use crate::harness::asks::Question;
 use crate::harness::cluster::Cluster;
 use crate::harness::lab::{Database, Kind};
-use crate::harness::process::Running;
+use crate::harness::process::{Dir, Running};
 use crate::harness::wait::{pause, secs, until};
 
 const JOB: &str = "shop";
-/// Whoever reaches a point waits there until it is seen; it is stopped then.
-const STALL_MS: u64 = 1_000;
 const LOOK: Duration = Duration::from_millis(20);
 /// Sixteen blows, after some of which a server takes its time to come back.
 const ROUND: Duration = Duration::from_secs(900);
@@ -72,10 +70,10 @@ pub struct Planned {
 
 impl Planned {
     /// As STERNA_FAULT takes it.
-    fn armed(&self) -> String {
+    fn armed(&self, dir: &Dir) -> String {
         match self.blow {
             Blow::AnswerLost if !self.is_leaders() => format!("{}=lose-answer", self.point),
-            _ => format!("{}=stall:{STALL_MS}", self.point),
+            _ => format!("{}=hold:{}", self.point, hold(dir, self.point)),
         }
     }
 
@@ -85,6 +83,11 @@ impl Planned {
             Fault::CutoverBeforeSwitch | Fault::CutoverAfterSwitch
         )
     }
+}
+
+/// Whoever reaches the point waits there as long as this file is there.
+fn hold(dir: &Dir, point: Fault) -> String {
+    dir.file(&format!("hold-{point}"))
 }
 
 /// See the module. Source and target are at 0 and 1 of everything.
@@ -139,7 +142,8 @@ impl Scene {
         cluster.coordinator_args = ["--lease-ms", "2000"].map(str::to_owned).to_vec();
         // In every round, whoever leads then.
         let points = [Fault::CutoverBeforeSwitch, Fault::CutoverAfterSwitch];
-        let passes = (1..=40).flat_map(|n| points.map(|at| format!("{at}=stall:{STALL_MS}@{n}")));
+        let pass = |at: Fault, n: u32| format!("{at}=hold:{}@{n}", hold(&cluster.dir, at));
+        let passes = (1..=40).flat_map(|n| points.map(|at| pass(at, n)));
         let passes = passes.collect::<Vec<_>>().join(",");
         cluster.set_coordinator_env(&[("STERNA_FAULT", &passes)]);
         cluster.begin().await;
@@ -190,7 +194,8 @@ impl Scene {
 
     /// Stands at each point that is still to come.
     fn start_worker(&mut self, name: &str) {
-        let armed: Vec<String> = self.pending.iter().map(Planned::armed).collect();
+        let dir = &self.cluster.dir;
+        let armed: Vec<String> = self.pending.iter().map(|one| one.armed(dir)).collect();
         let armed = armed.join(",");
         self.cluster.workers.retain(|worker| worker.name != name);
         let env = [
@@ -203,6 +208,9 @@ impl Scene {
     /// `cutover` or `reverse` until it is over, with all that befalls it.
     pub async fn led(&mut self, verb: &str, plan: Vec<Planned>) -> Value {
         let before = self.cluster.status(JOB).await["cutover"]["round"].as_u64();
+        for planned in &plan {
+            std::fs::write(hold(&self.cluster.dir, planned.point), "").expect("written");
+        }
         self.pending = plan;
         for worker in &mut self.cluster.workers {
             worker.kill().await;
@@ -282,10 +290,14 @@ impl Scene {
 
     /// `who` stands still at the point until it has happened.
     async fn strike(&mut self, planned: Planned, who: &str) {
-        if planned.blow == Blow::AnswerLost && !planned.is_leaders() {
+        let stands = planned.blow != Blow::AnswerLost || planned.is_leaders();
+        if stands {
+            self.process(who).signal("STOP");
+        }
+        std::fs::remove_file(hold(&self.cluster.dir, planned.point)).expect("it is there");
+        if !stands {
             return;
         }
-        self.process(who).signal("STOP");
         match planned.blow {
             Blow::SourceKilled | Blow::TargetKilled => {
                 let at = usize::from(planned.blow == Blow::TargetKilled);
@@ -373,19 +385,23 @@ impl Scene {
             let before = self.lost().await;
             self.start_worker(&other);
             until("the frozen worker to be lost", secs(60), || async {
-                (self.lost().await > before).then_some(())
+                self.lost()
+                    .await
+                    .filter(|last| Some(last) != before.as_ref())
             })
             .await;
         }
         self.process(who).signal("CONT");
     }
 
-    /// How many workers were given up.
-    async fn lost(&self) -> usize {
+    /// The event by which the last worker was given up; old ones are forgotten.
+    async fn lost(&self) -> Option<String> {
         let told = { &self.cluster }.sterna(&["events", "-o", "json"]);
         let told = told.run().await.stdout;
-        let lines = told.lines().filter(|line| line.contains("\"worker_lost\""));
-        lines.count()
+        let mut lines = told.lines();
+        lines
+            .rfind(|line| line.contains("\"worker_lost\""))
+            .map(str::to_owned)
     }
 
     /// Each row that was committed is at both sides, once; then applications go on.
