@@ -17,6 +17,7 @@ mod cli;
 mod clone;
 mod cluster;
 mod coercion;
+mod compat;
 mod cutover;
 mod faults;
 mod follow;

@@ -53,6 +53,15 @@ impl Sterna {
         Sterna::of(command, dir, args)
     }
 
+    /// A shell script, to which `$BINARY` is `sterna`, with mounts, a network and processes of its own: what it
+    /// has started ends with it.
+    pub fn unshared(dir: &Path, script: &str) -> Sterna {
+        let mut command = Command::new("env");
+        command.arg(concat!("BINARY=", env!("CARGO_BIN_EXE_sterna")));
+        command.args(["unshare", "--mount", "--net", "--pid", "--kill-child"]);
+        Sterna::of(command, dir, &["sh", "-euc", script])
+    }
+
     fn of(mut command: Command, dir: &Path, args: &[&str]) -> Sterna {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let verb = args.first().copied().unwrap_or("sterna");
