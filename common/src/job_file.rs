@@ -9,7 +9,6 @@ mod told;
 
 use std::collections::BTreeMap;
 
-pub use self::text::parse_bytes;
 pub use self::throttle::{read_throttle, unknown_keys};
 pub use self::told::{differences, flat, merge, remove, tree};
 use crate::engine::theirs;
@@ -19,6 +18,7 @@ use crate::job::{
 };
 use crate::nearest::nearest;
 use crate::rules::SecretRef;
+use crate::size::parse_bytes;
 
 /// The version of the format described here.
 pub const VERSION: i64 = 1;

@@ -56,6 +56,7 @@ pub mod rules;
 pub mod schedule;
 pub mod schema;
 pub mod shape;
+pub mod size;
 pub mod state;
 pub mod status;
 pub mod task;

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 mod cutover;
 mod event;
-mod following;
+pub(crate) mod following;
 mod held_up;
 mod proof;
 mod proving;

@@ -72,7 +72,7 @@ pub struct JobArgs {
     pub set_replica_identity: bool,
     /// Size of a partition, the unit of commit and of retry [default: 64MiB]
     #[arg(long, value_name = "SIZE")]
-    #[arg(value_parser = common::job_file::parse_bytes)]
+    #[arg(value_parser = common::size::parse_bytes)]
     pub partition_size: Option<u64>,
     /// Most work at the source at once, a connection each [default: as many as there are slots]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(2..))]

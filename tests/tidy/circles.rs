@@ -1,29 +1,75 @@
-//! No file of `common` leads back to itself by what it imports, and no folder of the connectors: whoever reads
-//! one can stop there. What a file is made of (`x/y.rs` of `x.rs`) belongs to it.
+//! No file of `common` or of the connectors leads back to itself by what it imports, and no folder of the connectors:
+//! whoever reads one can stop there. What a file is made of (`x/y.rs` of `x.rs`) belongs to it, so the two may use
+//! each other: one search goes from parts to their whole only, another from a whole to its parts.
+//!
+//! A name that a module only hands on counts for it and for the file that has it. Methods and `use x::*` aren't seen.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::{code_lines, none, sources};
+use crate::{code_lines, names, none, sources};
 
+/// Code, by the path of its module.
+type Files = BTreeMap<String, String>;
 /// What each module names, by their paths.
 type Imports = BTreeMap<String, BTreeSet<String>>;
 
+/// Imports that still close a circle. The list only gets shorter.
+const LEFT: [(&str, &str); 4] = [
+    (
+        "connector::postgres::session",
+        "connector::postgres::copyin",
+    ),
+    ("state::cutover", "state::event"),
+    ("state::cutover", "state::job"),
+    ("connector::postgres::copyin", "connector::postgres::writer"),
+];
+
 #[test]
 fn nobody_imports_in_a_circle() {
-    let mut found = circle(imports("common/src/", |module| module.to_owned()));
-    // An engine's files are one.
-    found.extend(circle(imports("worker/src/", |module| {
-        let folder: Vec<&str> = module.split("::").take(2).collect();
-        match folder[0] {
-            "connector" => folder.join("::"),
-            _ => String::new(),
+    let mut worker = imports(&files("worker/src/"));
+    worker.retain(|name, _| is_part(name, "connector"));
+    let mut found = circle(folders(&worker));
+    for mut imports in [imports(&files("common/src/")), worker] {
+        for (one, other) in LEFT {
+            if imports.get_mut(one).is_some_and(|all| !all.remove(other)) {
+                found.push(format!("{one} imports {other} no more: strike it off LEFT"));
+            }
         }
-    })));
+        found.extend(circles(&imports));
+    }
     none(&found);
 }
 
-/// `group` says what a module is part of; empty = nothing that is looked at.
-fn imports(root: &str, group: impl Fn(&str) -> String) -> Imports {
+fn is_part(part: &str, whole: &str) -> bool {
+    part.strip_prefix(whole)
+        .is_some_and(|rest| rest.starts_with("::"))
+}
+
+fn circles(imports: &Imports) -> BTreeSet<String> {
+    let (mut up, mut down) = (imports.clone(), imports.clone());
+    for (name, others) in &mut up {
+        others.retain(|other| !is_part(other, name));
+    }
+    for (name, others) in &mut down {
+        others.retain(|other| !is_part(name, other));
+    }
+    circle(up).into_iter().chain(circle(down)).collect()
+}
+
+/// The same with an engine's files as one.
+fn folders(imports: &Imports) -> Imports {
+    let folder = |module: &str| module.split("::").take(2).collect::<Vec<_>>().join("::");
+    let mut found = Imports::new();
+    for (name, others) in imports {
+        let of = folder(name);
+        let others = others.iter().map(|other| folder(other));
+        let others = others.filter(|other| *other != of);
+        found.entry(of.clone()).or_default().extend(others);
+    }
+    found
+}
+
+fn files(root: &str) -> Files {
     let module = |path: &str| {
         let file = path.strip_prefix(root)?.strip_suffix(".rs")?;
         let is_test = file.contains("tests") || file.ends_with("_test");
@@ -31,24 +77,72 @@ fn imports(root: &str, group: impl Fn(&str) -> String) -> Imports {
         (!is_test && name != "lib").then(|| name.replace('/', "::"))
     };
     let files = sources().into_iter();
-    let files = files.filter_map(|(path, text)| Some((module(&path)?, text)));
-    let files: BTreeMap<String, String> = files.collect();
-    let mut found = Imports::new();
-    for (name, text) in &files {
-        let of = group(name);
-        let own = text.split("#[cfg(test)]\nmod tests {").next();
-        let code: Vec<String> = code_lines(own.unwrap_or_default())
-            .map(|(_, line)| line)
-            .collect();
-        let named = paths(&code.join("\n")).into_iter();
-        let named = named.filter_map(|path| resolved(name, &path, &files));
-        let named = named.map(|module| group(&module));
-        let part = format!("{of}::");
-        let others =
-            named.filter(|other| !other.is_empty() && *other != of && !other.starts_with(&part));
-        if !of.is_empty() {
-            found.entry(of.clone()).or_default().extend(others);
+    let files = files.filter_map(|(path, text)| Some((module(&path)?, code(&text))));
+    files.collect()
+}
+
+/// Without its tests. To a module that is written out within a file, `super` is that file.
+fn code(text: &str) -> String {
+    let own = text.split("\nmod tests {").next().unwrap_or_default();
+    let (mut code, mut is_within) = (String::new(), false);
+    for (_, line) in code_lines(own) {
+        let opens = line.trim_start_matches("pub ").starts_with("mod ") && line.ends_with('{');
+        is_within = opens || (is_within && line != "}");
+        if is_within {
+            code += &line
+                .replace("super::", "self::")
+                .replace("::self::", "::super::");
+        } else {
+            code += &line;
         }
+        code.push('\n');
+    }
+    code
+}
+
+/// `mod x;` uses nothing, though a function of `x` may have its name.
+fn is_declared(statement: &str) -> bool {
+    statement.trim_start_matches("pub ").starts_with("mod ") && !statement.contains('{')
+}
+
+fn imports(files: &Files) -> Imports {
+    let places = |name: &str, code: &str| -> Vec<(String, String)> {
+        let paths = paths(code).into_iter();
+        paths
+            .filter_map(|path| resolved(name, &path, files))
+            .collect()
+    };
+    // Where a module has a word from; which words it uses itself.
+    let (mut origins, mut used) = (BTreeMap::new(), Vec::new());
+    for (name, code) in files {
+        let statements = || code.split_inclusive(';').map(str::trim_start);
+        let is_handed_on = |statement: &&str| statement.starts_with("pub use ");
+        let is_own = |one: &&str| !is_handed_on(one) && !is_declared(one);
+        let own: Vec<&str> = statements().filter(is_own).collect();
+        let own = own.join("\n");
+        used.extend(places(name, &own).into_iter().map(|place| (name, place)));
+        for statement in statements().filter(|one| is_handed_on(one) || one.starts_with("use ")) {
+            for (module, word) in places(name, statement) {
+                if is_handed_on(&statement) && names(&own, &word) {
+                    used.push((name, (module.clone(), word.clone())));
+                }
+                if !word.is_empty() && word != "self" {
+                    origins.insert((name.clone(), word), module);
+                }
+            }
+        }
+    }
+    let mut found = Imports::new();
+    for (name, (mut module, word)) in used {
+        let others = found.entry(name.clone()).or_default();
+        others.insert(module.clone());
+        while let Some(origin) = origins.get(&(module.clone(), word.clone()))
+            && *origin != module
+        {
+            module.clone_from(origin);
+            others.insert(module.clone());
+        }
+        others.remove(name);
     }
     found
 }
@@ -58,6 +152,7 @@ fn paths(code: &str) -> Vec<String> {
     let is_path = |c: char| c.is_alphanumeric() || c == '_' || c == ':';
     let mut found: Vec<String> = code
         .split(|c: char| !is_path(c))
+        .filter(|path| path.contains("::") && !path.ends_with("::"))
         .map(str::to_owned)
         .collect();
     for statement in code.split(';') {
@@ -67,29 +162,32 @@ fn paths(code: &str) -> Vec<String> {
         };
         let names = inner
             .split(',')
-            .map(|name| name.trim_matches(|c: char| !is_path(c)));
+            .map(|name| name.trim_matches(|c: char| !is_path(c)))
+            .filter(|name| !name.is_empty());
         found.extend(names.map(|name| format!("{place}{name}")));
     }
     found
 }
 
-/// The module that a path in `from` leads into.
-fn resolved(from: &str, path: &str, files: &BTreeMap<String, String>) -> Option<String> {
+/// The module that a path in `from` leads into, and the word that it takes there; empty = the module itself.
+fn resolved(from: &str, path: &str, files: &Files) -> Option<(String, String)> {
     let mut parts = path.split("::").peekable();
-    let mut place: Vec<&str> = match parts.peek() {
-        Some(&"crate") => Vec::new(),
-        Some(&"super") => from.split("::").collect(),
+    let mut place: Vec<&str> = match *parts.peek()? {
+        "crate" => Vec::new(),
+        "super" | "self" => from.split("::").collect(),
+        part if files.contains_key(&format!("{from}::{part}")) => from.split("::").collect(),
         _ => return None,
     };
-    parts.next_if_eq(&"crate");
+    parts.next_if(|first| ["crate", "self"].contains(first));
     while parts.next_if_eq(&"super").is_some() {
         place.pop();
     }
     place.extend(parts);
-    while !place.is_empty() && !files.contains_key(&place.join("::")) {
-        place.pop();
+    let mut word = "";
+    while !files.contains_key(&place.join("::")) {
+        word = place.pop()?;
     }
-    (!place.is_empty()).then(|| place.join("::"))
+    Some((place.join("::"), word.to_owned()))
 }
 
 /// What is left once those are gone that import nobody, or that nobody imports.
@@ -117,7 +215,7 @@ fn circle(mut imports: Imports) -> Vec<String> {
 fn the_reader_of_imports_can_see() {
     let files = ["a", "a::b", "c"].map(|name| (name.to_owned(), String::new()));
     let files = BTreeMap::from(files);
-    let leads = |path: &str| resolved("a::b", path, &files);
+    let leads = |path: &str| resolved("a::b", path, &files).map(|(module, _)| module);
     assert_eq!(leads("crate::c::X").as_deref(), Some("c"));
     assert_eq!(leads("super::X").as_deref(), Some("a"));
     assert_eq!(leads("super::super::c").as_deref(), Some("c"));
@@ -129,4 +227,28 @@ fn the_reader_of_imports_can_see() {
     let import = |one: &str, other: &str| (one.to_owned(), BTreeSet::from([other.to_owned()]));
     let round = [import("a", "b"), import("b", "c"), import("c", "b")];
     assert_eq!(circle(Imports::from(round)).len(), 2);
+}
+
+#[test]
+fn a_circle_is_seen_through_parts_and_names_that_are_handed_on() {
+    let count = |whole: &str, part: &str, other: &str| {
+        let files = [("a", whole), ("a::b", part), ("c", other)];
+        let files = files.map(|(name, text)| (name.to_owned(), code(text)));
+        circles(&imports(&Files::from(files))).len()
+    };
+    let (hands_on, uses) = ("pub use self::b::B;", "pub use self::b::B;\nstruct A(B);");
+    assert_eq!(count(uses, "use super::A;", ""), 0);
+    assert_eq!(count(uses, "use crate::c::C;", "use crate::a::A;"), 3);
+    assert_eq!(count(hands_on, "use crate::c::C;", "use crate::a::A;"), 0);
+    assert_eq!(count(hands_on, "use crate::c::C;", "use crate::a::B;"), 2);
+    assert_eq!(
+        count(
+            "pub use self::b::B;\nuse crate::c::C;",
+            "",
+            "use crate::a::B;"
+        ),
+        2
+    );
+    let within = "mod old {\n    use super::B;\n}";
+    assert_eq!(count("use crate::c::C;", within, "use crate::a::b::B;"), 0);
 }

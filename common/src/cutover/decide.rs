@@ -4,7 +4,7 @@ use crate::code::{Code, Failure};
 use crate::id::{JobId, Millis};
 use crate::limits::{CUTOVER_NEAR_MS, CUTOVER_PREPARE_MS, CUTOVER_STEADY_MS};
 use crate::state::{Command, Cutover, Job, State, Step};
-use crate::status::follow_status;
+use crate::status::following::follow_status;
 use crate::view::ClusterView;
 
 /// Words that are due: writes may be stopped, the authority changes, a round is given up.

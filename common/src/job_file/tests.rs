@@ -133,15 +133,6 @@ fn every_problem_comes_at_once_with_its_line() {
 }
 
 #[test]
-fn sizes_have_units() {
-    assert_eq!(parse_bytes("64MiB"), Ok(64 << 20));
-    assert_eq!(parse_bytes("500 kB"), Ok(500_000));
-    for wrong in ["64", "MiB", "1.5GiB", "", "99999999999GiB", "1XB"] {
-        assert!(parse_bytes(wrong).is_err(), "{wrong}");
-    }
-}
-
-#[test]
 fn a_password_is_seen_even_in_a_broken_url() {
     for url in [
         "mysql://u:p@h/d",

@@ -1,4 +1,4 @@
-//! Small texts of a job file: sizes and times with their unit.
+//! Small texts of a job file: times with their unit.
 
 /// `500ms`, `30s`, `10m`, `24h`, `7d`, in milliseconds.
 pub fn parse_time(text: &str) -> Result<u64, String> {
@@ -11,27 +11,6 @@ pub fn parse_time(text: &str) -> Result<u64, String> {
         "m" | "min" => 60_000,
         "h" => 3_600_000,
         "d" => 86_400_000,
-        _ => return Err(wrong()),
-    };
-    let number: u64 = digits.parse().map_err(|_| wrong())?;
-    number.checked_mul(factor).ok_or_else(wrong)
-}
-
-/// `64MiB`, `500kB`, `1GiB`, `4096B`.
-pub fn parse_bytes(text: &str) -> Result<u64, String> {
-    let wrong = || format!("{text:?} is not a size, as in \"64MiB\"");
-    let split = text
-        .find(|c: char| !c.is_ascii_digit())
-        .ok_or_else(|| format!("{text:?} is a bare number, write the unit: \"{text}B\""))?;
-    let (digits, unit) = text.split_at(split);
-    let factor: u64 = match unit.trim() {
-        "B" => 1,
-        "kB" | "KB" => 1_000,
-        "MB" => 1_000_000,
-        "GB" => 1_000_000_000,
-        "KiB" => 1 << 10,
-        "MiB" => 1 << 20,
-        "GiB" => 1 << 30,
         _ => return Err(wrong()),
     };
     let number: u64 = digits.parse().map_err(|_| wrong())?;

@@ -7,8 +7,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::{End, Level, Rate, Replica};
+use crate::endpoint::Endpoint;
 use crate::id::JobId;
-use crate::job::Endpoint;
 use crate::schema::TableRef;
 
 /// Everything a worker is told.

@@ -15,7 +15,7 @@ use super::decode::{self, Wanted};
 use super::fold::rows;
 use super::layout::Layout;
 use super::shelf::{self, Link, State, Summary};
-use super::source::blocking;
+use super::sink::blocking;
 use crate::connector::{Error, Result, archived};
 
 /// Chains that an error names.

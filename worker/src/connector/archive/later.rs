@@ -18,7 +18,7 @@ use super::fold::{Hashes, rows};
 use super::gone::Gone;
 use super::kept::{Schema, Table};
 use super::layout::Layout;
-use super::source::{Sink, blocking};
+use super::sink::{Sink, blocking};
 use super::upshot::{Fate, Known, Making, Rows, Upshot};
 use crate::connector::Result;
 

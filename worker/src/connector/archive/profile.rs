@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use super::place::Variables;
+use super::client::Variables;
 
 /// Keys and values of a profile; what is indented below a key is `key.inner`.
 pub type Profile = BTreeMap<String, String>;

@@ -8,7 +8,7 @@ use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredential};
 use object_store::{ObjectStore, StaticCredentialProvider};
 use secrecy::ExposeSecret;
 
-use super::place::{Asked, Variables, client, retries, unusable};
+use super::client::{Asked, Variables, client, retries, unusable};
 use super::profile::{self, Profile};
 use crate::connector::{Error, Result};
 
@@ -161,7 +161,7 @@ fn denied(what: String) -> Error {
 mod tests {
     use secrecy::SecretString;
 
-    use super::super::place::Options;
+    use super::super::client::Options;
     use super::*;
 
     /// No role is ever asked for here.

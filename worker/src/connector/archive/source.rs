@@ -13,6 +13,7 @@ use super::bucket::Bucket;
 use super::decode::{self, Wanted};
 use super::later::{Later, Merging};
 use super::layout::Layout;
+use super::sink::{Sink, blocking};
 use crate::connector::spelling::Reshape;
 use crate::connector::{Error, Result, SourceReader};
 
@@ -51,12 +52,7 @@ impl Reader {
     /// Reads all files of each, one after another. `reshape` is done to every batch.
     pub fn start(backup: Bucket, files: Vec<Files>, reshape: Option<Reshape>) -> Reader {
         let (sender, batches) = mpsc::channel(BATCHES_WAITING);
-        let sink = Sink {
-            sender,
-            reshape,
-            refused: None,
-            is_heard: true,
-        };
+        let sink = Sink::new(sender, reshape);
         let task = tokio::spawn(read(backup, files, sink));
         Reader {
             batches,
@@ -80,52 +76,6 @@ impl SourceReader for Reader {
                     Err(Error::permanent(Code::Internal, what))
                 }
             },
-        }
-    }
-}
-
-/// Does it off the async threads.
-pub async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T> + Send + 'static,
-) -> Result<T> {
-    let done = tokio::task::spawn_blocking(work).await;
-    done.map_err(|error| Error::transient(Code::Internal, format!("decoding ended: {error}")))?
-}
-
-/// Where rows go. Not for async threads.
-pub struct Sink {
-    sender: mpsc::Sender<RowBatch>,
-    reshape: Option<Reshape>,
-    refused: Option<Error>,
-    is_heard: bool,
-}
-
-impl Sink {
-    /// Hands a batch on; false = no more is taken.
-    pub fn take(&mut self, batch: RowBatch) -> bool {
-        if batch.is_empty() {
-            return self.is_open();
-        }
-        let batch = match &mut self.reshape {
-            Some(reshape) => reshape(batch),
-            None => Ok(batch),
-        };
-        match batch {
-            Ok(batch) => self.is_heard = self.sender.blocking_send(batch).is_ok(),
-            Err(error) => self.refused = Some(error),
-        }
-        self.is_open()
-    }
-
-    fn is_open(&self) -> bool {
-        self.is_heard && self.refused.is_none()
-    }
-
-    /// Whether to go on.
-    fn checked(&mut self) -> Result<bool> {
-        match self.refused.take() {
-            Some(error) => Err(error),
-            None => Ok(self.is_heard),
         }
     }
 }

@@ -20,11 +20,11 @@ use common::value::RowBatch;
 
 pub use self::exchange::{beside, discard};
 use self::rows::Rows;
-use super::define::Target;
 use super::galera;
 use super::load::{Load, set_lax};
 use super::quote::table_name;
 use super::session::{Done, Host, Session};
+use super::target::Target;
 use super::writer;
 use crate::connector::recovery::applier::{Applier, Engine, Keys};
 use crate::connector::recovery::books::Books;

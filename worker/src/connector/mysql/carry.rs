@@ -8,13 +8,13 @@ use common::fault::Fault;
 use common::job::TargetMode;
 use common::schema::{ObjectStage, SchemaObject};
 
-use super::define::Target;
 use super::error::{Failed, LACKS_RIGHT, MISSING};
 use super::inspect::called;
 use super::objects::{self, definer};
 use super::own_name;
 use super::quote::{ident, text, unquoted};
 use super::session::{SQL_MODE, Session};
+use super::target::Target;
 use crate::connector::{DefineWork, Result, replaced};
 use crate::faults;
 

@@ -9,6 +9,9 @@ use super::own_name::filled;
 use super::quote::{database_of, ident, idents, table_name};
 use super::types::{Kind, kind};
 
+/// Without it a TIMESTAMP without a default changes itself with every UPDATE.
+pub const EXPLICIT_DEFAULTS: &str = "SET SESSION explicit_defaults_for_timestamp = 1";
+
 /// Options of a table whose own engine isn't InnoDB: of its own ones, only partitions mean the same.
 pub fn innodb_options(own: &str, collation: &str, comment: &str) -> String {
     let charset = collation.split('_').next().unwrap_or_default();

@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use common::code::Code;
 use common::fault::Fault;
 use common::job::TargetMode;
-use common::limits;
 use common::plan::TablePlan;
 use common::schema::{Column, ObjectStage, TableSchema};
 use common::task::TaskKind;
@@ -15,32 +14,12 @@ use common::task::TaskKind;
 use super::error::Failed;
 use super::quote::{database_of, ident, table_name, text};
 use super::session::{Duty, Host, Session};
+use super::target::Target;
 use super::{carry, columns, ddl, fence, inspect};
 use crate::connector::recovery::books::gone;
 use crate::connector::recovery::{self, turn};
-use crate::connector::{Current, DefineWork, Error, Occupied, Result, Role};
+use crate::connector::{DefineWork, Error, Occupied, Result, Role};
 use crate::faults;
-
-/// Where definitions are run.
-pub struct Target {
-    pub session: Session,
-    pub current: Current,
-    /// An earlier owner of this task was here.
-    pub again: bool,
-}
-
-impl Target {
-    /// Runs a statement that makes or destroys something, if the task is still this worker's.
-    pub async fn change(&mut self, sql: &str) -> std::result::Result<(), Failed> {
-        let ours = self.current.still_ours().await;
-        ours.map_err(|error| Failed { number: 0, error })?;
-        let deadline_ms = limits::DEFINE_DEADLINE_MS;
-        self.session.run_within(sql, deadline_ms).await.map(drop)
-    }
-}
-
-/// Without it a TIMESTAMP without a default changes itself with every UPDATE.
-pub const EXPLICIT_DEFAULTS: &str = "SET SESSION explicit_defaults_for_timestamp = 1";
 
 /// See [`crate::connector::Writable::define`].
 pub async fn run(host: &Host, work: DefineWork) -> Result<()> {
@@ -53,7 +32,7 @@ pub async fn run(host: &Host, work: DefineWork) -> Result<()> {
         again: false,
     };
     // `inspect` has told those who may not set it.
-    let _ = at.session.run(EXPLICIT_DEFAULTS).await;
+    let _ = at.session.run(ddl::EXPLICIT_DEFAULTS).await;
     let home = ddl::home(host.database.as_str(), &work.tables);
     match &work.kind {
         TaskKind::Create => create_all(&mut at, host, &work, home).await?,

@@ -17,6 +17,7 @@ use super::binlog::{facts, log, secure as securing};
 use super::error::NO_SUCH_TABLE;
 use super::quote::{ident, text};
 use super::session::{Duty, Host};
+use super::variables::grantee;
 use crate::connector::{
     ChangeStream, Error, Machine, Origin, Result, Role, SecureWork, StreamRequest,
 };
@@ -130,7 +131,7 @@ pub async fn confirm_gone(host: &Host, table: &TableRef) -> Result<()> {
                 "{name} isn't shown to the user any more: it may have been dropped, or be there"
             );
             let mut error = Error::permanent(Code::Privileges, what);
-            let user = facts::grantee(&mut session).await?;
+            let user = grantee(&mut session).await?;
             let grant = format!("GRANT SELECT ON {}.* TO {user}", ident(database));
             error.failure.fixes.push(grant);
             Err(error)

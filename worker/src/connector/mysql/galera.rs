@@ -10,39 +10,15 @@
 //! - A lock keeps off sessions of this member alone. Of rows that two have written the first to commit
 //!   wins, so the fence holds; the gate of a cutover, which writers only read, doesn't (measured).
 
-use super::binlog::facts::global;
 use super::error::Failed;
 use super::session::Session;
-
-/// Reads, updates and deletes wait until what the others had committed by then is here.
-pub const IN_TIME: &str = "SET SESSION wsrep_sync_wait = 3";
+use super::variables::global;
 
 /// Bytes of a long transaction that go to the others at a time.
 const PART: u32 = 64 << 20;
 
 /// A part of `wsrep_mode`.
 const KEYS: &str = "REQUIRED_PRIMARY_KEY";
-
-/// Whether a server of this version may be a member: MySQL's own versions are three numbers.
-pub fn may_be(version: &str) -> bool {
-    version.contains('-')
-}
-
-/// Whether the session's server is a member of a cluster; if it is, the session sees what the others did.
-pub async fn join(session: &mut Session) -> Result<bool, Failed> {
-    let asked = "SELECT @@wsrep_on, @@wsrep_provider";
-    let row = match session.row(asked).await {
-        // Other servers have no such variables.
-        Err(failed) if failed.number != 0 => return Ok(false),
-        row => row?.unwrap_or_default(),
-    };
-    let cell = |at: usize| row.get(at).and_then(Option::as_deref).unwrap_or_default();
-    let is_member = cell(0) == "1" && !["", "none"].contains(&cell(1));
-    if is_member {
-        session.run(IN_TIME).await?;
-    }
-    Ok(is_member)
-}
 
 /// Once in a session that loads.
 pub async fn settle(session: &mut Session) -> Result<(), Failed> {

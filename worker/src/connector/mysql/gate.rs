@@ -11,6 +11,7 @@ mod numbers;
 mod others;
 mod read_only;
 mod tables;
+mod writing;
 
 use std::time::Duration;
 
@@ -171,7 +172,7 @@ async fn patiently(host: &Host, work: &GuardWork, doing: &str, all: Vec<String>)
         }
         if Instant::now() >= deadline {
             let mut session = open(host, work).await?;
-            let who = findings::writers(&mut session, 0).await?;
+            let who = writing::writers(&mut session, 0).await?;
             return Err(work.in_the_way(doing, &who));
         }
         sleep(LOCK_PAUSE).await;
@@ -268,7 +269,7 @@ async fn move_to(session: &mut Session, host: &Host, work: &GuardWork, closed: u
             Ok(_) => break,
             Err(failed) if waited(&failed) && Instant::now() < deadline => sleep(GATE_PAUSE).await,
             Err(failed) if waited(&failed) => {
-                let who = findings::writers(session, 0).await?;
+                let who = writing::writers(session, 0).await?;
                 return Err(work.in_the_way("moving the gate", &who));
             }
             Err(failed) => return Err(failed.into()),

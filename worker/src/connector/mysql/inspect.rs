@@ -9,7 +9,6 @@ use common::job::JobSpec;
 use common::schema::{CanonicalType, Column, ColumnDefault, EndpointFacts, Engine, TableSchema};
 
 use super::columns::{columns, foreign_keys};
-use super::define::EXPLICIT_DEFAULTS;
 use super::fence::BESIDE;
 use super::quote::{ident, text};
 use super::session::{Duty, Host, Session};
@@ -97,7 +96,7 @@ async fn check_target(session: &mut Session, host: &Host, notes: &mut Vec<String
     }
     let explicit = "SELECT @@explicit_defaults_for_timestamp";
     if session.cell(explicit).await?.as_deref() == Some("0")
-        && session.run(EXPLICIT_DEFAULTS).await.is_err()
+        && session.run(ddl::EXPLICIT_DEFAULTS).await.is_err()
     {
         notes.push(
             "the target has explicit_defaults_for_timestamp off, and the user may not set it: there a \

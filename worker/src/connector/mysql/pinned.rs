@@ -29,10 +29,10 @@ use common::code::{Code, Failure};
 use common::schema::TableSchema;
 use tokio::time::sleep;
 
-use super::binlog::facts;
 use super::galera;
 use super::quote::{ident, text};
 use super::session::{Duty, Host, Session};
+use super::variables::grantee;
 use crate::connector::{Error, Result, Role};
 
 /// Snapshots tried without a lock.
@@ -81,7 +81,7 @@ pub async fn refused(
 async fn allows(session: &mut Session, database: &str, refused: u16) -> Result<Option<String>> {
     // ER_DBACCESS_DENIED_ERROR, ER_TABLEACCESS_DENIED_ERROR
     if matches!(refused, 1044 | 1142) {
-        let (database, grantee) = (ident(database), facts::grantee(session).await?);
+        let (database, grantee) = (ident(database), grantee(session).await?);
         let grant = format!("GRANT LOCK TABLES ON {database}.* TO {grantee}");
         return Ok(Some(grant));
     }

@@ -21,7 +21,7 @@ use mysql_common::proto::MySerialize;
 use tokio::time::timeout;
 
 use super::error::{Failed, classify};
-use super::galera;
+use super::session::member;
 use super::session::{Duty, Host, pinned};
 use crate::connector::wire::Wire;
 use crate::connector::{Result, Role, own};
@@ -66,9 +66,9 @@ impl Rows {
         for sql in pinned(mariadb, &version, Duty::Read, "READ COMMITTED") {
             rows.start(&sql).await.ok()?;
         }
-        if galera::may_be(&version) {
+        if member::may_be(&version) {
             // Refused where there are no clusters; a broken connection says so at the next statement.
-            let _ = rows.start(galera::IN_TIME).await;
+            let _ = rows.start(member::IN_TIME).await;
         }
         Some(rows)
     }

@@ -2,6 +2,8 @@
 //! on every answer. Never pooled: one that stopped in the middle of anything is closed hard.
 
 mod address;
+pub mod member;
+mod tls;
 
 use std::time::{Duration, Instant};
 
@@ -13,9 +15,7 @@ use mysql_async::{Conn, Opts, QueryResult, TextProtocol, Value};
 use tokio::time::{sleep, timeout};
 
 use super::error::{CANNOT_CONVERT_STRING, Failed, classify};
-use super::galera;
 use super::quote::{ident, readable};
-use super::tls;
 use crate::connector::own;
 use crate::connector::tls::Trusted;
 use crate::connector::within::within;
@@ -84,7 +84,7 @@ pub struct ServerFacts {
     pub local_infile: bool,
     pub max_allowed_packet: usize,
     pub connection: u64,
-    /// A member of a cluster, see [`galera`].
+    /// A member of a cluster, see [`member`].
     pub galera: bool,
 }
 
@@ -168,8 +168,8 @@ impl Session {
         for sql in pinned(self.facts.mariadb, &version, purpose, isolation) {
             self.run(&sql).await?;
         }
-        if galera::may_be(&version) {
-            self.facts.galera = galera::join(self).await?;
+        if member::may_be(&version) {
+            self.facts.galera = member::join(self).await?;
         }
         if !self.facts.mariadb {
             // One that a server doesn't have, or a user may not set, stays as it is.

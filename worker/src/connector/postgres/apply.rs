@@ -19,7 +19,7 @@ use common::id::TableNo;
 use common::limits;
 use common::plan::TablePlan;
 
-pub use self::exchange::{discard, keep_bounds};
+pub use self::exchange::discard;
 use self::table::{Table, open_transaction};
 use super::define::Target;
 use super::error::Failed;

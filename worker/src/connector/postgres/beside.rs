@@ -8,6 +8,9 @@ use common::plan::TablePlan;
 use super::inspect_tables::ATTACH;
 use super::quote::{ident, qualified};
 
+/// A check that says of a copy what its place among the partitions will ask.
+pub const BOUNDS: &str = "sterna_bounds";
+
 /// Before the name of a table, at the start of a statement.
 const TABLE: [&str; 6] = [
     "CREATE TABLE ",

@@ -4,7 +4,7 @@
 use common::code::Code;
 use common::limits;
 
-use super::define_fence;
+use super::define;
 use super::session::{Duty, Host};
 use crate::connector::pieces::{Piece, Read};
 use crate::connector::{DefineWork, Error, Result, Role};
@@ -80,7 +80,7 @@ pub async fn read(host: &Host, from: Read) -> Result<Vec<Piece>> {
 /// See [`crate::connector::Writable::put_pieces`]. All in one transaction, each only where it differs.
 pub async fn write(host: &Host, work: &DefineWork, pieces: &[Piece]) -> Result<bool> {
     let mut session = host.open(Role::Target, Duty::Define).await?;
-    define_fence::register(&mut session, host, work).await?;
+    define::fence::register(&mut session, host, work).await?;
     let statements: Vec<String> = pieces.iter().flat_map(put).collect();
     work.current.still_ours().await?;
     let deadline_ms = limits::TRANSFER_DEADLINE_MS;

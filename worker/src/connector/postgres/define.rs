@@ -3,6 +3,11 @@
 //! of its own. The task's session is registered in the fence first, and sessions of older epochs
 //! are ended: a zombie's DROP can't come late.
 
+mod empty;
+pub mod fence;
+pub mod keys;
+mod objects;
+
 use common::code::Code;
 use common::fault::Fault;
 use common::job::TargetMode;
@@ -11,13 +16,12 @@ use common::plan::TablePlan;
 use common::schema::{Engine, Member, TableRef, TableSchema};
 use common::task::TaskKind;
 
+use self::empty::Emptied;
+use self::keys::foreign_keys;
 use super::ddl;
-use super::define_empty::{self, Emptied};
-use super::define_fence;
-use super::define_keys::foreign_keys;
-use super::define_objects;
 use super::error::Failed;
-use super::inspect_tables::{self, ColumnRow};
+use super::inspect_rows::ColumnRow;
+use super::inspect_tables;
 use super::quote::{ident, qualified, text};
 use super::session::{Duty, Host, Session};
 use crate::connector::{Current, DefineWork, Error, Occupied, Result, Role};
@@ -26,7 +30,7 @@ use crate::faults;
 /// See [`crate::connector::Writable::define`].
 pub async fn run(host: &Host, work: DefineWork) -> Result<()> {
     let mut session = host.open(Role::Target, Duty::Define).await?;
-    define_fence::register(&mut session, host, &work).await?;
+    fence::register(&mut session, host, &work).await?;
     // Bodies may be about what is made later; their order of creation isn't kept anywhere.
     session
         .run("SET check_function_bodies = off; SET client_min_messages = error")
@@ -53,7 +57,7 @@ pub async fn run(host: &Host, work: DefineWork) -> Result<()> {
             let table = planned(&work, table.0)?;
             drop_dropped(&mut at, table, &work.tables).await
         }
-        TaskKind::Objects => define_objects::after_data(&mut at, &work).await,
+        TaskKind::Objects => objects::after_data(&mut at, &work).await,
         other => {
             let what = format!("{} is no work for a target's definitions", other.name());
             Err(Error::permanent(Code::Internal, what))
@@ -124,7 +128,7 @@ async fn occupied_at(session: &mut Session, schema: &str, name: &str) -> Result<
 
 async fn create(at: &mut Target, work: &DefineWork) -> Result<()> {
     refuse_lost(at, &work.tables)?;
-    define_objects::refuse_others(at, work).await?;
+    objects::refuse_others(at, work).await?;
     for schema in ddl::schemas(&work.tables, &at.schema) {
         let there = format!(
             "SELECT 1::text FROM pg_catalog.pg_namespace WHERE nspname = {}",
@@ -137,13 +141,13 @@ async fn create(at: &mut Target, work: &DefineWork) -> Result<()> {
     }
     match work.spec.target_mode {
         TargetMode::Recreate => {
-            define_objects::undo_after_data(at, work).await?;
+            objects::undo_after_data(at, work).await?;
             drop_tables(at, &work.tables).await?;
         }
         TargetMode::Truncate => truncate(at, &work.tables).await?,
         TargetMode::RequireEmpty | TargetMode::Append => {}
     }
-    define_objects::with_tables(at, work).await
+    objects::with_tables(at, work).await
 }
 
 /// What only the source's own text could make is refused before anything is.
@@ -214,7 +218,7 @@ pub async fn create_table(at: &mut Target, plan: &TablePlan, mode: TargetMode) -
             let key = ddl::key(plan, &at.schema);
             sql.extend(key.map(|key| format!(";\n{key}")));
         }
-        return define_objects::attempt(at, &sql).await;
+        return objects::attempt(at, &sql).await;
     }
     compare(at, table).await?;
     // An empty one with these columns is what an earlier run of this task has made.
@@ -246,7 +250,7 @@ async fn truncate(at: &mut Target, tables: &[TablePlan]) -> Result<()> {
         let how = format!("{only}{name}");
         names.push(Emptied { name, how });
     }
-    define_empty::run(at, &names).await
+    empty::run(at, &names).await
 }
 
 async fn is_partitioned(at: &mut Target, table: &TableSchema) -> Result<bool> {

@@ -7,9 +7,8 @@ use common::job::JobSpec;
 use common::schema::{SchemaObject, TableSchema};
 use common::shape;
 
-use super::evidence;
 use super::quote::{qualified, text};
-use super::resting;
+use super::session::resting;
 use super::session::{Duty, Host};
 use super::stream::{self, catalog, facts, place, slot};
 use super::{inspect_tables, objects};
@@ -36,24 +35,6 @@ pub async fn secure(host: &Host, work: SecureWork) -> Result<Secured> {
 
 pub async fn release(host: &Host, job: &JobUid) -> Result<()> {
     slot::release(host, job).await
-}
-
-/// A place that every commit is before that was answered until now. It is that of a message in a
-/// transaction of its own: with it the log goes on beyond the place at once, and so does a stream,
-/// on a server on which nothing else happens.
-pub async fn log_end(host: &Host) -> Result<Position> {
-    let mut session = host.open(Role::Source, Duty::Load).await?;
-    // A standby that is away needn't be waited for.
-    session.run("SET synchronous_commit = local").await?;
-    let end = match evidence::message(&mut session).await {
-        Err(failed) if failed.error.failure.code == Code::Privileges => {
-            // What was answered with synchronous_commit = off isn't flushed yet.
-            let sql = "SELECT pg_catalog.pg_current_wal_insert_lsn()::text";
-            session.cell(sql).await?
-        }
-        end => end?,
-    };
-    Ok(place::position(place::answered(end)?))
 }
 
 pub async fn machine(host: &Host) -> Result<Machine> {

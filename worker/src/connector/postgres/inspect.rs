@@ -11,7 +11,7 @@ use super::evidence;
 use super::inspect_tables::{self, Catalogued};
 use super::objects;
 use super::quote::{ident, text};
-use super::resting;
+use super::session::resting;
 use super::session::{Duty, Host, Session};
 use crate::connector::{Error, Inspection, Result, Role};
 

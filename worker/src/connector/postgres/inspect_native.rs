@@ -4,7 +4,7 @@
 
 use common::schema::ForeignKey;
 
-use super::inspect_tables::{ColumnRow, ConstraintRow, RelationRow};
+use super::inspect_rows::{ColumnRow, ConstraintRow, RelationRow};
 use super::quote::{ident, text};
 
 /// What one table's definition is made of.

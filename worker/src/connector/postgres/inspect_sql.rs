@@ -4,10 +4,15 @@
 use serde::de::DeserializeOwned;
 
 use super::session::Session;
-use super::stream::NOTED;
 use crate::connector::{Error, Result};
 use common::code::Code;
 use common::limits;
+
+/// What jobs have noted, as SQL after FROM: `p` the publication, `noted` an array of table, identity and index.
+/// Others may comment on it too.
+pub const NOTED: &str = "pg_catalog.pg_publication p CROSS JOIN LATERAL (SELECT \
+    pg_catalog.obj_description(p.oid, 'pg_publication') AS comment) d CROSS JOIN LATERAL \
+    pg_catalog.json_array_elements(CASE WHEN d.comment ~ '^\\[\\[' THEN d.comment::json ELSE '[]' END) noted";
 
 /// Asks and reads each row as a `T` by its columns' names.
 pub async fn ask<T: DeserializeOwned>(session: &mut Session, sql: &str) -> Result<Vec<T>> {

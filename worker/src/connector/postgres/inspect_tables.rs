@@ -10,6 +10,7 @@ use common::schema::{
 use serde::Deserialize;
 
 use super::inspect_native::{self, Parts};
+use super::inspect_rows::{ColumnRow, ConstraintRow, RelationRow};
 use super::inspect_sql::{self, LABELS, ask};
 use super::inspect_types::{RawType, canonical, default_of};
 use super::session::Session;
@@ -17,98 +18,6 @@ use crate::connector::Result;
 
 /// Stands between an index and the statement that makes it a part of its parent's.
 pub const ATTACH: &str = ";\n/* once both are there */ ";
-
-/// A table, as the server answers.
-#[derive(Debug, Deserialize)]
-pub struct RelationRow {
-    pub oid: u32,
-    pub schema: String,
-    pub name: String,
-    /// Its name as SQL, relative to the search path.
-    pub sql: String,
-    pub root: bool,
-    pub partition: bool,
-    pub unlogged: bool,
-    rows: u64,
-    leaf_rows: u64,
-    bytes: u64,
-    /// `relreplident`: d, n, f, i.
-    pub identity: String,
-    pub method: Option<String>,
-    pub key: Option<String>,
-    pub bound: Option<String>,
-    parents: Vec<u32>,
-    pub of_type: Option<String>,
-    pub options: String,
-    pub comment: Option<String>,
-}
-
-/// A column, as the server answers.
-#[derive(Debug, Deserialize)]
-pub struct ColumnRow {
-    relation: u32,
-    pub name: String,
-    pub r#type: String,
-    pub not_null: bool,
-    /// What the server wouldn't call it by itself.
-    pub not_null_name: Option<String>,
-    pub expression: Option<String>,
-    pub identity: String,
-    pub generated: String,
-    pub collation: Option<String>,
-    pub local: bool,
-    pub comment: Option<String>,
-    pub storage: Option<String>,
-    pub compression: Option<String>,
-    pub statistics: Option<i64>,
-    pub options: Option<String>,
-    base: u32,
-    base_name: String,
-    base_type: String,
-    builtin: bool,
-    typmod: i64,
-    /// The sequence that belongs to it.
-    pub sequence: Option<u32>,
-    pub sequence_sql: Option<String>,
-    pub seq_start: Option<String>,
-    pub seq_increment: Option<String>,
-    pub seq_min: Option<String>,
-    pub seq_max: Option<String>,
-    pub seq_cache: Option<String>,
-    pub seq_cycle: Option<bool>,
-}
-
-impl ColumnRow {
-    fn is_money(&self) -> bool {
-        self.builtin && self.base_name == "money"
-    }
-}
-
-/// A primary key, check or foreign key, as the server answers.
-#[derive(Debug, Deserialize)]
-pub struct ConstraintRow {
-    relation: u32,
-    pub name: String,
-    /// `contype`: p, c, f.
-    pub r#type: String,
-    pub definition: String,
-    pub valid: bool,
-    pub local: bool,
-    columns: Option<Vec<String>>,
-    references_schema: Option<String>,
-    references_table: Option<String>,
-    references_columns: Option<Vec<String>>,
-    on_delete: String,
-    on_update: String,
-    pub options: Option<String>,
-}
-
-impl ConstraintRow {
-    /// Its index as SQL: it is in its table's schema.
-    pub fn index_sql(&self, relation: &RelationRow) -> String {
-        super::quote::qualified(&relation.schema, &self.name)
-    }
-}
 
 #[derive(Debug, Deserialize)]
 struct IndexRow {

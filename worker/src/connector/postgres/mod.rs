@@ -28,10 +28,6 @@ mod copyin;
 pub mod copytext;
 mod ddl;
 mod define;
-mod define_empty;
-mod define_fence;
-mod define_keys;
-mod define_objects;
 mod error;
 mod evidence;
 mod family;
@@ -42,6 +38,7 @@ mod gate;
 mod gauge;
 mod inspect;
 mod inspect_native;
+mod inspect_rows;
 mod inspect_sql;
 mod inspect_tables;
 mod inspect_types;
@@ -50,12 +47,10 @@ mod objects;
 mod objects_after;
 mod objects_sql;
 mod packed;
-mod pooler;
 mod portal;
 mod prepared;
 mod quote;
 mod reader;
-mod resting;
 mod rows;
 mod sample;
 mod service;
@@ -69,6 +64,7 @@ pub mod types;
 mod waits;
 mod writer;
 
+use self::session::resting;
 use crate::connector::spelling::Archived;
 use crate::connector::{
     ApplyWork, ChangeStream, Kept, Machine, Origin, SecureWork, StreamRequest, TargetApplier,
@@ -235,7 +231,7 @@ impl Writable for Postgres {
     }
 
     async fn broken_keys(&self, table: &TablePlan) -> Result<Vec<String>> {
-        define_keys::broken(&self.host, table).await
+        define::keys::broken(&self.host, table).await
     }
 
     async fn writer(&self, txn: TxnId, table: TablePlan) -> Result<Box<dyn TargetWriter>> {
@@ -292,7 +288,7 @@ impl Followable for Postgres {
     }
 
     async fn log_end(&self) -> Result<Position> {
-        follow::log_end(&self.host).await
+        stream::end::log_end(&self.host).await
     }
 
     async fn log_state(&self, job: &JobUid, position: &Position) -> Result<LogState> {

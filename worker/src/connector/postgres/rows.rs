@@ -16,8 +16,8 @@ use secrecy::ExposeSecret;
 use tokio::time::{Instant, timeout};
 
 use super::error::{Failed, Said};
-use super::pooler;
 use super::portal::{self, Portal};
+use super::session::pooler;
 use super::session::{Duty, Host, Link};
 use super::settings::{OWN_PATH, pinned, pinned_of};
 use super::tls::Wanted;

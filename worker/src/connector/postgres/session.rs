@@ -2,6 +2,9 @@
 //! is printed, and a deadline on every answer. Never pooled: one that stopped in the middle of
 //! anything is closed hard.
 
+pub mod pooler;
+pub mod resting;
+
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,9 +21,8 @@ use url::Url;
 
 use super::copyin::Interrupted;
 use super::error::{Failed, classify};
-use super::pooler;
 use super::quote::{ident, text};
-use super::resting;
+pub use super::settings::Duty;
 use super::settings::{OWN_PATH, PASS, SQL_FUNCTIONS, pinned, pinned_of};
 use super::tls::Tls;
 use crate::connector::own;
@@ -57,17 +59,6 @@ pub struct Link {
     pub user: String,
     pub password: SecretString,
     pub tls: Tls,
-}
-
-/// What a session is for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Duty {
-    /// Reading rows, the catalogue, the log position. Can't write.
-    Read,
-    /// Loading rows, fence, ledger, prepared transactions.
-    Load,
-    /// DDL. Unqualified names are those of the default schema.
-    Define,
 }
 
 /// What the server says about itself.

@@ -3,9 +3,19 @@
 
 use common::limits;
 
-use super::session::Duty;
 use super::types::VALUES_PINNED;
 use crate::connector::Role;
+
+/// What a session is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Duty {
+    /// Reading rows, the catalogue, the log position. Can't write.
+    Read,
+    /// Loading rows, fence, ledger, prepared transactions.
+    Load,
+    /// DDL. Unqualified names are those of the default schema.
+    Define,
+}
 
 /// The user's own search path, for a database with an index on a function in SQL: even to read its
 /// table the server looks at the function's body, and that may name others without their schemas.

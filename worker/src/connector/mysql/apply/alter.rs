@@ -6,8 +6,9 @@ use common::job::TargetMode;
 use common::plan::TablePlan;
 use common::schema::{Column, ColumnDefault};
 
-use crate::connector::mysql::define::{self, Target, about, bare};
+use crate::connector::mysql::define::{self, about, bare};
 use crate::connector::mysql::quote::{database_of, ident, table_name};
+use crate::connector::mysql::target::Target;
 use crate::connector::mysql::{columns, ddl, definition, inspect};
 use crate::connector::{Error, Occupied, Result};
 

@@ -6,9 +6,9 @@ use common::fault::Fault;
 use common::job::Reload;
 use common::plan::TablePlan;
 
-use crate::connector::mysql::define::Target;
 use crate::connector::mysql::quote::{database_of, ident, table_name, text};
 use crate::connector::mysql::session::Session;
+use crate::connector::mysql::target::Target;
 use crate::connector::mysql::{ddl, gate};
 use crate::connector::{Error, Exchange, Result};
 use crate::faults;

@@ -8,8 +8,7 @@ use mysql_common::binlog::events::{Event as Raw, FormatDescriptionEvent, GtidEve
 use super::compress::uncompress;
 use super::ddl::{Meaning, Xid, meaning};
 use super::facts::unusable;
-use super::group::{Group, Gtid};
-use super::notice::Notice;
+use super::group::{Group, Gtid, Notice};
 use super::position::Point;
 use super::rows::{self, Kind};
 use super::statement::Statement;

@@ -4,13 +4,14 @@ use common::change::LogFacts;
 use common::code::{Code, ErrorClass, Failure};
 use common::schema::TableSchema;
 
-use super::log::{self, Asked};
+use super::log;
 use crate::connector::mysql::columns::foreign_keys;
 use crate::connector::mysql::error::Failed;
 use crate::connector::mysql::pinned;
 use crate::connector::mysql::quote::{ident, text};
 use crate::connector::mysql::service;
 use crate::connector::mysql::session::{Duty, Host, Session};
+use crate::connector::mysql::variables::{global, grantee};
 use crate::connector::{Error, Result, Role};
 
 /// A log that can't be followed, and the statement that mends it.
@@ -41,13 +42,6 @@ pub async fn log_facts(host: &Host, tables: &[TableSchema]) -> Result<LogFacts> 
         service::reword(&mut failure.fixes);
     }
     Ok(found.map_or(LogFacts::Usable, LogFacts::Unusable))
-}
-
-/// A variable's global value; None = the server doesn't have it.
-pub async fn global(session: &mut Session, name: &str) -> Asked<Option<String>> {
-    let sql = format!("SHOW GLOBAL VARIABLES LIKE '{name}'");
-    let row = session.row(&sql).await?;
-    Ok(row.and_then(|row| row.into_iter().nth(1).flatten()))
 }
 
 async fn settings(session: &mut Session) -> Result<Option<Failure>> {
@@ -175,21 +169,6 @@ pub async fn rights(
         }
         Err(error) => Err(error),
     }
-}
-
-/// The user of the session, as GRANT writes it.
-pub async fn grantee(session: &mut Session) -> Asked<String> {
-    let user = session.cell("SELECT CURRENT_USER()").await?;
-    let user = user.unwrap_or_default();
-    Ok(match user.rsplit_once('@') {
-        Some((user, from)) => format!("{}@{}", quoted(user), quoted(from)),
-        None => quoted(&user),
-    })
-}
-
-/// As people write it.
-fn quoted(words: &str) -> String {
-    format!("'{}'", words.replace('\'', "''"))
 }
 
 fn may_not(failed: &Failed) -> bool {

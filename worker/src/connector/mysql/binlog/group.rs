@@ -10,7 +10,7 @@ use common::limits;
 use tokio::fs::File;
 use tokio::io::{AsyncReadExt, AsyncSeekExt, AsyncWriteExt, BufReader};
 
-use super::notice::Notice;
+use super::ddl::Touched;
 use super::position::Point;
 use crate::connector::{Error, Result};
 
@@ -210,6 +210,28 @@ impl Frames {
 
 fn length_of(head: &[u8; HEAD]) -> usize {
     u32::from_le_bytes([head[1], head[2], head[3], head[4]]) as usize
+}
+
+/// Characters of a statement that are told.
+const TOLD: usize = 400;
+
+/// What a statement has done to tables beyond changing their rows; `notice.rs` tells of it.
+#[derive(Clone, Debug)]
+pub struct Notice {
+    pub touched: Touched,
+    pub statement: String,
+    /// A rollback doesn't undo it.
+    pub stays: bool,
+}
+
+impl Notice {
+    pub fn new(touched: Touched, sql: &str, stays: bool) -> Notice {
+        Notice {
+            touched,
+            statement: sql.chars().take(TOLD).collect(),
+            stays,
+        }
+    }
 }
 
 #[cfg(test)]

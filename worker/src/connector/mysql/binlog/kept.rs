@@ -1,9 +1,9 @@
 //! For how long a server keeps its binary log. Hosted ones (Amazon's RDS and Aurora) remove its files by a rule
 //! of their own, of which the server's settings know nothing.
 
-use super::facts::global;
 use super::log::Asked;
 use crate::connector::mysql::session::Session;
+use crate::connector::mysql::variables::global;
 
 const HOUR: u64 = 3_600;
 const DAY: f64 = 86_400.0;

@@ -12,33 +12,11 @@ use common::id::TableNo;
 
 use super::ddl::{Touched, Written};
 use super::facts;
-use super::group::Group;
+use super::group::{Group, Notice};
 use super::reach::Programs;
 use super::stream::Stream;
 use crate::connector::changes::{Drift, Effect, passes};
 use crate::connector::{Error, Result};
-
-/// Characters of a statement that are told.
-const TOLD: usize = 400;
-
-/// See the module.
-#[derive(Clone, Debug)]
-pub struct Notice {
-    pub touched: Touched,
-    pub statement: String,
-    /// A rollback doesn't undo it.
-    pub stays: bool,
-}
-
-impl Notice {
-    pub fn new(touched: Touched, sql: &str, stays: bool) -> Notice {
-        Notice {
-            touched,
-            statement: sql.chars().take(TOLD).collect(),
-            stays,
-        }
-    }
-}
 
 impl Stream {
     /// What ends here is none of ours for this table: a newer copy holds it.

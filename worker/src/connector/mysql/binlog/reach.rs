@@ -8,9 +8,10 @@ use std::collections::BTreeSet;
 use common::id::TableNo;
 
 use super::ddl::{Names, Written};
-use super::facts::{grantee, unusable};
+use super::facts::unusable;
 use super::words::{Dialect, Words};
 use crate::connector::mysql::session::{Duty, Host};
+use crate::connector::mysql::variables::grantee;
 use crate::connector::{Result, Role};
 
 /// Where the servers' own tables are, for which nobody can make a trigger.

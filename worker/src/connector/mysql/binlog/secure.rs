@@ -18,6 +18,7 @@ use super::log::{self, replica_id};
 use super::position::{Place, Point};
 use super::source::Source;
 use crate::connector::mysql::session::{Duty, Host, Session};
+use crate::connector::mysql::variables::global;
 use crate::connector::{Error, Result, Role, SecureWork};
 
 /// InnoDB's numbers of transactions that have written nothing so far: none of their rows is in the
@@ -228,7 +229,7 @@ pub async fn log_state(host: &Host, position: &Position) -> Result<LogState> {
         is_last &= number(&file.name) <= place.start().order().0;
         state.end = state.end.max(LogOrder(number(&file.name), file.bytes));
     }
-    if let Some(most) = super::facts::global(&mut session, "max_binlog_total_size").await?
+    if let Some(most) = global(&mut session, "max_binlog_total_size").await?
         && let Ok(most) = most.parse::<u64>()
         && most > 0
     {

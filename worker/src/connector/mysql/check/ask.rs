@@ -11,6 +11,9 @@ use crate::connector::mysql::error::Failed;
 use crate::connector::mysql::session::{Duty, Host, Session, TextRow};
 use crate::connector::{CheckRequest, Result, Role};
 
+/// A name nobody has: statements about it fail, of missing rights or because it isn't there.
+pub const PROBE: &str = "sterna_check_probe";
+
 /// Of a statement whose words the server doesn't know.
 const SYNTAX_ERROR: u16 = 1064;
 

@@ -2,9 +2,9 @@
 //! [`crate::connector::identity`]. A lock by name tells a server from all others, whatever leads to
 //! it. Clusters and primaries are told as far as the user may ask for them.
 
-use super::super::binlog::facts::global;
 use super::super::quote::text;
 use super::super::session::{Duty, Host, Session, TextRow};
+use super::super::variables::global;
 use super::ask::may;
 use crate::connector::identity::{Sign, Signs, lock_name};
 use crate::connector::{Result, Role};

@@ -3,9 +3,10 @@
 use common::check::Check;
 use common::code::{Code, Failure};
 
-use super::super::binlog::facts::{self, global};
+use super::super::binlog::facts;
 use super::super::binlog::kept::{Rule, kept};
 use super::super::service;
+use super::super::variables::{global, grantee};
 use super::ask::{Asker, cell};
 use crate::connector::Result;
 use crate::connector::answers::with_fixes;
@@ -167,7 +168,7 @@ async fn retention(ask: &mut Asker<'_>) -> Result<Check> {
     let name = "log-retention";
     let rule = kept(&mut ask.session).await?;
     if rule.by != Rule::Service && service::is_one(&mut ask.session).await {
-        let grantee = facts::grantee(&mut ask.session).await?;
+        let grantee = grantee(&mut ask.session).await?;
         let found = "the user may not read for how long the service keeps the log";
         return Ok(ask
             .warning(name, Code::LogLost, found)

@@ -7,11 +7,10 @@ use common::check::Check;
 use common::code::Code;
 use common::schema::SchemaObject;
 
-use super::super::binlog::facts::{self, global};
 use super::super::error::MAY_NOT_LOG;
 use super::super::quote::{ident, text};
-use super::ask::{Asker, cell};
-use super::target::PROBE;
+use super::super::variables::{global, grantee};
+use super::ask::{Asker, PROBE, cell};
 use super::triggers::may_give;
 use crate::connector::Result;
 use crate::connector::answers::listed;
@@ -37,7 +36,7 @@ pub async fn check(ask: &mut Asker<'_>) -> Result<Check> {
     let lacking: Vec<&str> = rights.into_iter().filter(lacks).collect();
     if !lacking.is_empty() {
         let (rights, database) = (lacking.join(", "), ident(database));
-        let grantee = facts::grantee(&mut ask.session).await?;
+        let grantee = grantee(&mut ask.session).await?;
         return Ok(ask
             .failed(name, Code::Privileges, format!("the user lacks {rights}"))
             .means("views, triggers, routines and events of the source are made once all is copied")

@@ -4,8 +4,8 @@ use common::check::Check;
 use common::code::Code;
 use common::schema::TableSchema;
 
-use super::super::binlog::facts;
 use super::super::quote::{database_of, ident, table_name};
+use super::super::variables::grantee;
 use super::ask::{Asker, cell, may_not};
 use super::server::of_database;
 use crate::connector::Result;
@@ -38,7 +38,7 @@ async fn privileges(ask: &mut Asker<'_>) -> Result<Check> {
         let found = format!("{} tables can be read (tried)", tables.len());
         return Ok(ask.passed(name, found));
     }
-    let grantee = facts::grantee(&mut ask.session).await?;
+    let grantee = grantee(&mut ask.session).await?;
     let fixes = refused.iter().map(|table| {
         let database = ident(database_of(&ask.host.database, table));
         let table = ident(&table.name);

@@ -3,17 +3,15 @@
 use common::check::Check;
 use common::code::Code;
 
-use super::super::binlog::facts;
 use super::super::galera;
 use super::super::quote::ident;
-use super::ask::{Asker, cell, may_not};
+use super::super::variables::{global, grantee};
+use super::ask::{Asker, PROBE, cell, may_not};
 use super::server::of_database;
 use super::{objects, triggers};
 use crate::connector::Result;
 use crate::connector::answers::{listed, with_fixes};
 
-/// A name nobody has: statements about it fail, of missing rights or because it isn't there.
-pub const PROBE: &str = "sterna_check_probe";
 /// Rights of which a cluster isn't asked by trying.
 const DEFINES: [&str; 4] = ["CREATE", "DROP", "ALTER", "INDEX"];
 
@@ -77,7 +75,7 @@ async fn keys(ask: &mut Asker<'_>) -> Result<Check> {
         "sql_require_primary_key is ON, and {} have none",
         listed(&names)
     );
-    let grantee = facts::grantee(&mut ask.session).await?;
+    let grantee = grantee(&mut ask.session).await?;
     Ok(ask
         .failed(name, Code::CheckFound, found)
         .means("the server refuses to make these tables")
@@ -89,7 +87,7 @@ async fn read_only(ask: &mut Asker<'_>) -> Result<Check> {
     let name = "read-only";
     let mut set = Vec::new();
     for variable in ["super_read_only", "read_only", "innodb_read_only"] {
-        let value = facts::global(&mut ask.session, variable).await?;
+        let value = global(&mut ask.session, variable).await?;
         if value.is_some_and(|value| !["OFF", "0"].contains(&value.as_str())) {
             set.push(variable.to_owned());
         }
@@ -149,7 +147,7 @@ async fn privileges(ask: &mut Asker<'_>) -> Result<Check> {
     if lacking.is_empty() {
         return Ok(ask.passed(name, "tables can be made, filled and dropped (tried)"));
     }
-    let grantee = facts::grantee(&mut ask.session).await?;
+    let grantee = grantee(&mut ask.session).await?;
     let rights = lacking.join(", ");
     Ok(ask
         .failed(name, Code::Privileges, format!("the user lacks {rights}"))
@@ -202,7 +200,7 @@ async fn two_phase(ask: &mut Asker<'_>) -> Result<Check> {
     match ask.texts("XA RECOVER").await {
         Ok(_) => Ok(ask.passed(name, "XA transactions can be begun and listed (tried)")),
         Err(failed) if may_not(&failed) || failed.number == 1401 => {
-            let grantee = facts::grantee(&mut ask.session).await?;
+            let grantee = grantee(&mut ask.session).await?;
             let found = "the user may not list prepared transactions";
             Ok(ask
                 .failed(name, Code::Privileges, found)

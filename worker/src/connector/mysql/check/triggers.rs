@@ -9,6 +9,7 @@ use common::plan::TablePlan;
 
 use super::super::quote::{ident, text};
 use super::super::session::{Host, Session};
+use super::super::variables::grantee;
 use super::ask::{Asker, cell, may};
 use crate::connector::answers::{listed, with_fixes};
 use crate::connector::guard::GUARDS;
@@ -147,7 +148,7 @@ async fn unseen(session: &mut Session, tables: &[Name<'_>]) -> Result<Option<Act
     if there.is_empty() {
         return Ok(None);
     }
-    let grantee = super::super::binlog::facts::grantee(session).await?;
+    let grantee = grantee(session).await?;
     let fix = |database: &&str| format!("GRANT TRIGGER ON {}.* TO {grantee}", ident(database));
     Ok(Some(Acting {
         triggers: there,

@@ -8,14 +8,16 @@ use common::cutover::Stop;
 use common::epoch::TxnId;
 use tokio::time::sleep;
 
-use super::super::binlog::facts::{global, grantee, is_replica};
+use super::super::binlog::facts::is_replica;
 use super::super::check::objects::TRUST;
 use super::super::check::triggers;
 use super::super::error::{Failed, MAY_NOT_LOG};
 use super::super::galera;
 use super::super::quote::{database_of, ident, text};
 use super::super::session::{Host, Session};
+use super::super::variables::{global, grantee};
 use super::read_only;
+use super::writing::writers;
 use crate::connector::answers::{listed, unasked, with_fixes};
 use crate::connector::{Error, GuardWork, Place, Result};
 
@@ -23,8 +25,6 @@ use crate::connector::{Error, GuardWork, Place, Result};
 const LONG_SECONDS: u32 = 10;
 /// An application that uses prepared transactions always has some, for a moment each.
 const MOMENT: Duration = Duration::from_millis(300);
-/// As many are named as anybody reads.
-const NAMED_MAX: u32 = 5;
 
 /// See [`crate::connector::Guardable::findings`].
 pub async fn run(host: &Host, work: &GuardWork, place: Place) -> Vec<Check> {
@@ -262,22 +262,6 @@ pub fn with_right(failed: Failed) -> Error {
         error.failure.fixes.push(TRUST.to_owned());
     }
     error
-}
-
-/// Transactions that have written, the oldest first, as `session 7 of app (…)`.
-pub async fn writers(session: &mut Session, older_than_s: u32) -> Result<Vec<String>> {
-    // The times are the server's own.
-    session.run("SET time_zone = 'SYSTEM'").await?;
-    let sql = format!(
-        "SELECT CONCAT('session ', p.id, ' of ', p.user, COALESCE(CONCAT(' on ', p.db), ''), ' (', \
-         LOWER(p.command), ', open since ', t.trx_started, ')') FROM information_schema.innodb_trx t JOIN \
-         information_schema.processlist p ON p.id = t.trx_mysql_thread_id WHERE t.trx_rows_modified > 0 \
-         AND p.id <> CONNECTION_ID() AND t.trx_started <= NOW() - INTERVAL {older_than_s} SECOND ORDER BY \
-         t.trx_started LIMIT {NAMED_MAX}"
-    );
-    let rows = session.rows(&sql).await;
-    session.run("SET time_zone = '+00:00'").await?;
-    Ok(rows?.into_iter().flatten().flatten().collect())
 }
 
 /// Prepared XA transactions of others.

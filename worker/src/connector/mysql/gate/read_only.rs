@@ -16,12 +16,12 @@ use common::fault::Fault;
 use common::limits;
 use tokio::time::{Instant, sleep};
 
-use super::super::binlog::facts::{global, grantee};
 use super::super::error::NO_SUCH_TABLE;
 use super::super::inspect::may_write_read_only;
 use super::super::quote::{ident, text};
 use super::super::session::{Host, Session};
-use super::{GATE_PAUSE, GATES, OPEN, findings, flush, gates, move_to, stand};
+use super::super::variables::{global, grantee};
+use super::{GATE_PAUSE, GATES, OPEN, flush, gates, move_to, stand, writing};
 use crate::connector::answers::{listed, with_fixes};
 use crate::connector::{Error, GuardWork, Result};
 use crate::faults;
@@ -163,7 +163,7 @@ pub async fn writers_have_ended(session: &mut Session, work: &GuardWork) -> Resu
     let mut left = written(session).await?;
     while !left.is_empty() {
         if Instant::now() >= deadline {
-            let who = findings::writers(session, 0).await?;
+            let who = writing::writers(session, 0).await?;
             return Err(work.in_the_way("stopping writers", &who));
         }
         sleep(GATE_PAUSE).await;

@@ -10,8 +10,8 @@ use secrecy::{ExposeSecret, SecretString};
 use url::Url;
 
 use super::Host;
+use super::tls::Mode;
 use crate::connector::Error;
-use crate::connector::mysql::tls::Mode;
 use crate::connector::percent::decode;
 
 /// What holds for every connection.

@@ -6,8 +6,8 @@ use common::job::TargetMode;
 use common::plan::TablePlan;
 use common::schema::{Column, ColumnDefault};
 
+use crate::connector::postgres::define::keys::foreign_keys;
 use crate::connector::postgres::define::{self, Made, Target, bare};
-use crate::connector::postgres::define_keys::foreign_keys;
 use crate::connector::postgres::quote::{ident, text};
 use crate::connector::postgres::{ddl, inspect_tables};
 use crate::connector::{Error, Result};

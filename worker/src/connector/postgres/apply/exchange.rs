@@ -5,10 +5,9 @@
 
 use common::code::Code;
 use common::fault::Fault;
-use common::plan::TablePlan;
 use common::schema::Member;
 
-use crate::connector::postgres::beside::{attachment, bounds, owned};
+use crate::connector::postgres::beside::{BOUNDS, attachment, owned};
 use crate::connector::postgres::ddl;
 use crate::connector::postgres::define::Target;
 use crate::connector::postgres::quote::{ident, text};
@@ -18,9 +17,6 @@ use crate::faults;
 
 /// Where old tables go until they are dropped.
 const AWAY: &str = "_old";
-
-/// A check that says of a copy what its place among the partitions will ask.
-const BOUNDS: &str = "sterna_bounds";
 
 /// What is to be done once all tables are moved, in this order.
 #[derive(Default)]
@@ -82,30 +78,6 @@ pub async fn run(at: &mut Target, tables: &[Exchange]) -> Result<()> {
     }
     at.change("COMMIT").await?;
     Ok(())
-}
-
-/// Has the copy of a partition check its bounds from the first row on, while nobody waits: the server takes
-/// a check's word when a table is attached, and would read all of its rows otherwise. Without it that is
-/// what happens.
-pub async fn keep_bounds(at: &mut Target, copy: &TablePlan) {
-    let place = bounds(copy);
-    // A default partition's depend on all others.
-    let Some((partition, bounds)) = place.filter(|(_, bounds)| *bounds != "DEFAULT") else {
-        return;
-    };
-    let sql = format!(
-        "SELECT pg_get_partition_constraintdef(oid) FROM pg_catalog.pg_class WHERE oid = to_regclass({}) AND \
-         pg_get_expr(relpartbound, oid) = {}",
-        text(partition),
-        text(bounds)
-    );
-    if let Ok(Some(check)) = at.session.cell(&sql).await {
-        let copy = ddl::name(&copy.target, &at.schema);
-        let add = format!("ALTER TABLE {copy} ADD CONSTRAINT {BOUNDS} CHECK ({check})");
-        if let Err(failed) = at.change(&add).await {
-            tracing::debug!(%copy, error = %failed.error, "its bounds are checked when it is attached");
-        }
-    }
 }
 
 /// Rows that are there aren't looked at, but for a partitioned table's, which knows no such keys (before

@@ -26,25 +26,15 @@ use tokio::time::Instant;
 use super::super::inspect_sql::ask;
 use super::super::session::Host;
 use super::catalog::Catalog;
-use super::place;
+use super::end::log_end;
+use super::place::{self, Known};
+use super::table::columns_are_now;
 use crate::connector::changes::{Drift, Effect};
-use crate::connector::postgres::follow;
 use crate::connector::{Error, Result};
 
 /// How often the catalogue is asked, and how much longer than its answer took that is at least.
 const EVERY: Duration = Duration::from_secs(2);
 const REST: u32 = 30;
-
-/// What is known of the catalogue at a position.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Known {
-    /// The snapshot of the last look, as the server prints it; empty = nobody has looked.
-    pub seen: String,
-    /// Which objects the job's tables were, in short.
-    pub objects: String,
-    /// Of roots that are read with all their partitions: which these were, in short.
-    pub partitions: BTreeMap<u32, String>,
-}
 
 /// See the module.
 pub struct Looks {
@@ -191,7 +181,7 @@ impl Looks {
         if told.is_empty() {
             self.known = known;
         } else {
-            let at = follow::log_end(&self.host).await?.order.1;
+            let at = log_end(&self.host).await?.order.1;
             self.found = Some(Sighting { at, known, told });
         }
         self.next = Instant::now() + EVERY.max(began.elapsed() * REST);
@@ -321,14 +311,6 @@ fn is_other(plans: &[TablePlan], now: &Type) -> bool {
         (_, Some(_)) => now.is_renamed,
         (_, None) => true,
     }
-}
-
-/// As people write it.
-pub fn columns_are_now<'a>(columns: impl Iterator<Item = (&'a str, &'a str)>) -> String {
-    let columns: Vec<String> = columns
-        .map(|(name, native)| format!("{name} {native}"))
-        .collect();
-    format!("columns are now {}", columns.join(", "))
 }
 
 /// A partition that came with rows: those that are older than its being one aren't in the log.

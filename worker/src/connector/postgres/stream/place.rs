@@ -1,10 +1,22 @@
 //! Places in the write-ahead log, whose log it is, and which transactions a snapshot holds.
 
+use std::collections::BTreeMap;
+
 use common::change::{LogOrder, Position};
 use common::code::Code;
 
-use super::looks::Known;
 use crate::connector::{Error, Origin, Result};
+
+/// What is known of the catalogue at a position.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Known {
+    /// The snapshot of the last look, as the server prints it; empty = nobody has looked.
+    pub seen: String,
+    /// Which objects the job's tables were, in short.
+    pub objects: String,
+    /// Of roots that are read with all their partitions: which these were, in short.
+    pub partitions: BTreeMap<u32, String>,
+}
 
 /// The position that is beyond everything before `lsn`.
 pub fn position(lsn: u64) -> Position {

@@ -16,6 +16,7 @@ use super::super::session::{Duty, Host, Session};
 use super::super::waits;
 use super::catalog::{self, Catalog};
 use super::looks::Looks;
+pub use super::names::name;
 use super::place::{Identity, Snapshot};
 use super::{facts, place, whole};
 use crate::connector::{Current, Error, Kept, Result, Role, SecureWork};
@@ -30,11 +31,6 @@ const SHOWN_MAX: usize = 5;
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 /// How often whoever attends looks whether its session is still there.
 const ATTENDED: Duration = Duration::from_secs(10);
-
-/// The name of a job's slot and publication.
-pub fn name(job: &JobUid) -> String {
-    format!("sterna_{job}")
-}
 
 /// See [`crate::connector::Followable::secure`].
 pub async fn secure(host: &Host, work: SecureWork) -> Result<Secured> {

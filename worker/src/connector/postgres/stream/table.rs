@@ -10,7 +10,6 @@ use common::value::RowBatch;
 use super::super::types;
 use super::cell::{self, Render};
 use super::computed::{Cell, Computed, Generated};
-use super::looks::columns_are_now;
 use super::message::{Place, Relation};
 use crate::connector::{Error, Result};
 
@@ -284,4 +283,12 @@ pub fn by_name(tables: &[TablePlan], default_schema: &str, relation: &Relation) 
         let schema = plan.source.schema.as_deref().unwrap_or(default_schema);
         plan.source.name == relation.name && schema == relation.schema
     })
+}
+
+/// As people write it.
+pub fn columns_are_now<'a>(columns: impl Iterator<Item = (&'a str, &'a str)>) -> String {
+    let columns: Vec<String> = columns
+        .map(|(name, native)| format!("{name} {native}"))
+        .collect();
+    format!("columns are now {}", columns.join(", "))
 }

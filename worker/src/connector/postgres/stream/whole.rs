@@ -9,16 +9,11 @@ use common::id::JobUid;
 use common::plan::TablePlan;
 use common::schema::TableSchema;
 
+use super::super::inspect_sql::NOTED;
 use super::super::quote::{ident, qualified, text};
 use super::super::session::{Duty, Host, Session};
-use super::{facts, slot};
+use super::{facts, names};
 use crate::connector::{Result, Role};
-
-/// What jobs have noted, as SQL after FROM: `p` the publication, `noted` an array of table, identity and index.
-/// Others may comment on it too.
-pub const NOTED: &str = "pg_catalog.pg_publication p CROSS JOIN LATERAL (SELECT \
-    pg_catalog.obj_description(p.oid, 'pg_publication') AS comment) d CROSS JOIN LATERAL \
-    pg_catalog.json_array_elements(CASE WHEN d.comment ~ '^\\[\\[' THEN d.comment::json ELSE '[]' END) noted";
 
 /// How the note of a job begins that may do it, and of one that only puts back what another one did.
 const MAY: &str = "[0]";
@@ -140,7 +135,7 @@ pub async fn end(session: &mut Session, publication: &str) -> Result<Vec<String>
 /// publication.
 pub async fn publish(host: &Host, job: &JobUid, tables: &[TablePlan]) -> Result<()> {
     let mut session = host.open(Role::Source, Duty::Define).await?;
-    let name = slot::name(job);
+    let name = names::name(job);
     let there = format!(
         "SELECT oid::text FROM pg_catalog.pg_publication WHERE pubname = {}",
         text(&name)

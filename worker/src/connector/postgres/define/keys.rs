@@ -4,11 +4,11 @@ use common::fault::Fault;
 use common::plan::TablePlan;
 use common::schema::{CellForm, Member};
 
-use super::ddl;
-use super::define::{Target, first_cells};
-use super::error::FOREIGN_KEY_VIOLATION;
-use super::quote::{ident, text};
-use super::session::{Duty, Host, Session};
+use super::super::ddl;
+use super::super::error::FOREIGN_KEY_VIOLATION;
+use super::super::quote::{ident, text};
+use super::super::session::{Duty, Host, Session};
+use super::{Target, first_cells};
 use crate::connector::{Result, Role};
 use crate::faults;
 

@@ -7,7 +7,7 @@ use std::sync::{Mutex, PoisonError};
 
 use mysql_async::{Conn, DriverError, Error, Opts, OptsBuilder, SslOpts};
 
-use super::session::Host;
+use super::Host;
 use crate::connector::tls::{Trust, Trusted};
 
 /// ER_ACCESS_DENIED_ERROR

@@ -3,8 +3,8 @@
 use common::fault::Fault;
 use common::task::TaskKind;
 
-use super::fence;
-use super::session::{Host, Session};
+use super::super::fence;
+use super::super::session::{Host, Session};
 use crate::connector::recovery::books::gone;
 use crate::connector::recovery::{self, turn};
 use crate::connector::{DefineWork, Result};

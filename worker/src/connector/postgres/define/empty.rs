@@ -3,8 +3,8 @@
 
 use common::code::Code;
 
-use super::define::Target;
-use super::quote::text;
+use super::super::quote::text;
+use super::Target;
 use crate::connector::{Error, Result};
 
 /// A table's name as SQL, and how it is emptied: `ONLY x`.

@@ -12,8 +12,8 @@ use secrecy::{ExposeSecret, SecretString};
 use tokio::runtime::{Handle, Id};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::error::Failed;
-use super::session::{Duty, Host, Session};
+use super::super::error::Failed;
+use super::{Duty, Host, Session};
 use crate::connector::Role;
 
 /// A small job's first look and its last are no further apart.

@@ -10,12 +10,12 @@ use common::job::TargetMode;
 use common::plan::TablePlan;
 use common::schema::{ObjectStage, SchemaObject};
 
-use super::apply::keep_bounds;
-use super::ddl;
-use super::define::{Made, Target, create_table};
-use super::labels;
-use super::objects;
-use super::quote::text;
+use super::super::beside::{BOUNDS, bounds};
+use super::super::ddl;
+use super::super::labels;
+use super::super::objects;
+use super::super::quote::text;
+use super::{Made, Target, create_table};
 use crate::connector::{DefineWork, Error, Result};
 use crate::faults;
 
@@ -301,4 +301,28 @@ fn is_early(sqlstate: &str) -> bool {
         // No such schema, table, object, function, column; a view without rows, a shell type.
         "3F000" | "42P01" | "42704" | "42883" | "42703" | "55000" | "42P16" | "42809" | "42P17"
     )
+}
+
+/// Has the copy of a partition check its bounds from the first row on, while nobody waits: the server takes
+/// a check's word when a table is attached, and would read all of its rows otherwise. Without it that is
+/// what happens.
+async fn keep_bounds(at: &mut Target, copy: &TablePlan) {
+    let place = bounds(copy);
+    // A default partition's depend on all others.
+    let Some((partition, bounds)) = place.filter(|(_, bounds)| *bounds != "DEFAULT") else {
+        return;
+    };
+    let sql = format!(
+        "SELECT pg_get_partition_constraintdef(oid) FROM pg_catalog.pg_class WHERE oid = to_regclass({}) AND \
+         pg_get_expr(relpartbound, oid) = {}",
+        text(partition),
+        text(bounds)
+    );
+    if let Ok(Some(check)) = at.session.cell(&sql).await {
+        let copy = ddl::name(&copy.target, &at.schema);
+        let add = format!("ALTER TABLE {copy} ADD CONSTRAINT {BOUNDS} CHECK ({check})");
+        if let Err(failed) = at.change(&add).await {
+            tracing::debug!(%copy, error = %failed.error, "its bounds are checked when it is attached");
+        }
+    }
 }

@@ -11,8 +11,8 @@ use common::limits;
 use sqlx::{Connection, PgConnection};
 use tokio::time::timeout;
 
-use super::error::Failed;
-use super::session::Host;
+use super::super::error::Failed;
+use super::Host;
 use crate::connector::Error;
 
 /// Others that use the pool too may make two looks alike by chance.

@@ -1,0 +1,64 @@
+//! Where decoded rows go, from the threads that may block to whoever reads. Doesn't know which files they are of.
+
+use common::code::Code;
+use common::value::RowBatch;
+use tokio::sync::mpsc;
+
+use crate::connector::spelling::Reshape;
+use crate::connector::{Error, Result};
+
+/// Does it off the async threads.
+pub async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.map_err(|error| Error::transient(Code::Internal, format!("decoding ended: {error}")))?
+}
+
+/// Where rows go. Not for async threads.
+pub struct Sink {
+    sender: mpsc::Sender<RowBatch>,
+    reshape: Option<Reshape>,
+    refused: Option<Error>,
+    is_heard: bool,
+}
+
+impl Sink {
+    /// `reshape` is done to every batch.
+    pub fn new(sender: mpsc::Sender<RowBatch>, reshape: Option<Reshape>) -> Sink {
+        Sink {
+            sender,
+            reshape,
+            refused: None,
+            is_heard: true,
+        }
+    }
+
+    /// Hands a batch on; false = no more is taken.
+    pub fn take(&mut self, batch: RowBatch) -> bool {
+        if batch.is_empty() {
+            return self.is_open();
+        }
+        let batch = match &mut self.reshape {
+            Some(reshape) => reshape(batch),
+            None => Ok(batch),
+        };
+        match batch {
+            Ok(batch) => self.is_heard = self.sender.blocking_send(batch).is_ok(),
+            Err(error) => self.refused = Some(error),
+        }
+        self.is_open()
+    }
+
+    pub fn is_open(&self) -> bool {
+        self.is_heard && self.refused.is_none()
+    }
+
+    /// Whether to go on.
+    pub fn checked(&mut self) -> Result<bool> {
+        match self.refused.take() {
+            Some(error) => Err(error),
+            None => Ok(self.is_heard),
+        }
+    }
+}

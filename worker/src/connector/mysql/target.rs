@@ -1,0 +1,25 @@
+//! A session that makes and destroys things at the target, for as long as its task is this worker's.
+
+use common::limits;
+
+use super::error::Failed;
+use super::session::Session;
+use crate::connector::Current;
+
+/// Where definitions are run.
+pub struct Target {
+    pub session: Session,
+    pub current: Current,
+    /// An earlier owner of this task was here.
+    pub again: bool,
+}
+
+impl Target {
+    /// Runs a statement that makes or destroys something, if the task is still this worker's.
+    pub async fn change(&mut self, sql: &str) -> std::result::Result<(), Failed> {
+        let ours = self.current.still_ours().await;
+        ours.map_err(|error| Failed { number: 0, error })?;
+        let deadline_ms = limits::DEFINE_DEADLINE_MS;
+        self.session.run_within(sql, deadline_ms).await.map(drop)
+    }
+}
