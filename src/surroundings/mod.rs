@@ -240,13 +240,17 @@ impl Surroundings {
         let user = decode(url.username()).ok()?;
         let host = decode(url.host_str()?).ok()?;
         let host = host.trim_matches(['[', ']']);
-        if url.scheme() != "postgres" {
+        if ["mysql", "mariadb"].contains(&url.scheme()) {
             let client = self.client();
             // It belongs to whom the file is about.
             let is_of = |key: &str, said: &str| client.get(key).is_none_or(|of| of == said);
             let own = client.get("password").cloned();
             let own = own.filter(|_| is_of("user", &user) && is_of("host", host));
             return own.or_else(|| self.variable("MYSQL_PWD"));
+        }
+        // What is kept for one engine's client is sent to no server of another.
+        if !["postgres", "postgresql"].contains(&url.scheme()) {
+            return None;
         }
         if let Some(password) = self.variable("PGPASSWORD") {
             return Some(password);

@@ -103,6 +103,9 @@ fn passwords_are_found_where_the_clients_look() {
         ("postgres://u@%2Fvar%2Frun%2Fpostgresql/d", Some("here")),
         ("mysql://app@h/d", Some("p")),
         ("mysql://other@h/d", Some("said")),
+        ("mariadb://app@h/d", Some("p")),
+        ("postgresql://u@h/d", Some("of h")),
+        ("fourth://app@h/d", None),
     ] {
         assert_eq!(known.password(url).as_deref(), password, "{url}");
     }
