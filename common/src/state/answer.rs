@@ -42,14 +42,8 @@ impl Job {
                 self.noted.insert(*table, notes);
             }
             (TaskKind::Drop { table }, TaskResult::Done) => _ = self.dropped.insert(*table),
-            (
-                TaskKind::Create
-                | TaskKind::Key { .. }
-                | TaskKind::Objects
-                | TaskKind::LargeObjects
-                | TaskKind::Release,
-                TaskResult::Done,
-            ) => {}
+            (TaskKind::Create | TaskKind::Key { .. } | TaskKind::Release, TaskResult::Done) => {}
+            (TaskKind::Objects | TaskKind::LargeObjects, TaskResult::Done) => {}
             (TaskKind::Secure, TaskResult::Secured(secured)) => self.take_secured(secured, None),
             (TaskKind::Secure, TaskResult::SecuredAt(secured, at)) => {
                 self.take_secured(secured, at)

@@ -176,13 +176,11 @@ impl Errand {
                 wire.ask(session, |t| t.make_books(session))?;
                 TaskResult::Done
             }
-            TaskKind::Settle { .. } => {
-                if wire.rng.chance(500) {
-                    TaskResult::Settled(Settled::Unmoved)
-                } else {
-                    TaskResult::Settled(Settled::Unknown)
-                }
-            }
+            TaskKind::Settle { .. } => TaskResult::Settled(if wire.rng.chance(500) {
+                Settled::Unmoved
+            } else {
+                Settled::Unknown
+            }),
             TaskKind::Key { .. }
             | TaskKind::Index { .. }
             | TaskKind::ForeignKeys { .. }
