@@ -439,7 +439,7 @@ impl Scene {
     }
 
     /// The job ends; both sides take writes, and nothing of ours is left.
-    pub async fn complete(self) {
+    pub async fn complete(mut self) {
         let ending = ["complete", "-j", JOB, "--lift", "--yes"];
         self.cluster.sterna(&ending).ok().await;
         let ended = self.cluster.wait_completed(JOB, secs(60)).await;
@@ -448,7 +448,11 @@ impl Scene {
             application.until_told(true).await;
             application.set(Does::Nothing).await;
         }
-        drop((self.applications, self.cluster));
+        drop(self.applications);
+        // Its folder stays: files of SQLite lie there.
+        for worker in &mut self.cluster.workers {
+            worker.kill().await;
+        }
         for (server, side) in self.servers.into_iter().zip(&self.sides) {
             ends::clean(server.as_ref(), side).await;
             ends::give_back(self.engine, server, side).await;
