@@ -13,28 +13,12 @@ type Files = BTreeMap<String, String>;
 /// What each module names, by their paths.
 type Imports = BTreeMap<String, BTreeSet<String>>;
 
-/// Imports that still close a circle. The list only gets shorter.
-const LEFT: [(&str, &str); 4] = [
-    (
-        "connector::postgres::session",
-        "connector::postgres::copyin",
-    ),
-    ("state::cutover", "state::event"),
-    ("state::cutover", "state::job"),
-    ("connector::postgres::copyin", "connector::postgres::writer"),
-];
-
 #[test]
 fn nobody_imports_in_a_circle() {
     let mut worker = imports(&files("worker/src/"));
     worker.retain(|name, _| is_part(name, "connector"));
     let mut found = circle(folders(&worker));
-    for mut imports in [imports(&files("common/src/")), worker] {
-        for (one, other) in LEFT {
-            if imports.get_mut(one).is_some_and(|all| !all.remove(other)) {
-                found.push(format!("{one} imports {other} no more: strike it off LEFT"));
-            }
-        }
+    for imports in [imports(&files("common/src/")), worker] {
         found.extend(circles(&imports));
     }
     none(&found);

@@ -2,8 +2,8 @@
 
 use crate::cutover::{Side, Stop};
 use crate::id::JobId;
-use crate::state::cutover::{Cutover, Step, wrong};
-use crate::state::{Applied, Job, Rejected, State};
+use crate::state::cutover::wrong;
+use crate::state::{Applied, Cutover, Job, Rejected, State, Step};
 
 impl State {
     /// The user's word that nobody but Sterna writes at the source any more. It may come early.

@@ -4,8 +4,7 @@
 use crate::cutover::Act;
 use crate::id::JobId;
 use crate::limits::ATTEMPTS_MAX;
-use crate::state::cutover::{Cutover, Step};
-use crate::state::{Ending, EventKind, Job, State};
+use crate::state::{Cutover, Ending, EventKind, Job, State, Step};
 use crate::task::TaskKind;
 
 impl Job {

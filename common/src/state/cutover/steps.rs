@@ -4,8 +4,8 @@ use crate::check::{Check, Grade};
 use crate::code::{Code, Failure};
 use crate::cutover::{Act, HookKind, Move, Proven, Side};
 use crate::id::{JobId, Millis};
-use crate::state::cutover::{Cutover, Step, refusal, wrong};
-use crate::state::{EventKind, Job, Phase, Rejected, State, TaskStage};
+use crate::state::cutover::{refusal, wrong};
+use crate::state::{Cutover, EventKind, Job, Phase, Rejected, State, Step, TaskStage};
 use crate::task::{Drain, FollowTo, TaskKind, TaskResult};
 
 /// What a stream's target is brought to.

@@ -7,8 +7,10 @@ use crate::id::{JobId, Millis, TaskNo};
 use crate::limits::FOLLOW_ATTEMPTS_MAX;
 use crate::plan::Plan;
 use crate::state::cutover::by_hand::LET_GO_ON;
-use crate::state::cutover::{Step, wrong};
-use crate::state::{Applied, Ending, EventKind, Job, Phase, Rejected, State, Task, TaskStage};
+use crate::state::cutover::wrong;
+use crate::state::{
+    Applied, Ending, EventKind, Job, Phase, Rejected, State, Step, Task, TaskStage,
+};
 use crate::task::{FollowTo, TaskKind};
 
 impl State {

@@ -17,9 +17,10 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::copybinary;
+use super::copytext::{Encoder, Field};
+use super::error::Interrupted;
 use super::reader::WAY;
 use super::session::Session;
-use super::writer::Load;
 use crate::connector::{Error, Result};
 
 /// Bytes of one message.
@@ -28,11 +29,35 @@ const PIECE_BYTES: usize = 256 << 10;
 /// server refuses. With a statement for each MiB the same rows take the server a quarter longer.
 const COPY_BYTES: u64 = 32 << 20;
 
-/// What ends a COPY early.
-pub enum Interrupted {
-    Driver(sqlx::Error),
-    /// A cell that can't be written.
-    Cell(Error),
+/// Into which table, and how.
+#[derive(Clone)]
+pub struct Load {
+    pub table: String,
+    /// Quoted, with its schema.
+    pub relation: String,
+    pub fields: Vec<Field>,
+    /// The statement.
+    pub copy: String,
+    /// Rows in the binary format.
+    pub binary: bool,
+}
+
+/// See [`Load::encoder`].
+type Fill<'a> = dyn FnMut(&mut Vec<u8>, usize) -> Result<()> + Send + 'a;
+
+impl Load {
+    /// Writes the batch's rows: appends until there are so many bytes, fewer are the end.
+    fn encoder<'a>(&'a self, batch: &'a RowBatch) -> Box<Fill<'a>> {
+        if self.binary {
+            let mut encoder = copybinary::Encoder::new(batch);
+            return Box::new(move |out, enough| {
+                encoder.fill(out, enough);
+                Ok(())
+            });
+        }
+        let mut encoder = Encoder::new(&self.table, &self.fields, batch);
+        Box::new(move |out, enough| encoder.fill(out, enough))
+    }
 }
 
 /// The connection back, and the rows that the server says it took.

@@ -19,6 +19,13 @@ pub const NOT_IN_PREREQUISITE_STATE: &str = "55000";
 /// The server's words of one failure that are kept: values may be as long as anything.
 const WORDS_MAX: usize = 400;
 
+/// What ends a COPY early.
+pub enum Interrupted {
+    Driver(sqlx::Error),
+    /// A cell that can't be written.
+    Cell(Error),
+}
+
 /// A failed statement: the server's SQLSTATE (empty = it never answered) beside what is reported.
 #[derive(Clone, Debug)]
 pub struct Failed {

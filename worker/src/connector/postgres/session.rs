@@ -19,8 +19,7 @@ use sqlx::{AssertSqlSafe, ConnectOptions, Row, ValueRef};
 use tokio::time::timeout;
 use url::Url;
 
-use super::copyin::Interrupted;
-use super::error::{Failed, classify};
+use super::error::{Failed, Interrupted, classify};
 use super::quote::{ident, text};
 pub use super::settings::Duty;
 use super::settings::{OWN_PATH, PASS, SQL_FUNCTIONS, pinned, pinned_of};

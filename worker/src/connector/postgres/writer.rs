@@ -17,9 +17,8 @@ use common::state::Decision;
 use common::value::RowBatch;
 use tokio::time::Instant;
 
-use super::copybinary;
-use super::copyin::{CopyIn, Short};
-use super::copytext::{Encoder, Field};
+use super::copyin::{CopyIn, Load, Short};
+use super::copytext::Field;
 use super::packed::{self, Packing};
 use super::quote::{idents, qualified, text};
 use super::session::{Duty, Host, Session};
@@ -28,22 +27,6 @@ use crate::connector::recovery::Server;
 use crate::connector::recovery::books::Books;
 use crate::connector::recovery::writer::{Loader, Writer};
 use crate::connector::{Error, Portion, Result, Role};
-
-/// Into which table, and how.
-#[derive(Clone)]
-pub struct Load {
-    pub table: String,
-    /// Quoted, with its schema.
-    pub relation: String,
-    pub fields: Vec<Field>,
-    /// The statement.
-    pub copy: String,
-    /// Rows in the binary format.
-    pub binary: bool,
-}
-
-/// See [`Load::encoder`].
-pub type Fill<'a> = dyn FnMut(&mut Vec<u8>, usize) -> Result<()> + Send + 'a;
 
 impl Load {
     /// Rows as text, which changes are.
@@ -112,19 +95,6 @@ impl Load {
              conrelid = to_regclass({relation}) LIMIT 1"
         );
         Ok(session.row(&sql).await?.is_some())
-    }
-
-    /// Writes the batch's rows: appends until there are so many bytes, fewer are the end.
-    pub fn encoder<'a>(&'a self, batch: &'a RowBatch) -> Box<Fill<'a>> {
-        if self.binary {
-            let mut encoder = copybinary::Encoder::new(batch);
-            return Box::new(move |out, enough| {
-                encoder.fill(out, enough);
-                Ok(())
-            });
-        }
-        let mut encoder = Encoder::new(&self.table, &self.fields, batch);
-        Box::new(move |out, enough| encoder.fill(out, enough))
     }
 
     /// Begins to load the batch, or goes on with the COPY under way.

@@ -10,9 +10,9 @@ use common::plan::TablePlan;
 use common::value::RowBatch;
 
 use super::rows::{Rows, literal};
+use crate::connector::postgres::copyin::Load;
 use crate::connector::postgres::quote::{ident, idents, text};
 use crate::connector::postgres::session::{Host, Session};
-use crate::connector::postgres::writer::Load;
 use crate::connector::recovery::applier::Keys;
 use crate::connector::{Error, Result};
 
