@@ -142,7 +142,7 @@ fn result(task: &TaskKind, partitions: u32) -> TaskResult {
         | TaskKind::Index { .. }
         | TaskKind::ForeignKeys { .. }
         | TaskKind::Drop { .. }
-        | TaskKind::LargeObjects
+        | TaskKind::LargeObjects { .. }
         | TaskKind::Objects => TaskResult::Done,
     }
 }

@@ -2,7 +2,7 @@
 
 mod choices;
 mod late;
-mod pairs;
+pub mod pairs;
 mod scene;
 mod stop;
 mod told;

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::check::End;
 use crate::id::{JobId, TableNo};
 
-pub use self::decide::{decide, estimated_stop_ms, is_near};
+pub use self::decide::{decide, estimated_stop_ms, is_near, lag};
 pub use self::stop::Stop;
 
 /// One end of a job, by the job's own words. Applications write at the one that has the **authority**.

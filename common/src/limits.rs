@@ -113,6 +113,8 @@ pub const CUTOVER_PROVE_BYTES: u64 = 64 << 20;
 pub const CUTOVER_PROVE_TABLES: usize = 8;
 /// So long the new side must have been in sync before writes are stopped.
 pub const CUTOVER_STEADY_MS: u64 = 1_000;
+/// One that is so much further behind than `max_lag` is refused; up to here it is waited for.
+pub const CUTOVER_BEHIND_MS: u64 = 30_000;
 /// A new side that doesn't get near in this time won't soon.
 pub const CUTOVER_NEAR_MS: u64 = 600_000;
 /// So long it holds that nobody got past what stops writers; a new leader may come much later.

@@ -61,8 +61,9 @@ pub enum TaskKind {
     Drop { table: TableNo },
     /// What the plan's objects need the data for: views, triggers, sequence values, …
     Objects,
-    /// PostgreSQL's large objects once more, while a cutover's writers stand: no log tells of them.
-    LargeObjects,
+    /// Copy PostgreSQL's large objects, of which no log tells. `last`: again until a look finds none that differs;
+    /// else once, so that little is left for the time in which a cutover's writers stand.
+    LargeObjects { last: bool },
     /// Read the table back at the target (or, with `at_source`, again at the source) and compare
     /// its digest with the one recorded while copying.
     Verify {
@@ -196,7 +197,7 @@ impl TaskKind {
             TaskKind::ForeignKeys { .. } => "foreign_keys",
             TaskKind::Drop { .. } => "drop",
             TaskKind::Objects => "objects",
-            TaskKind::LargeObjects => "large_objects",
+            TaskKind::LargeObjects { .. } => "large_objects",
             TaskKind::Verify {
                 at_source: false, ..
             } => "verify",
@@ -238,7 +239,7 @@ impl TaskKind {
             | TaskKind::Cutover(_)
             | TaskKind::Follow { .. }
             | TaskKind::Drop { .. }
-            | TaskKind::LargeObjects
+            | TaskKind::LargeObjects { .. }
             | TaskKind::Catalogue { .. }
             | TaskKind::Compare { .. }
             | TaskKind::Examine { .. }
@@ -259,6 +260,11 @@ impl TaskKind {
                 | TaskKind::Drain(_)
         );
         reads || self.is_at_source()
+    }
+
+    /// Makes what comes when all rows are there, and is no table.
+    pub fn makes_objects(&self) -> bool {
+        matches!(self, TaskKind::Objects | TaskKind::LargeObjects { .. })
     }
 
     /// Goes on until somebody ends it.

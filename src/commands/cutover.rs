@@ -76,7 +76,9 @@ pub async fn lead(
         );
         consent::agreed(&question).await?;
     }
-    begin(job, to, client).await?;
+    if let Err(failure) = client.cut_over(job, "begin", &to.to_string()).await {
+        return Err(with_the_rest(failure, job, to, client).await);
+    }
     if !how.wait {
         let next = format!("next: sterna cutover status -j {job}");
         output::note(global.quiet, &next);
@@ -95,7 +97,7 @@ pub async fn lead(
         .as_ref()
         .and_then(|cutover| cutover.failure.clone());
     if let Some(failure) = failure {
-        return Err(failure);
+        return Err(with_the_rest(failure, job, to, client).await);
     }
     if status.authority.is_some_and(|side| side != to) {
         let what = format!("meanwhile applications were led back to the {}", to.other());
@@ -104,16 +106,15 @@ pub async fn lead(
     show(&status, global)
 }
 
-/// What the cluster refuses by itself may not be all that is in the way: both ends are asked for the rest.
-async fn begin(job: &str, to: Side, client: &Client) -> Result<()> {
-    match client.cut_over(job, "begin", &to.to_string()).await {
-        Err(first) if first.code == Code::CutoverRefused => {
-            let status = looked(job, to, client).await.ok();
-            let cutover = status.and_then(|status| status.cutover);
-            let cutover = cutover.filter(|cutover| is_in_the_way(cutover));
-            Err(cutover.map_or(first, |cutover| refusal(&cutover.checks)))
-        }
-        begun => begun.map(drop),
+/// What is refused first may not be all that is in the way: a dry run finds the rest.
+async fn with_the_rest(first: Failure, job: &str, to: Side, client: &Client) -> Failure {
+    if first.code != Code::CutoverRefused {
+        return first;
+    }
+    let status = looked(job, to, client).await.ok();
+    match status.and_then(|status| status.cutover) {
+        Some(cutover) if is_in_the_way(&cutover) => refusal(&cutover.checks),
+        _ => first,
     }
 }
 

@@ -38,6 +38,9 @@ async fn late() {
     let (source, target) = (&pair.source, &pair.target);
     let more = (0..8).map(|no| format!("CREATE TABLE t{no} (id serial PRIMARY KEY, n int)"));
     source.exec(&more.collect::<Vec<_>>()).await;
+    source
+        .exec(&["ALTER TABLE t0 ADD CONSTRAINT of_t3 FOREIGN KEY (n) REFERENCES t3"])
+        .await;
     let (urls, options) = (
         (&*source.url, &*target.url),
         ["--drift", "apply", "--large-objects"],
@@ -67,7 +70,9 @@ async fn late() {
         .stdout
         .lines()
         .find(|line| line.contains("definitions"));
-    let told = told.is_some_and(|line| line.starts_with("WARN") && line.contains("recent"));
+    let told = told.is_some_and(|line| {
+        line.starts_with("WARN") && line.contains("recent") && line.contains("of_t3")
+    });
     assert!(told, "{looked}");
     scene.lead("cutover").await;
     let keys = "SELECT conname::text FROM pg_constraint WHERE conname IN ('one_each', 'of_t1') AND convalidated";

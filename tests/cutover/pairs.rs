@@ -181,7 +181,7 @@ async fn meddled(scene: &Scene, target: &Database) {
     target.exec(&[gone]).await;
 }
 
-async fn has_index(side: &Database, name: &str) -> bool {
+pub async fn has_index(side: &Database, name: &str) -> bool {
     let listed = match side.kind {
         Kind::Postgres => "pg_indexes WHERE indexname",
         Kind::Sqlite => "sqlite_master WHERE name",

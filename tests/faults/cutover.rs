@@ -18,6 +18,7 @@ use self::application::Does;
 use self::scene::{Blow, Planned, Scene};
 use super::pool::Engine;
 
+use crate::cutover::pairs::has_index;
 use crate::harness::skip::skipped;
 
 /// Steps by which the first round is given up, because clients can't be held; later ones lack the last.
@@ -46,6 +47,16 @@ const WHOLE: &[Fault] = &[
     Fault::CutoverReleased,
 ];
 
+/// Columns of indexes, one for each blow: one that does what another does isn't missed.
+const LATE: [&str; 7] = [
+    "n",
+    "side",
+    "n, side",
+    "side, n",
+    "n, id",
+    "side, id",
+    "side, n, id",
+];
 /// What hooks do.
 const FAILS: &str = "exit 1";
 const HANGS: &str = "sleep 600";
@@ -119,6 +130,16 @@ async fn cut_over(engine: Engine, whole: bool) {
         let chosen = steps.filter(move |(at, _)| whole || at % 2 == half);
         chosen.map(|(_, point)| point)
     };
+    // Only a first cutover makes the indexes that came late: each of these is given up afterwards.
+    scene.hook("hold", FAILS);
+    for (turn, columns) in LATE.into_iter().enumerate().take(rounds) {
+        let name = format!("late_{turn}");
+        let make = format!("CREATE INDEX {name} ON entry ({columns})");
+        scene.sides[0].exec(&[make]).await;
+        let late = plan([Fault::IndexMidway], turn, &blows);
+        Box::pin(round(&mut scene, "cutover", late, true)).await;
+        assert!(has_index(&scene.sides[1], &name).await, "{name}");
+    }
     for turn in 0..rounds {
         let given_up = GIVEN_UP.iter().copied().take(if turn == 0 { 3 } else { 2 });
         scene.hook("hold", if turn == 1 { HANGS } else { FAILS });

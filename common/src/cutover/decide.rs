@@ -1,9 +1,10 @@
 //! What the leader does about cutovers: it sees how near the other side is, and what time it is.
 
+use crate::check::{Check, End, Grade};
 use crate::code::{Code, Failure};
 use crate::id::{JobId, Millis};
-use crate::limits::{CUTOVER_NEAR_MS, CUTOVER_PREPARE_MS, CUTOVER_STEADY_MS};
-use crate::state::{Command, Cutover, Job, State, Step};
+use crate::limits::{CUTOVER_BEHIND_MS, CUTOVER_NEAR_MS, CUTOVER_PREPARE_MS, CUTOVER_STEADY_MS};
+use crate::state::{Command, Cutover, Job, State, Step, refusal};
 use crate::status::following::follow_status;
 use crate::view::ClusterView;
 
@@ -34,6 +35,12 @@ fn of_round(
     let stood_ms = cutover.stopped_at.map_or(0, |at| view.now.since(at));
     if step.stops_writes() && stood_ms > job.spec.cutover.max_write_stop_ms {
         return abort(too_long(job, cutover, stood_ms));
+    }
+    if step == Step::Checking && !cutover.dry_run {
+        let lag = lag(state, view, (id, job));
+        if lag.grade == Grade::Failed {
+            return abort(refusal(&[lag]));
+        }
     }
     let waited_ms = view.now.since(cutover.step_since);
     match step {
@@ -93,7 +100,32 @@ pub fn is_near(state: &State, view: &ClusterView, id: JobId) -> bool {
     follow.lag_ms.is_some_and(|ms| ms <= max_ms) && follow.caught_up_since_ms.is_some_and(steady)
 }
 
-/// About how long writes would stand, in milliseconds: what is still to be applied, what is compared.
+/// How far the new side is behind. A cutover waits for one that will soon be near, and refuses another.
+pub fn lag(state: &State, view: &ClusterView, (id, job): (JobId, &Job)) -> Check {
+    let max_ms = job.spec.cutover.max_lag_ms;
+    let stream = state.stream_of(id);
+    let follow = stream.and_then(|(id, of)| follow_status(id, of, Some(view)));
+    let lag_ms = follow.and_then(|follow| follow.lag_ms);
+    let found = match lag_ms {
+        Some(ms) => format!("{ms} ms, at most {max_ms} ms (max_lag)"),
+        None => "not known now".to_owned(),
+    };
+    if is_near(state, view, id) {
+        Check::passed("lag", End::Both, found)
+    } else if lag_ms.is_some_and(|ms| ms > max_ms.saturating_add(CUTOVER_BEHIND_MS)) {
+        let fix = format!("sterna status -j {}: says what holds it up", job.spec.name);
+        let check = Check::failed("lag", End::Both, Code::CutoverRefused, found);
+        check
+            .means("writes would stand until all of that is applied")
+            .fix(fix)
+    } else {
+        Check::warning("lag", End::Both, Code::CutoverRefused, found)
+            .means("a cutover waits for it")
+    }
+}
+
+/// About how long writes would stand, in milliseconds: what is still to be applied, what is compared, each
+/// table's counters. Large objects come on top: nobody knows how many there are by now.
 pub fn estimated_stop_ms(state: &State, view: &ClusterView, id: JobId) -> Option<u64> {
     let (stream, job) = state.stream_of(id)?;
     let lag_ms = follow_status(stream, job, Some(view))?.lag_ms?;
@@ -103,10 +135,13 @@ pub fn estimated_stop_ms(state: &State, view: &ClusterView, id: JobId) -> Option
     let bytes: u64 = { tables.iter() }
         .map(|no| plan.table(*no).source.bytes_estimate)
         .sum();
-    Some(STEPS_MS + lag_ms + bytes / COMPARED_PER_MS)
+    let counters_ms = plan.tables.len() as u64 * TABLE_MS;
+    Some(STEPS_MS + lag_ms + bytes / COMPARED_PER_MS + counters_ms)
 }
 
 /// What the steps take by themselves (measured, a busy machine with two cores).
 const STEPS_MS: u64 = 500;
+/// What each table adds to them.
+const TABLE_MS: u64 = 1;
 /// Bytes of both ends that are compared in a millisecond.
 const COMPARED_PER_MS: u64 = 40_000;

@@ -1,9 +1,12 @@
 //! What the target needs beside its rows before applications come: which of the source's definitions a first
 //! cutover makes, which it only tells of, and which it takes back when it is given up.
 
+use std::collections::BTreeSet;
+
 use crate::check::{Check, End};
 use crate::code::{Code, Failure};
-use crate::job::JobSpec;
+use crate::id::TableNo;
+use crate::job::{JobSpec, TargetMode};
 use crate::plan::Plan;
 use crate::schema::SchemaObject;
 use crate::verify::{SchemaDifference, since};
@@ -32,7 +35,34 @@ pub fn foreseen(changed: &[SchemaDifference], plan: &Plan, spec: &JobSpec) -> Ch
 pub fn is_made(one: &SchemaDifference, plan: &Plan, spec: &JobSpec) -> bool {
     let keys = &plan.target.engine.facts().keys;
     let can = one.kind == "index" || (one.kind == "foreign_key" && !keys.in_definition);
-    can && one.found.is_none() && plan.surveyed && !spec.has_rows()
+    can && one.found.is_none() && makes_keys(plan, spec)
+}
+
+/// Whether the target's keys are the source's: not where others have brought the rows, nor where an application has made
+/// its own tables in another engine.
+pub fn makes_keys(plan: &Plan, spec: &JobSpec) -> bool {
+    let fills = [TargetMode::Append, TargetMode::Truncate].contains(&spec.target_mode);
+    let are_theirs = fills && plan.source.engine != plan.target.engine;
+    plan.surveyed && !spec.has_rows() && !are_theirs
+}
+
+/// `changed` where the source has `dropped` tables. The target keeps these, and only their foreign keys are in anybody's
+/// way: they refuse to delete the rows that they refer to.
+pub fn beside_dropped(
+    mut changed: Vec<SchemaDifference>,
+    plan: &Plan,
+    dropped: &BTreeSet<TableNo>,
+) -> Vec<SchemaDifference> {
+    for table in dropped
+        .iter()
+        .filter_map(|no| plan.tables.get(no.0 as usize))
+    {
+        let name = table.source.full_name();
+        changed.retain(|one| one.object != name);
+        let keys = table.target.foreign_keys.iter();
+        changed.extend(keys.map(|key| since::gone("foreign_key", &name, &key.name)));
+    }
+    changed
 }
 
 /// Where a catalogue couldn't be read. The cutover reads both again, and needs them then.

@@ -81,6 +81,7 @@ impl State {
             stood_ms: None,
             took: Vec::new(),
             found,
+            dropped: job.apart.aside.keys().copied().collect(),
             stream,
             reverse: None,
             settled: None,
@@ -97,8 +98,8 @@ impl State {
     /// The target is near enough: clients are held, or writes stopped.
     pub(super) fn stop_writes(&mut self, id: JobId, round: u32) -> Result<Applied, Rejected> {
         let now = self.now;
-        let stream = self.cutover_at(id, round, Step::Nearing)?.stream;
-        if let Some(failure) = self.left_out(stream) {
+        self.cutover_at(id, round, Step::Nearing)?;
+        if let Some(failure) = self.left_out(id) {
             self.undo_cutover(id, failure);
             return Ok(Applied::Done);
         }
@@ -116,7 +117,7 @@ impl State {
         let (stream, reverse) = (cutover.stream, cutover.reverse);
         let stood_ms = cutover.stopped_at.map_or(0, |at| now.since(at));
         let ready_ms = now.since(cutover.step_since);
-        if let Some(failure) = self.left_out(stream) {
+        if let Some(failure) = self.left_out(id) {
             self.undo_cutover(id, failure);
             return Ok(Applied::Done);
         }
@@ -146,12 +147,15 @@ impl State {
         Ok(Applied::Done)
     }
 
-    /// Tables that came, or became others, since the round began: the new side hasn't got them.
-    fn left_out(&self, stream: JobId) -> Option<Failure> {
-        let apart = &self.jobs.get(&stream)?.apart;
-        let what = "some tables were made or altered since the cutover began, and aren't followed: \
+    /// Tables that came, went or became others since the round began: neither the new side nor the way back knows.
+    fn left_out(&self, id: JobId) -> Option<Failure> {
+        let cutover = self.jobs.get(&id)?.cutover.as_deref()?;
+        let apart = &self.jobs.get(&cutover.stream)?.apart;
+        let is_known = |no| cutover.stream == id && cutover.dropped.contains(no);
+        let is_same = apart.is_all_followed() && apart.aside.keys().all(is_known);
+        let what = "some tables were made, dropped or altered since the cutover began, and aren't followed: \
                     `sterna status` names them";
-        (!apart.is_all_followed()).then(|| Failure::new(Code::CutoverAborted, what))
+        (!is_same).then(|| Failure::new(Code::CutoverAborted, what))
     }
 
     /// The round, if it stands at this step.

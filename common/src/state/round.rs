@@ -1,12 +1,14 @@
 //! What is kept of one round of a job's cutovers, and the steps that it has. Who takes them: `cutover.rs`.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use crate::change::Position;
 use crate::check::Check;
 use crate::code::Failure;
 use crate::cutover::{Act, Side};
-use crate::id::{JobId, Millis};
+use crate::id::{JobId, Millis, TableNo};
 
 /// Where a round stands; in order, but for the last four, which lead out. Set by `apply` alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -122,6 +124,9 @@ pub struct Cutover {
     pub took: Vec<(Step, u64)>,
     #[serde(default)]
     pub found: Vec<Check>,
+    /// Tables of the plan that the source had dropped when it began.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub dropped: BTreeSet<TableNo>,
     /// The job that feeds the new side.
     pub stream: JobId,
     /// The job that is to feed the old side.

@@ -181,12 +181,17 @@ impl Job {
         let plan = self.plan.as_ref().expect("indexing follows planning");
         let none = !self.spec.grants
             && !{ plan.objects.iter() }.any(|object| object.stage == ObjectStage::AfterData);
-        let added = |task: &Task| task.kind == TaskKind::Objects;
-        if none || self.live_tasks().any(added) {
+        if self.live_tasks().any(|task| task.kind.makes_objects()) {
             return false;
         }
-        self.add_task(TaskKind::Objects);
-        true
+        if !none {
+            self.add_task(TaskKind::Objects);
+        }
+        if self.spec.large_objects {
+            let last = !self.is_cutting_over();
+            self.add_task(TaskKind::LargeObjects { last });
+        }
+        !none || self.spec.large_objects
     }
 
     pub(super) fn live_tasks(&self) -> impl Iterator<Item = &Task> {

@@ -3,9 +3,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::check::{Check, End};
-use crate::code::{Code, Failure};
-use crate::cutover::{Side, estimated_stop_ms, is_near};
+use crate::check::Check;
+use crate::code::Failure;
+use crate::cutover::{Side, estimated_stop_ms, lag};
 use crate::id::{JobId, Millis};
 use crate::state::{Cutover, Ending, Job, Phase, State, Step};
 use crate::status::follow_status;
@@ -84,7 +84,7 @@ fn round(
 ) -> CutoverStatus {
     let mut checks = Vec::new();
     if let Some(view) = view.filter(|_| cutover.dry_run && cutover.step == Step::Done) {
-        checks.push(lag(state, view, id, job));
+        checks.push(lag(state, view, (id, job)));
     }
     checks.extend(cutover.found.iter().cloned());
     let took = { cutover.took.iter() }.map(|(step, ms)| StepTook {
@@ -138,22 +138,6 @@ fn tried_again(job: &Job, cutover: &Cutover) -> Option<Failure> {
         ));
     }
     Some(failure)
-}
-
-fn lag(state: &State, view: &ClusterView, id: JobId, job: &Job) -> Check {
-    let max_ms = job.spec.cutover.max_lag_ms;
-    let stream = state.stream_of(id);
-    let follow = stream.and_then(|(id, of)| follow_status(id, of, Some(view)));
-    let found = match follow.and_then(|follow| follow.lag_ms) {
-        Some(ms) => format!("{ms} ms, at most {max_ms} ms (max_lag)"),
-        None => "not known now".to_owned(),
-    };
-    if is_near(state, view, id) {
-        Check::passed("lag", End::Both, found)
-    } else {
-        // A cutover waits for it.
-        Check::warning("lag", End::Both, Code::CutoverRefused, found)
-    }
 }
 
 fn reverse(

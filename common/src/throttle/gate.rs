@@ -57,6 +57,7 @@ pub fn obeys(kind: &TaskKind) -> Obeys {
         | TaskKind::Index { .. }
         | TaskKind::ForeignKeys { .. }
         | TaskKind::Objects
+        | TaskKind::LargeObjects { .. }
         | TaskKind::Verify { .. }
         | TaskKind::Compare { .. }
         | TaskKind::Examine { .. }
@@ -65,7 +66,6 @@ pub fn obeys(kind: &TaskKind) -> Obeys {
         TaskKind::Inspect { .. }
         | TaskKind::Cutover(_)
         | TaskKind::Drain(_)
-        | TaskKind::LargeObjects
         | TaskKind::Create
         | TaskKind::Secure
         | TaskKind::Release

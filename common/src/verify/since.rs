@@ -53,7 +53,8 @@ pub fn changed(
     found
 }
 
-fn gone(kind: &str, object: &str, name: &str) -> SchemaDifference {
+/// Something that the target has, and the source no more.
+pub fn gone(kind: &str, object: &str, name: &str) -> SchemaDifference {
     SchemaDifference {
         object: object.to_owned(),
         kind: kind.to_owned(),
@@ -276,7 +277,7 @@ mod tests {
             expected: Some("a table".to_owned()),
             found: None,
         });
-        let failure = failure(&lost.each_ref(), &spec, false);
+        let failure = failure(&lost, &spec, false);
         let command = "sterna clone 'postgres://u@h/d?schema=s&sslmode=require' sqlite:/x.db -t '{a,b}' \
                        --target-mode recreate: copies it anew";
         assert_eq!(failure.fixes, [command]);

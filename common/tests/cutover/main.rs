@@ -119,6 +119,14 @@ fn who_writes_before_a_late_commit_point_is_noticed() {
 }
 
 #[test]
+fn a_target_that_is_far_behind_is_refused_and_one_that_is_nearly_there_waited_for() {
+    let (step, why) = World::new(1, Bug::None).ask_behind(90_000);
+    assert_eq!(step, Step::Undone, "{why}");
+    assert!(why.contains("lag: 90000 ms"), "{why}");
+    assert_eq!(World::new(1, Bug::None).ask_behind(9_000).0, Step::Nearing);
+}
+
+#[test]
 fn guards_are_counted_before_anybody_is_held() {
     let told = |hold_first| World::new(1, Bug::None).closes_held(hold_first);
     assert_eq!((told(true), told(false)), (Some(true), Some(false)));

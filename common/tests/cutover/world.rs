@@ -59,6 +59,8 @@ pub struct World {
     pub late: Vec<Command>,
     pub wrong: Vec<String>,
     pub calm: bool,
+    /// What whoever follows says of it.
+    pub lag_ms: u64,
 }
 
 fn transient(what: &str) -> Said {
@@ -117,6 +119,7 @@ impl World {
             late: Vec::new(),
             wrong: Vec::new(),
             calm: true,
+            lag_ms: 0,
         };
         world.hire();
         world.hire();
@@ -217,6 +220,7 @@ impl World {
                 follow: matches!(work.kind, TaskKind::Follow { .. }).then(|| {
                     Box::new(FollowProgress {
                         caught_up: true,
+                        lag_ms: self.lag_ms,
                         ..FollowProgress::default()
                     })
                 }),

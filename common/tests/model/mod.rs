@@ -263,7 +263,7 @@ impl Model {
             | TaskKind::Index { .. }
             | TaskKind::ForeignKeys { .. }
             | TaskKind::Drop { .. }
-            | TaskKind::LargeObjects
+            | TaskKind::LargeObjects { .. }
             | TaskKind::Objects => TaskResult::Done,
         }
     }

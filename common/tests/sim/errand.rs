@@ -184,7 +184,7 @@ impl Errand {
             TaskKind::Key { .. }
             | TaskKind::Index { .. }
             | TaskKind::ForeignKeys { .. }
-            | TaskKind::LargeObjects
+            | TaskKind::LargeObjects { .. }
             | TaskKind::Objects => TaskResult::Done,
             kind @ TaskKind::Verify { .. } => read_back(&kind, wire, session, tables)?,
             TaskKind::Resolve {

@@ -334,7 +334,7 @@ fn outcome(manner: &Manner, directive: &Directive) -> Option<Outcome> {
             | TaskKind::Index { .. }
             | TaskKind::ForeignKeys { .. }
             | TaskKind::Drop { .. }
-            | TaskKind::LargeObjects
+            | TaskKind::LargeObjects { .. }
             | TaskKind::Objects => TaskResult::Done,
         }),
     })

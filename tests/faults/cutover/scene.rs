@@ -95,7 +95,7 @@ pub struct Scene {
     engine: Engine,
     cluster: Cluster,
     servers: [Option<Server>; 2],
-    sides: [Database; 2],
+    pub sides: [Database; 2],
     pub applications: [Application; 2],
     /// Each side has a gate, as long as the job is there.
     pub guarded: bool,

@@ -139,12 +139,9 @@ async fn definitions(ctx: &TaskContext, step: &Move) -> Option<Check> {
         .plan()
         .ok()
         .filter(|plan| plan.surveyed && step.is_first)?;
-    let dropped = step.dropped.iter();
-    let dropped = dropped.filter_map(|no| plan.tables.get(no.0 as usize));
-    let dropped: BTreeSet<String> = dropped.map(|table| table.source.full_name()).collect();
     Some(match catalogue::changed(ctx).await {
-        Ok(mut changed) => {
-            changed.retain(|one| !dropped.contains(&one.object));
+        Ok(changed) => {
+            let changed = definitions::beside_dropped(changed, plan, &step.dropped);
             definitions::foreseen(&changed, plan, &ctx.job.spec)
         }
         Err(error) => definitions::unknown(error.failure),

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use common::change::{Apart, DriftMode, Mark, Position, Secured};
 use common::code::ErrorClass;
+use common::cutover::definitions;
 use common::id::TableNo;
 use common::schema::SchemaObject;
 use common::task::{FollowTo, TaskResult};
@@ -244,7 +245,8 @@ impl<'a> Follow<'a> {
         let looking = self.source.inspect(Role::Source, &self.ctx.job.spec);
         let tables = self.ctx.meter.timed(Wait::Source, looking).await?.tables;
         self.looked = Some(Instant::now());
-        if self.to == FollowTo::BeforeCutover {
+        let makes_keys = definitions::makes_keys(self.ctx.plan()?, &self.ctx.job.spec);
+        if self.to == FollowTo::BeforeCutover && makes_keys {
             let keyed = drift::with_new_keys(self.ctx, set, &tables);
             set.note_keys(keyed).await?;
         }

@@ -154,8 +154,8 @@ async fn dispatch(ctx: &TaskContext, kind: TaskKind) -> Result<TaskResult> {
         TaskKind::Index { table } => index::run(ctx, table).await,
         TaskKind::ForeignKeys { table } => foreign_keys::run(ctx, table).await,
         TaskKind::Drop { table } => dropped::run(ctx, table).await,
-        TaskKind::Objects => pieces::after(ctx, objects::run(ctx).await?).boxed().await,
-        TaskKind::LargeObjects => pieces::after(ctx, TaskResult::Done).boxed().await,
+        TaskKind::Objects => objects::run(ctx).boxed().await,
+        TaskKind::LargeObjects { last } => pieces::run(ctx, last).boxed().await,
         TaskKind::Verify {
             table,
             at_source,
@@ -249,7 +249,7 @@ fn needs_plan(kind: &TaskKind) -> bool {
         | TaskKind::ForeignKeys { .. }
         | TaskKind::Drop { .. }
         | TaskKind::Objects
-        | TaskKind::LargeObjects
+        | TaskKind::LargeObjects { .. }
         | TaskKind::Verify { .. }
         | TaskKind::Catalogue { .. }
         | TaskKind::Compare { .. }

@@ -15,16 +15,13 @@ use crate::unit::TaskContext;
 /// Somebody writes faster than that is looked at.
 const LOOKS_MAX: usize = 5;
 
-/// What is left to do when all else is `made`.
-pub async fn after(ctx: &TaskContext, made: TaskResult) -> Result<TaskResult> {
-    if !ctx.job.spec.large_objects {
-        return Ok(made);
-    }
+/// See [`TaskKind::LargeObjects`].
+pub async fn run(ctx: &TaskContext, last: bool) -> Result<TaskResult> {
     // Given back it would read all from the beginning, and with a pause now and then it might never end.
     let pace = UnitPace::patient(ctx.shared.paces.of(ctx.lease.job));
     for _ in 0..LOOKS_MAX {
-        if !look(ctx, &pace).await? {
-            return Ok(made);
+        if !look(ctx, &pace).await? || !last {
+            return Ok(TaskResult::Done);
         }
     }
     let what = "large objects of the source were written to again and again while they were copied";

@@ -53,9 +53,16 @@ impl Job {
 
     /// In place of what was foreseen.
     fn tell_definitions(&mut self) {
-        let left = definitions::left(&self.changed);
-        let checks = self.cutover.iter_mut().flat_map(|round| &mut round.found);
-        for check in checks.filter(|check| check.name == left.name) {
+        let (Some(plan), Some(round)) = (&self.plan, &mut self.cutover) else {
+            return;
+        };
+        let changed = definitions::beside_dropped(self.changed.clone(), plan, &round.dropped);
+        let left = definitions::left(&changed);
+        for check in round
+            .found
+            .iter_mut()
+            .filter(|check| check.name == left.name)
+        {
             check.clone_from(&left);
         }
     }

@@ -50,6 +50,7 @@ impl State {
             stood_ms: None,
             took: Vec::new(),
             found: Vec::new(),
+            dropped: before.dropped,
             stream: id,
             reverse: None,
             settled: None,

@@ -44,7 +44,7 @@ impl State {
     fn stands_in_vain(&self, id: JobId) -> Option<Failure> {
         let cutover = self.jobs.get(&id)?.cutover.as_deref()?;
         if cutover.step.stops_writes() || cutover.step == Step::Defining {
-            self.left_out(cutover.stream)
+            self.left_out(id)
         } else {
             None
         }
@@ -91,7 +91,7 @@ impl State {
     pub fn is_waited_for(&self, id: JobId) -> bool {
         let main = self.cutover_with(id).and_then(|id| self.jobs.get(&id));
         let round = main.and_then(|main| main.cutover.as_deref());
-        round.is_some_and(|round| round.step >= Step::Arming)
+        round.is_some_and(|round| round.step != Step::Checking)
     }
 
     fn next_step(&self, id: JobId) -> Option<Step> {
@@ -221,13 +221,13 @@ impl State {
 
     fn prove(&mut self, id: JobId, stream: JobId) {
         let job = self.jobs.get_mut(&id).expect("callers hold the id");
-        let is_first = job.phase == Phase::Following;
-        // Large objects are among them.
-        let makes_objects = is_first && !job.can_follow_on() && job.add_last_objects();
+        if job.phase == Phase::Following && !job.can_follow_on() {
+            job.add_last_objects();
+        }
         let were_compared = job.spec.cutover.max_proof_age_ms.is_some();
         let stream = self.jobs.get_mut(&stream).expect("a round has a stream");
-        if stream.spec.large_objects && !makes_objects {
-            stream.add_task(TaskKind::LargeObjects);
+        if stream.spec.large_objects {
+            stream.add_task(TaskKind::LargeObjects { last: true });
         }
         stream.add_last_proofs(were_compared);
     }
@@ -297,6 +297,7 @@ impl Job {
             return;
         };
         let (round, to, dry_run) = (cutover.round, cutover.to, cutover.dry_run);
+        let dropped = cutover.dropped.clone();
         let held = act == Act::Close && self.has_held();
         self.add_task(TaskKind::Cutover(Box::new(Move {
             round,
@@ -306,7 +307,7 @@ impl Job {
             held,
             proven: Proven::Never,
             is_first: self.phase == Phase::Following,
-            dropped: self.apart.aside.keys().copied().collect(),
+            dropped,
         })));
     }
 

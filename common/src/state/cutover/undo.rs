@@ -62,6 +62,10 @@ impl State {
             }
             left.push(match &step.act {
                 Act::Open { side } | Act::Disarm { side } => left_there(*side, &why.what),
+                Act::TakeBack => format!(
+                    "the source's triggers and events may be at the target, where they must not act: drop them ({})",
+                    why.what
+                ),
                 act => format!("{} was given up ({})", act.name(), why.what),
             });
             job.restage_task(no, TaskStage::Dropped);
@@ -190,7 +194,7 @@ impl Job {
 
     fn drop_objects(&mut self) {
         for task in &mut self.tasks {
-            if task.kind == TaskKind::Objects && task.stage == TaskStage::Done {
+            if task.kind.makes_objects() && task.stage == TaskStage::Done {
                 task.stage = TaskStage::Dropped;
             }
         }

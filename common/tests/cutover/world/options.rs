@@ -79,6 +79,21 @@ impl World {
         (cutover.step, format!("{:?}", cutover.failure))
     }
 
+    /// A cutover is asked for while the target is so far behind. Where its round stands a minute later, and why.
+    pub fn ask_behind(&mut self, lag_ms: u64) -> (Step, String) {
+        self.lag_ms = lag_ms;
+        while self.phase() != Phase::Following || self.work.is_empty() {
+            self.tick();
+        }
+        self.lead_to_target(Step::Checking);
+        for _ in 0..60_000 / super::TICK_MS {
+            self.tick();
+        }
+        let cutover = { self.model.state.job(JOB) }.and_then(|job| job.cutover.as_deref());
+        let cutover = cutover.expect("there is a round");
+        (cutover.step, format!("{:?}", cutover.failure))
+    }
+
     pub(super) fn hold_clients(&mut self) {
         self.amend(|spec| {
             let hook = Hook {

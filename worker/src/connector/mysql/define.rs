@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use common::code::Code;
 use common::fault::Fault;
-use common::job::TargetMode;
+use common::job::{FollowMode, TargetMode};
 use common::plan::TablePlan;
 use common::schema::{Column, ObjectStage, TableSchema};
 use common::task::TaskKind;
@@ -52,7 +52,9 @@ pub async fn run(host: &Host, work: DefineWork) -> Result<()> {
             drop_dropped(&mut at, &host.database, &table.target, &work.tables).await?;
         }
         TaskKind::Objects => {
-            at.again = register(&mut at, host, &work).await?;
+            // A cutover that was given up has made them by another task.
+            let may_be_ours = work.spec.follow == FollowMode::Live;
+            at.again = register(&mut at, host, &work).await? || may_be_ours;
             carry::run(&mut at, home, &work, ObjectStage::AfterData).await?;
         }
         other => {

@@ -236,7 +236,12 @@ pub fn with_new_keys(
         .collect();
     let keyed = |(no, before): (TableNo, TablePlan)| {
         let present = present.get(&before.source.full_name())?;
-        if set.mark().apart.aside.contains_key(&no) || !has_more(&before.source, present) {
+        // What was noted before may be gone again, and needn't be made.
+        let was_noted = set.mark().altered.contains_key(&no);
+        let differ = |before: &TableSchema, now: &TableSchema| {
+            has_more(before, now) || (was_noted && has_more(now, before))
+        };
+        if set.mark().apart.aside.contains_key(&no) || !differ(&before.source, present) {
             return None;
         }
         // One that can't be planned is named by whoever looks at the catalogue next.
@@ -244,7 +249,7 @@ pub fn with_new_keys(
             split: before.split,
             ..planned(ctx, set, present).ok()?
         };
-        let is_keyed = has_more(&before.target, &table.target);
+        let is_keyed = differ(&before.target, &table.target);
         (is_keyed && reads_alike(&before.source, &table.source)).then_some((no, table))
     };
     (0u32..)
