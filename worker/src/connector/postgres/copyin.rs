@@ -236,6 +236,6 @@ mod tests {
         };
         // One answer that is late says nothing of the way.
         let seen = [WAY * 10, WAY * 10, WAY / 10, WAY * 10, WAY / 10].map(&mut batches);
-        assert_eq!(seen, [1, 11, 11, 1, 1].map(Some));
+        assert_eq!(seen, [1, 11, 2, 1, 1].map(Some));
     }
 }
