@@ -21,8 +21,13 @@ const ACTIVE: &str = "SELECT count(*)::text FROM pg_catalog.pg_stat_activity WHE
 const STANDBY: &str = "SELECT (SELECT (pg_last_wal_receive_lsn() - '0/0'::pg_lsn)::text FROM \
      pg_catalog.pg_stat_wal_receiver), (pg_last_wal_replay_lsn() - '0/0'::pg_lsn)::text, \
      (extract(epoch FROM coalesce(pg_last_xact_replay_timestamp(), pg_postmaster_start_time())) * 1000)::int8::text, \
-     (extract(epoch FROM clock_timestamp()) * 1000)::int8::text";
+     (extract(epoch FROM clock_timestamp()) * 1000)::int8::text, \
+     pg_is_wal_replay_paused()::int::text";
 
+/// Of the log, as servers are built.
+const PAGE_BYTES: u64 = 8 << 10;
+/// Hardly a record is longer.
+const RECORD_BYTES: u64 = 4 * PAGE_BYTES;
 /// Ten minutes of looks; what is received later counts as received with the last of them.
 const UNREPLAYED_MAX: usize = 600;
 
@@ -56,6 +61,19 @@ struct Standby {
     /// Of the last transaction that it has replayed; of its start, if there was none since.
     committed_ms: u64,
     now_ms: u64,
+    is_paused: bool,
+}
+
+impl Standby {
+    /// Up to where it has done all that it can. Between commits a primary sends whole pages, and the record that the
+    /// last one ends in waits for the next: the longer, the slower a job writes.
+    fn done(&self) -> u64 {
+        let is_cut = |place: &u64| {
+            place.is_multiple_of(PAGE_BYTES) && place.saturating_sub(self.replayed) <= RECORD_BYTES
+        };
+        let cut = self.received.filter(is_cut).filter(|_| !self.is_paused);
+        cut.unwrap_or(0).max(self.replayed)
+    }
 }
 
 /// How far a standby is behind. The age of its last transaction says that only while new ones come: it also
@@ -84,7 +102,7 @@ impl Replay {
             since = self.unreplayed.pop_back().map_or(since, |(_, since)| since);
         }
         self.unreplayed.push_back((received, since));
-        self.unreplayed.retain(|(place, _)| *place > seen.replayed);
+        self.unreplayed.retain(|(place, _)| *place > seen.done());
         let oldest = self.unreplayed.front();
         oldest.map_or(0, |(_, since)| {
             seen.now_ms.saturating_sub(seen.committed_ms.max(*since))
@@ -174,6 +192,7 @@ impl Gauge for Watcher {
                 replayed: cell(1).unwrap_or(0),
                 committed_ms: cell(2).unwrap_or(0),
                 now_ms: cell(3).unwrap_or(0),
+                is_paused: cell(4) == Some(1),
             };
             return Ok(Level(self.replay.behind_ms(&seen)));
         };
@@ -275,6 +294,7 @@ mod tests {
                 replayed,
                 committed_ms: committed * 1_000,
                 now_ms,
+                is_paused: false,
             };
             replay.behind_ms(&seen) / 1_000
         })
@@ -295,6 +315,8 @@ mod tests {
         let keeps_up = [(1, 1), (3, 2), (5, 4), (7, 6)];
         let looks = keeps_up.map(|(received, replayed)| (Some(received), replayed, 40));
         assert_eq!(behind(looks), [0; 4]);
+        let waits_for_a_page = [(Some(PAGE_BYTES), PAGE_BYTES - 40, 40); 3];
+        assert_eq!(behind(waits_for_a_page), [0; 3]);
         let stops = [(1, 1), (3, 2), (5, 2), (7, 2), (9, 4)];
         let looks = stops.map(|(received, replayed)| (Some(received), replayed, 40));
         assert_eq!(behind(looks), [0, 0, 1, 2, 2]);
