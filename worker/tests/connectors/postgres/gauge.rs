@@ -56,14 +56,14 @@ async fn a_server_is_told_from_its_locks_and_known_by_any_name() {
 #[tokio::test]
 async fn a_target_that_is_spared_is_left_no_rows_to_insert_later() {
     let server = server();
-    let target = database(server, "spared");
+    let target = database(server, "at_once");
     // A key that can be deferred keeps foreign keys on, as a role does that may not turn them off.
     let make = "CREATE TABLE plain (id text, up text); CREATE TABLE tree (id text PRIMARY KEY, \
                 up text REFERENCES tree, UNIQUE (up, id) DEFERRABLE)";
-    server.sql("spared", make);
+    server.sql("at_once", make);
     let job = job();
-    books(server, "spared", &job);
-    let is_open = "SELECT count(*) FROM pg_stat_activity WHERE datname = 'spared' AND state = 'active' \
+    books(server, "at_once", &job);
+    let is_open = "SELECT count(*) FROM pg_stat_activity WHERE datname = 'at_once' AND state = 'active' \
                    AND query LIKE 'COPY %'";
     for (no, name, open) in [(0, "plain", "0"), (1, "tree", "1")] {
         let columns = ["id", "up"].map(|name| column(name, "text", text()));
@@ -81,14 +81,14 @@ async fn a_target_that_is_spared_is_left_no_rows_to_insert_later() {
             writer.load(batch).await.expect("loaded");
             loaded.digest.rows += 1;
             if let Some(open) = open {
-                assert_eq!(server.sql("spared", is_open), open, "{name}, {id}");
+                assert_eq!(server.sql("at_once", is_open), open, "{name}, {id}");
             }
             portion.set(1);
         }
         writer.prepare(loaded).await.expect("prepared");
         writer.commit().await.expect("committed");
         let rows = format!("SELECT count(*) FROM {name}");
-        assert_eq!(server.sql("spared", &rows), "3");
+        assert_eq!(server.sql("at_once", &rows), "3");
     }
 }
 
