@@ -92,6 +92,38 @@ async fn a_target_that_is_spared_is_left_no_rows_to_insert_later() {
     }
 }
 
+/// Where a socket gathers small writes, the end of a COPY waits for the server's delayed ACK: 40 ms at least.
+#[tokio::test]
+async fn a_short_statement_waits_for_no_timer() {
+    let server = server();
+    let target = database(server, "no_timer");
+    server.sql("no_timer", "CREATE TABLE t (id text)");
+    let job = job();
+    books(server, "no_timer", &job);
+    let plan = plan(
+        &table("t", vec![column("id", "text", text())]),
+        CellForm::Native,
+    );
+    let mut writer = target.writer(txn(&job, 0, 1), plan).await.expect("opened");
+    writer.begin(None).await.expect("begun");
+    let portion = Portion::default();
+    portion.set(1);
+    writer.keep_to(portion);
+    // On a busy machine some take their time; the first of a connection are answered at once in any case.
+    let mut quickest = Duration::MAX;
+    for no in 0..60 {
+        let mut batch = RowBatch::new(1);
+        batch.push(b"a");
+        let began = Instant::now();
+        writer.load(batch).await.expect("loaded");
+        if no >= 20 {
+            quickest = quickest.min(began.elapsed());
+        }
+    }
+    assert!(quickest < Duration::from_millis(39), "{quickest:?}");
+    writer.rollback().await.expect("rolled back");
+}
+
 /// A replica, as far as the server can tell.
 struct Replica(TcpStream);
 
