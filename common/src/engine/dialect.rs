@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::catalogue::Entries;
 use super::facts::Facts;
-use super::spelling::Spelled;
+use super::spelling::{Spelled, is_texty};
 use super::theirs::{Said, Theirs};
 use crate::fidelity::Loss;
 use crate::schema::{CanonicalType, Column, EndpointFacts, Engine, SchemaObject, TableSchema};
@@ -99,6 +99,18 @@ pub trait Dialect: Sync {
     fn is_own_kind(&self, column: &Column) -> bool {
         let _ = column;
         false
+    }
+
+    /// Whether a column's type is called like one for texts, whatever it is to hold.
+    fn is_called_text(&self, column: &Column) -> bool {
+        is_texty(&column.native_type)
+    }
+
+    /// How many of the `words` that the rest of a definition begins with its server prints, or leaves out, without any
+    /// difference in meaning.
+    fn needless_words(&self, words: &[&str]) -> usize {
+        let _ = words;
+        0
     }
 
     /// A column that names the values it takes.

@@ -4,7 +4,7 @@
 use super::accept::Accepted;
 use super::cast::{Origin, cast_of, origin};
 use super::range::{Step, is_coarser, step};
-use crate::engine::spelling::{self, is_texty};
+use crate::engine::spelling;
 use crate::engine::{Ends, Mapping, keys};
 use crate::fidelity::{ColumnVerdict, Loss, PossibleLoss, Verdict};
 use crate::job::JobSpec;
@@ -261,7 +261,7 @@ fn says_less(
     let other = known.is_some_and(|known| kind(known) != kind(&target.canonical));
     let to = ends.to.dialect();
     source.canonical != target.canonical
-        || (!text && (other || is_texty(&target.native_type)) && !to.lists_values(target))
+        || (!text && (other || to.is_called_text(target)) && !to.lists_values(target))
         || ends.from.dialect().is_own_kind(source)
         || to.says_less(target, ends.from != ends.to)
 }
@@ -274,6 +274,7 @@ fn why(ends: &Ends<'_>, source: &Column, target: &Column) -> String {
     }
     let native = target.native_type.to_ascii_lowercase();
     let is_own_kind = ends.from.dialect().is_own_kind(source);
+    let is_text = ends.to.dialect().is_called_text(target);
     let largest = ends.to.facts().largest_decimal;
     let text = match (&source.canonical, &target.canonical) {
         (T::Set { .. }, _) => "its values' texts, joined by commas",
@@ -285,7 +286,7 @@ fn why(ends: &Ends<'_>, source: &Column, target: &Column) -> String {
         (T::Numeric | T::Decimal { .. }, T::Decimal { .. }) if largest == Some(native.as_str()) => {
             "the largest there is"
         }
-        (T::Decimal { .. }, _) if is_texty(&native) => "as text: a double doesn't hold its digits",
+        (T::Decimal { .. }, _) if is_text => "as text: a double doesn't hold its digits",
         (_, T::Text { .. }) if !matches!(source.canonical, T::Text { .. }) => "as text",
         _ => "",
     };

@@ -228,6 +228,14 @@ impl Dialect for Mysql {
             && !native.contains("binary")
     }
 
+    /// A collation's character set is named beside it or not, by how the column was declared.
+    fn needless_words(&self, words: &[&str]) -> usize {
+        match words {
+            ["CHARACTER", "SET", _, "COLLATE", ..] => 3,
+            _ => 0,
+        }
+    }
+
     /// ENUM and SET name their values, with whatever letters.
     fn lists_values(&self, column: &Column) -> bool {
         matches!(

@@ -119,6 +119,14 @@ impl Dialect for Postgres {
         &FACTS
     }
 
+    /// The name of a NOT NULL, which is kept since 18.
+    fn needless_words(&self, words: &[&str]) -> usize {
+        match words {
+            ["CONSTRAINT", _, "NOT", ..] => 2,
+            _ => 0,
+        }
+    }
+
     fn catalogue(&self) -> Entries {
         types::all()
     }

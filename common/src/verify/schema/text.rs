@@ -5,24 +5,18 @@ use crate::schema::{Column, Engine};
 /// Lines of a definition that a difference shows.
 const LINES_SHOWN_MAX: usize = 5;
 
-/// White space makes no difference, nor whether a collation's character set is named beside it, as
-/// MySQL does or not by how the column was declared. Nor does the name of a NOT NULL, which PostgreSQL
-/// keeps since 18.
+/// White space makes no difference, nor do words that an engine prints or leaves out as it likes.
 pub fn plain(text: &str) -> String {
     let words: Vec<&str> = text.split_whitespace().collect();
     let mut kept = Vec::with_capacity(words.len());
     let mut at = 0;
     while let Some(word) = words.get(at) {
-        if matches!(words[at..], ["CHARACTER", "SET", _, "COLLATE", ..]) {
-            at += 3;
-            continue;
+        let needless = Engine::ALL.map(|engine| engine.dialect().needless_words(&words[at..]));
+        let needless = needless.into_iter().max().unwrap_or(0);
+        if needless == 0 {
+            kept.push(*word);
         }
-        if matches!(words[at..], ["CONSTRAINT", _, "NOT", ..]) {
-            at += 2;
-            continue;
-        }
-        kept.push(*word);
-        at += 1;
+        at += needless.max(1);
     }
     kept.join(" ")
 }
