@@ -45,6 +45,7 @@ fn tables(engine: Engine, cascades: bool) -> Vec<String> {
          '00:00:00')"
             .to_owned(),
         "INSERT INTO word VALUES ('one', 1), ('two', 2)".to_owned(),
+        "CREATE TABLE MixedCase (Id int NOT NULL PRIMARY KEY)".to_owned(),
     ]
 }
 

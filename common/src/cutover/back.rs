@@ -169,11 +169,12 @@ fn turn_round(stream: &mut JobSpec, plan: &Plan, tables: &[&TablePlan]) {
     }
 }
 
-/// A table as the target's server calls it: one that folds names keeps them folded.
+/// A table as the target's server calls it: one that is set to fold names keeps them folded. An engine that never
+/// tells cases apart keeps them as they were written.
 fn there(table: &TablePlan, plan: &Plan) -> TableSchema {
     let mut there = table.target.clone();
-    if plan.target.folds_names {
-        let names = &plan.target.engine.facts().names;
+    let names = &plan.target.engine.facts().names;
+    if plan.target.folds_names && !names.folds_tables {
         there.name = names.folded(&there.name);
         there.schema = there.schema.map(|schema| names.folded(&schema));
     }
