@@ -1,5 +1,5 @@
-//! A forge in Go: Gitea's repositories and logins, as xorm makes their tables. Booleans are numbers in
-//! SQLite, moments are seconds since 1970.
+//! A forge in Go. Written by hand after Gitea's definitions of repositories and logins, shortened, in xorm's
+//! spelling; neither was run for it. Booleans are numbers in SQLite, moments are seconds since 1970.
 
 use super::Step::{Done, Refused, Yes};
 use super::{App, all};

@@ -1,4 +1,5 @@
-//! A file store in PHP: Nextcloud's files, shares and settings, as Doctrine makes their tables.
+//! A file store in PHP. Written by hand after Nextcloud's definitions of files, shares and settings, shortened, in
+//! Doctrine's spelling; neither was run for it.
 
 use super::Step::{Done, Refused, Yes};
 use super::{App, all};

@@ -2,6 +2,7 @@
 //! our own, and three tables that migrations trip over: no key, a unique key with NULLs, a
 //! generated column. Written once, spelled for each engine.
 
+use crate::apps::session::{Answer, Session};
 use crate::harness::lab::{Database, Kind};
 
 /// A column's type, spelled by each engine in its own way.
@@ -149,6 +150,31 @@ const SHAPES: &[Shape] = &[
         keys: r#"UNIQUE ("code", "region")"#,
     },
 ];
+
+/// What the shop's staff asks; the answer is yes. Sums are rounded, as SQLite adds floating-point numbers.
+const QUESTIONS: &[&str] = &[
+    r#"SELECT round(sum("Total"), 2) = 84227.22 FROM "Invoice""#,
+    r#"SELECT round(sum(l."UnitPrice" * "Quantity"), 2) = 214.92 FROM "InvoiceLine" l JOIN "Track" USING ("TrackId")
+       JOIN "Album" USING ("AlbumId") JOIN "Artist" a USING ("ArtistId") WHERE a."Name" = 'Motörhead'"#,
+    r#"SELECT "CustomerId" = 59 FROM "Invoice" GROUP BY "CustomerId" ORDER BY sum("Total") DESC LIMIT 1"#,
+    // As texts, 99.99 would be the largest.
+    r#"SELECT max("Total") = 407.88 FROM "Invoice""#,
+    r#"SELECT count(*) = 30 FROM "Invoice" WHERE "InvoiceDate" >= '2024-02-10' AND "InvoiceDate" < '2024-02-20'"#,
+    r#"SELECT "InvoiceId" = 1000000007 FROM "Invoice" WHERE "InvoiceDate" = '1999-02-02 01:07:01'"#,
+    r#"SELECT count(*) = 2 FROM "Employee" e JOIN "Employee" boss ON boss."EmployeeId" = e."ReportsTo"
+       WHERE boss."BirthDate" = '1942-12-31'"#,
+    r#"SELECT count(*) = 88 FROM "Track" LEFT JOIN "Album" USING ("AlbumId") WHERE "Title" IS NULL"#,
+];
+
+/// Asks all of them.
+pub async fn answers(at: &Database, title: &str) {
+    let mut session = Session::open(at).await;
+    for question in QUESTIONS {
+        let sql = quotes_of(at.kind, question);
+        assert_eq!(session.send(&sql).await, Answer::Yes, "{title}: {sql}");
+    }
+    session.close().await;
+}
 
 /// The names of its tables.
 pub fn tables() -> Vec<&'static str> {

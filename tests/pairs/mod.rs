@@ -1,4 +1,4 @@
-//! Every ordered pair of engines, of which MySQL 9 and MariaDB are one, with the music shop and the film rental:
+//! Every ordered pair of PostgreSQL, MariaDB, MySQL 9 and SQLite, with the music shop and the film rental:
 //! copied by the real binary, each value compared by the judge, questions answered alike, and on to a round trip
 //! that must end where it began. The torture databases' part that other engines can hold is in `hostile`.
 
@@ -42,7 +42,9 @@ async fn there_and_back(a: Kind, b: Kind) {
     values::assert_same(&start, &middle, &[]).await;
     lab.copy(&middle, &end, &[]).await;
     for at in [&start, &middle, &end] {
-        works(sakila::QUESTIONS, at, &format!("{a:?}, {b:?} and back")).await;
+        let title = format!("{a:?}, {b:?} and back, in {}", at.name);
+        works(sakila::QUESTIONS, at, &title).await;
+        chinook::answers(at, &title).await;
     }
     let view = if a.same_engine(b) {
         View::Exact
@@ -78,6 +80,9 @@ pairs! {
     postgres_to_postgres: Postgres, Postgres;
     mysql9_to_mysql9: Mysql9, Mysql9;
     mysql9_to_postgres: Mysql9, Postgres;
+    mysql9_to_mariadb: Mysql9, Mariadb;
+    mysql9_to_sqlite: Mysql9, Sqlite;
+    sqlite_to_mysql9: Sqlite, Mysql9;
     mariadb_to_mysql9: Mariadb, Mysql9;
     postgres_to_mysql9: Postgres, Mysql9;
 }

@@ -1,0 +1,83 @@
+//! What Django, Active Record and Laravel sent to each engine when `record` ran the applications beside it.
+//!
+//! A recording has one statement a line, under headings: `-- schema` (the migrations), `-- rows`, and then the
+//! steps, `-- NAME: answers VALUE`, `-- NAME: done` or `-- NAME: refused`, as they ended for the framework.
+
+use super::session::{Answer, Session};
+use crate::harness::lab::{Database, Kind};
+
+macro_rules! recordings {
+    ($kind:expr, $app:literal) => {
+        match $kind {
+            Kind::Postgres => ($app, include_str!(concat!($app, "/postgres.sql"))),
+            Kind::Mariadb => ($app, include_str!(concat!($app, "/mariadb.sql"))),
+            Kind::Mysql9 => ($app, include_str!(concat!($app, "/mysql9.sql"))),
+            Kind::Sqlite => ($app, include_str!(concat!($app, "/sqlite.sql"))),
+        }
+    };
+}
+
+/// A heading and its statements.
+struct Part {
+    app: &'static str,
+    heading: &'static str,
+    statements: Vec<&'static str>,
+}
+
+fn parts(kind: Kind) -> Vec<Part> {
+    let all = [
+        recordings!(kind, "django"),
+        recordings!(kind, "rails"),
+        recordings!(kind, "laravel"),
+    ];
+    let mut parts = Vec::new();
+    for (app, text) in all {
+        for part in text.split("\n-- ").skip(1) {
+            let mut lines = part.lines().map(|line| line.trim_end_matches(';'));
+            parts.push(Part {
+                app,
+                heading: lines.next().expect("a heading"),
+                statements: lines.collect(),
+            });
+        }
+    }
+    parts
+}
+
+/// Runs what stands under `heading`, of all three.
+pub async fn run(heading: &str, at: &Database) {
+    let parts = parts(at.kind).into_iter();
+    let wanted = parts.filter(|part| part.heading == heading);
+    let statements: Vec<&str> = wanted.flat_map(|part| part.statements).collect();
+    at.exec(&statements).await;
+}
+
+/// Takes every step. Those that `differs` names, as `APP: NAME`, must end otherwise than recorded, all others alike.
+pub async fn works(at: &Database, differs: &[&str], title: &str) {
+    let mut session = Session::open(at).await;
+    let mut wrong = Vec::new();
+    for part in parts(at.kind) {
+        let Some((name, end)) = part.heading.split_once(": ") else {
+            continue;
+        };
+        let name = format!("{}: {name}", part.app);
+        let [sql] = part.statements[..] else {
+            panic!("{name} isn't one statement");
+        };
+        let value = end.strip_prefix("answers ");
+        let sql = value.map_or(sql.to_owned(), |value| format!("SELECT ({sql}) = {value}"));
+        let answer = session.send(&sql).await;
+        let alike = match end {
+            "done" => matches!(answer, Answer::Yes | Answer::Done),
+            "refused" => answer == Answer::Refused,
+            _ => answer == Answer::Yes,
+        };
+        match (alike, differs.contains(&name.as_str())) {
+            (true, true) => wrong.push(format!("{name} is listed as different, and isn't")),
+            (false, false) => wrong.push(format!("{name}: {end}, but {answer:?}: {sql}")),
+            _ => {}
+        }
+    }
+    session.close().await;
+    assert!(wrong.is_empty(), "{title}:\n{}", wrong.join("\n"));
+}
