@@ -78,6 +78,9 @@ archived! {
     mariadb: there_and_back(Mariadb);
     mysql9: there_and_back(Mysql9);
     postgres: there_and_back(Postgres);
+    shop_of_mysql9_in_postgres: shop(Mysql9, Postgres);
+    shop_of_postgres_in_mysql9: shop(Postgres, Mysql9);
+    sqlite_on_to_mariadb: on_to(Sqlite, Mariadb);
     sqlite_on_to_postgres: on_to(Sqlite, Postgres);
     mariadb_on_to_postgres: on_to(Mariadb, Postgres);
     postgres_on_to_mariadb: on_to(Postgres, Mariadb);

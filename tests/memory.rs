@@ -77,6 +77,8 @@ async fn large_rows_go_through_an_archive_in_256_mib() {
             "CREATE TABLE film (id INTEGER PRIMARY KEY, v BLOB)",
             "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 96) \
              INSERT INTO film SELECT i, randomblob(1048576) FROM n",
+            "CREATE TABLE book (id INTEGER PRIMARY KEY, v TEXT)",
+            "INSERT INTO book SELECT id, hex(substr(v, 1, 524288)) FROM film",
         ])
         .await;
     let peak = peak_of_jobs(&[&source.url, &archive.url, &target.url], FILES).await;

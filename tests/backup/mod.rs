@@ -4,6 +4,7 @@
 mod bucket;
 mod chain;
 mod commands;
+mod encrypted;
 mod increments;
 mod living;
 mod others;

@@ -1,17 +1,17 @@
 //! A job with an archive at one end, in which processes die, freeze and are replaced. It is judged as every
-//! other: by the databases, the one at the end of the way through the archive included.
+//! other: by the databases, the one at the end of the way through the archive included. These are the cells of
+//! `matrix` that every change runs.
 
 use super::phase::Phase;
 use super::processes;
-use super::scene::{Archive, Engine, Scene};
+use super::scene::{Archive, Engine};
 
 /// One cell; `fault` is one of `processes::ALL`.
 async fn struck(end: Archive, engine: Engine, phase: Phase, fault: &str) {
     let known = processes::ALL.iter().find(|process| process.name == fault);
     let process = known.expect("a fault of processes");
-    let scene = Scene::builder(engine).archive(end);
     let nth = if phase.is_copying() { 2 } else { 1 };
-    let report = Box::pin(process.run_in(scene, phase, nth)).await;
+    let report = Box::pin(process.run((engine, Some(end)), phase, nth)).await;
     println!(
         "{end:?} {} {} {fault}: {report:?}",
         engine.name(),

@@ -8,7 +8,7 @@ use super::outside::{self, Outside};
 use super::phase::Phase;
 use super::pool::Engine;
 use super::processes::{self, Process};
-use super::scene::Report;
+use super::scene::{Archive, Report};
 
 #[derive(Clone, Copy)]
 pub enum Fault {
@@ -36,10 +36,16 @@ impl Fault {
     }
 
     /// Whether the cell exists.
-    pub fn applies(self, engine: Engine, phase: Phase) -> bool {
+    pub fn applies(self, (engine, archive): (Engine, Option<Archive>), phase: Phase) -> bool {
         phase.exists_in(engine)
             && match self {
-                Fault::Process(_) | Fault::Embedded => true,
+                // Keys, indexes and objects of an archive are entries of its schema.
+                Fault::Process(_) if archive == Some(Archive::Target) => {
+                    ![Phase::Index, Phase::ForeignKeys, Phase::Objects].contains(&phase)
+                }
+                Fault::Process(_) => true,
+                _ if archive.is_some() => false,
+                Fault::Embedded => true,
                 Fault::Outside(outside) => {
                     outside.engines.contains(&engine) && outside.phases.contains(&phase)
                 }
@@ -48,9 +54,15 @@ impl Fault {
 
     /// One cell; None = not to be had on this machine, which was said aloud. `nth` is which pass
     /// through the phase's point is held.
-    pub fn run(self, engine: Engine, phase: Phase, nth: u32) -> BoxFuture<'static, Option<Report>> {
+    pub fn run(
+        self,
+        ends: (Engine, Option<Archive>),
+        phase: Phase,
+        nth: u32,
+    ) -> BoxFuture<'static, Option<Report>> {
+        let (engine, _) = ends;
         match self {
-            Fault::Process(process) => Box::pin(process.run(engine, phase, nth)),
+            Fault::Process(process) => Box::pin(process.run(ends, phase, nth)),
             Fault::Outside(outside) => Box::pin(outside.run(engine, phase)),
             Fault::Embedded => Box::pin(embedded::run(engine, phase, nth)),
         }

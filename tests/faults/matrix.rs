@@ -3,7 +3,8 @@
 //!
 //! - `STERNA_CRASH=all`: every cell that exists, shuffled; `each`: every fault once, engines and phases go
 //!   round; else, as in CI, half of those
-//! - `STERNA_CRASH_ENGINE`, `_PHASE`, `_FAULT`: only cells whose names contain it
+//! - `STERNA_CRASH_ENGINE`, `_PHASE`, `_FAULT`: only cells whose names contain it; `archive` is in those of engines
+//!   that have one at an end
 //! - `STERNA_CRASH_SEED`: the order of the cells, and which pass through a point is held
 //! - `STERNA_CRASH_MINUTES`: no new cell after so long; with `all`, rounds go on until then
 //! - `STERNA_CRASH_AT_ONCE`: scenes at once (2)
@@ -16,14 +17,19 @@ use tokio::task::JoinSet;
 use super::kinds::{self, Fault};
 use super::phase::Phase;
 use super::pool::Engine;
+use super::scene::Archive;
 use super::tally::{Outcome, Tally};
 
 /// A job that doesn't end by then never will.
 const CELL_DEADLINE: Duration = Duration::from_secs(900);
 
+const ENDS: [Option<Archive>; 3] = [None, Some(Archive::Target), Some(Archive::Source)];
+
 #[derive(Clone, Copy)]
 pub struct Cell {
     pub engine: Engine,
+    /// One end is an archive of that engine's database.
+    pub archive: Option<Archive>,
     pub phase: Phase,
     pub fault: Fault,
     pub nth: u32,
@@ -31,12 +37,22 @@ pub struct Cell {
 }
 
 impl Cell {
+    /// The engine's name, and where an archive is.
+    pub fn ends(&self) -> String {
+        let engine = self.engine.name();
+        match self.archive {
+            None => engine.to_owned(),
+            Some(Archive::Source) => format!("{engine}-from-archive"),
+            Some(Archive::Target) => format!("{engine}-to-archive"),
+        }
+    }
+
     /// The line that repeats it.
     pub fn again(&self) -> String {
         format!(
             "STERNA_CRASH=all STERNA_CRASH_ENGINE={} STERNA_CRASH_PHASE={} STERNA_CRASH_FAULT={} \
              STERNA_CRASH_SEED={} cargo test --profile ci --test integration -- faults::matrix",
-            self.engine.name(),
+            self.ends(),
             self.phase.name(),
             self.fault.name(),
             self.seed
@@ -44,7 +60,9 @@ impl Cell {
     }
 
     async fn run(self) -> Outcome {
-        let run = self.fault.run(self.engine, self.phase, self.nth);
+        let run = self
+            .fault
+            .run((self.engine, self.archive), self.phase, self.nth);
         let run = tokio::spawn(tokio::time::timeout(CELL_DEADLINE, run));
         match run.await {
             Ok(Ok(Some(report))) => Outcome::Done(report),
@@ -118,13 +136,20 @@ fn is_chosen(variable: &str, name: &str) -> bool {
 fn every(seed: u64) -> Vec<Cell> {
     let mut cells = Vec::new();
     for fault in kinds::all() {
-        for engine in Engine::ALL {
+        for (engine, archive) in Engine::ALL
+            .into_iter()
+            .flat_map(|engine| ENDS.map(|end| (engine, end)))
+        {
             for phase in Phase::ALL {
-                let chosen = is_chosen("STERNA_CRASH_ENGINE", engine.name())
+                let cell = Cell {
+                    archive,
+                    ..cell(engine, phase, fault, seed)
+                };
+                let chosen = is_chosen("STERNA_CRASH_ENGINE", &cell.ends())
                     && is_chosen("STERNA_CRASH_PHASE", &phase.name())
                     && is_chosen("STERNA_CRASH_FAULT", fault.name());
-                if chosen && fault.applies(engine, phase) {
-                    cells.push(cell(engine, phase, fault, seed));
+                if chosen && fault.applies((engine, archive), phase) {
+                    cells.push(cell);
                 }
             }
         }
@@ -148,6 +173,7 @@ fn cell(engine: Engine, phase: Phase, fault: Fault, seed: u64) -> Cell {
     };
     Cell {
         engine,
+        archive: None,
         phase,
         fault,
         nth,
@@ -155,9 +181,13 @@ fn cell(engine: Engine, phase: Phase, fault: Fault, seed: u64) -> Cell {
     }
 }
 
-/// Each fault once, in the engine and phase that were chosen least so far.
+/// Each fault once, in the engine and phase that were chosen least so far. Unless archives are asked for, `archived`
+/// has theirs.
 fn representative(seed: u64) -> Vec<Cell> {
-    let all = every(seed);
+    let mut all = every(seed);
+    if all.iter().any(|cell| cell.archive.is_none()) {
+        all.retain(|cell| cell.archive.is_none());
+    }
     let mut chosen: Vec<Cell> = Vec::new();
     for fault in kinds::all() {
         let mine = all.iter().filter(|cell| cell.fault.name() == fault.name());
@@ -239,7 +269,7 @@ async fn note(running: &mut JoinSet<(Cell, Outcome, Duration)>, tally: &mut Tall
     let (cell, outcome, took) = ended.expect("a cell's panic is its outcome");
     println!(
         "{} {} {}: {outcome} ({:.1} s)",
-        cell.engine.name(),
+        cell.ends(),
         cell.phase.name(),
         cell.fault.name(),
         took.as_secs_f64()

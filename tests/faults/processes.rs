@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::phase::Phase;
 use super::pool::Engine;
-use super::scene::{Builder, Report, Scene};
+use super::scene::{Archive, Report, Scene};
 use crate::harness::wait::{secs, until};
 
 type Strike = for<'a> fn(&'a mut Scene, &'a str) -> BoxFuture<'a, ()>;
@@ -50,13 +50,16 @@ processes! {
 
 impl Process {
     /// One cell: the job stands at the phase's point, this happens, the job completes.
-    pub async fn run(&self, engine: Engine, phase: Phase, nth: u32) -> Option<Report> {
-        self.run_in(Scene::builder(engine), phase, nth).await
-    }
-
-    /// The same in a scene that is put together by somebody else.
-    pub async fn run_in(&self, scene: Builder, phase: Phase, nth: u32) -> Option<Report> {
-        let builder = scene.coordinators(self.coordinators);
+    pub async fn run(
+        &self,
+        (engine, archive): (Engine, Option<Archive>),
+        phase: Phase,
+        nth: u32,
+    ) -> Option<Report> {
+        let mut builder = Scene::builder(engine).coordinators(self.coordinators);
+        if let Some(end) = archive {
+            builder = builder.archive(end);
+        }
         let builder = builder.hold(phase, HOLD_MS).nth(nth);
         let mut scene = Box::pin(builder.start()).await?;
         let at = scene.reached().await;

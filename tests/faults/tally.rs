@@ -113,7 +113,7 @@ impl Tally {
                 _ => None,
             };
             json!({
-                "engine": cell.engine.name(), "phase": cell.phase.name(),
+                "engine": cell.ends(), "phase": cell.phase.name(),
                 "fault": cell.fault.name(), "seed": cell.seed, "outcome": outcome.to_string(),
                 "redone": report.map(|r| r.redone),
                 "wall_ms": report.map(|r| r.wall.as_millis() as u64),

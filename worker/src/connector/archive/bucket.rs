@@ -175,7 +175,7 @@ impl Bucket {
             (Some(keys), false) => keys.open(&path, &data),
             (None, _) => {
                 let what = format!("{path} is encrypted: name the key in the URL, ?age=FILE");
-                Err(Error::permanent(Code::AccessDenied, what))
+                Err(Error::permanent(Code::ArchiveKey, what))
             }
         });
         let turned = turning.await;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use common::code::Code;
+use common::limits::BATCH_BYTES;
 use common::schema::CellForm;
 use common::value::RowBatch;
 use parquet::column::writer::{ColumnCloseResult, ColumnWriter, get_column_writer};
@@ -22,6 +23,10 @@ use crate::connector::{Error, Result};
 const GROUP_BYTES: usize = 8 << 20;
 /// A file is in memory until it is stored: none gets longer, but for one whose first group is.
 const FILE_BYTES: usize = 16 << 20;
+/// Long rows gain nothing by standing together, and cost most: each is held several times while it is encoded. Their
+/// groups and files are smaller by this factor.
+const LONG_ROW_BYTES: usize = 32 << 10;
+const LONG_ROWS_SHARE: usize = 4;
 /// What stands behind the groups, of most tables.
 const FOOTER_BYTES: usize = 64 << 10;
 /// Of a value whose length is fixed.
@@ -66,8 +71,10 @@ fn write(
     let mut next = Some(first);
     while let Some(first) = next.take() {
         let mut bytes = weight(&first);
+        let is_long = bytes >= first.rows() * LONG_ROW_BYTES;
+        let share = if is_long { LONG_ROWS_SHARE } else { 1 };
         let mut batches = vec![first];
-        while bytes < GROUP_BYTES
+        while bytes < GROUP_BYTES / share
             && let Some(batch) = more()
         {
             bytes += weight(&batch);
@@ -80,7 +87,7 @@ fn write(
         open = added.ok_or_else(broken)??;
         let written = open.file.bytes_written();
         // The next group is about as long as this one.
-        if written + (written - before) <= FILE_BYTES {
+        if written + (written - before) <= FILE_BYTES / share {
             next = more();
         }
     }
@@ -214,9 +221,7 @@ impl Buffer {
     fn new(shape: &Shape) -> Buffer {
         let values = match shape {
             Shape::Bool => Values::Bool(Vec::new()),
-            Shape::Int { bits: 64, .. } | Shape::Time { .. } | Shape::Moment { .. } => {
-                Values::Int64(Vec::new())
-            }
+            Shape::Int { bits: 64, .. } | Shape::Moment { .. } => Values::Int64(Vec::new()),
             Shape::Int { .. } | Shape::Date | Shape::Year => Values::Int32(Vec::new()),
             Shape::Decimal { precision, .. } => match precision {
                 1..=9 => Values::Int32(Vec::new()),
@@ -225,10 +230,13 @@ impl Buffer {
             },
             Shape::Float32 => Values::Float(Vec::new()),
             Shape::Float64 => Values::Double(Vec::new()),
-            Shape::Uuid => Values::Fixed(Vec::new()),
-            Shape::Text | Shape::Json | Shape::Bytes | Shape::Bits { .. } | Shape::Dynamic => {
-                Values::Bytes(Vec::new(), Vec::new())
-            }
+            Shape::Text
+            | Shape::Json
+            | Shape::Bytes
+            | Shape::Bits { .. }
+            | Shape::Dynamic
+            | Shape::Time { .. }
+            | Shape::Uuid => Values::Bytes(Vec::new(), Vec::new()),
         };
         Buffer {
             levels: Vec::new(),
@@ -337,8 +345,9 @@ impl Buffer {
     }
 }
 
-/// What was gathered, of which values are parts: none is copied. The next batch finds room for as much.
+/// What was gathered, of which values are parts: none is copied. The next batch finds room for as much, unless
+/// this one was a single long row.
 fn taken(gathered: &mut Vec<u8>) -> Bytes {
-    let room = Vec::with_capacity(gathered.len());
+    let room = Vec::with_capacity(gathered.len().min(BATCH_BYTES));
     Bytes::from(std::mem::replace(gathered, room))
 }

@@ -270,23 +270,17 @@ fn field(name: &str, shape: &Shape) -> Parquet<Type> {
         }
         Shape::Float32 => plain(name, Physical::FLOAT, None),
         Shape::Float64 => plain(name, Physical::DOUBLE, None),
-        Shape::Text | Shape::Bits { .. } | Shape::Dynamic => {
+        Shape::Text | Shape::Bits { .. } | Shape::Dynamic | Shape::Time { .. } | Shape::Uuid => {
             typed(name, Physical::BYTE_ARRAY, LogicalType::String)
         }
         Shape::Json => typed(name, Physical::BYTE_ARRAY, LogicalType::Json),
         Shape::Bytes => plain(name, Physical::BYTE_ARRAY, None),
         Shape::Date => typed(name, Physical::INT32, LogicalType::Date),
-        Shape::Time { .. } => typed(name, Physical::INT64, LogicalType::time(false, micros)),
         Shape::Moment { zoned, .. } => typed(
             name,
             Physical::INT64,
             LogicalType::timestamp(*zoned, micros),
         ),
         Shape::Year => typed(name, Physical::INT32, LogicalType::integer(16, true)),
-        Shape::Uuid => Type::primitive_type_builder(name, Physical::FIXED_LEN_BYTE_ARRAY)
-            .with_repetition(Repetition::OPTIONAL)
-            .with_logical_type(Some(LogicalType::Uuid))
-            .with_length(16)
-            .build(),
     }
 }

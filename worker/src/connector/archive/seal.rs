@@ -1,7 +1,8 @@
 //! Objects that only the owner of a key can read: age files (age-encryption.org/v1), one for each object.
 //!
 //! The key is named by reference in the archive's URL, `?age=env:NAME` or `?age=/run/secrets/backup.key`: identities
-//! as `age-keygen` writes them, which write and read, or recipients alone, which write.
+//! as `age-keygen` writes them. Public keys alone won't do: a backup reads what it has written, to prove it and to merge
+//! changes into it.
 
 use common::code::Code;
 
@@ -17,7 +18,7 @@ impl Keys {
     /// Reads what a reference leads to.
     pub fn parse(text: &str) -> Result<Keys> {
         let code = if cfg!(feature = "encryption") {
-            Code::AccessDenied
+            Code::ArchiveKey
         } else {
             Code::NotBuilt
         };
@@ -31,7 +32,7 @@ impl Keys {
         // Classic and post-quantum recipients don't go together, for one.
         let failed = |why| {
             let what = format!("the key of the archive can't encrypt: {why}");
-            Error::permanent(Code::AccessDenied, what)
+            Error::permanent(Code::ArchiveKey, what)
         };
         self.0.seal(data).map_err(failed)
     }
@@ -40,7 +41,7 @@ impl Keys {
     pub fn open(&self, path: &str, data: &[u8]) -> Result<Vec<u8>> {
         let failed = |why| {
             Error::permanent(
-                Code::AccessDenied,
+                Code::ArchiveKey,
                 format!("{path} can't be decrypted: {why}"),
             )
         };
@@ -77,12 +78,12 @@ mod inner {
                 .filter(|line| !line.is_empty() && !line.starts_with('#'))
                 .collect();
             if !lines.is_empty() && lines.iter().all(|line| recipient(line).is_some()) {
-                return Ok(Keys {
-                    recipients: lines.into_iter().map(str::to_owned).collect(),
-                    identities: Vec::new(),
-                });
+                return Err(
+                    "is a public one: a backup reads what it has written, and needs the secret one"
+                        .to_owned(),
+                );
             }
-            let no_key = |_| "is neither an identity nor recipients of age".to_owned();
+            let no_key = |_| "is no identity of age".to_owned();
             let file = IdentityFile::from_buffer(text.as_bytes()).map_err(no_key)?;
             let mut recipients = Vec::new();
             file.write_recipients_file(&mut recipients)
@@ -111,9 +112,6 @@ mod inner {
         }
 
         pub fn open(&self, data: &[u8]) -> Result<Vec<u8>, String> {
-            if self.identities.is_empty() {
-                return Err("only recipients are given, which can't read".to_owned());
-            }
             let decryptor = Decryptor::new_buffered(data).map_err(|error| error.to_string())?;
             let all = self
                 .identities
@@ -169,11 +167,13 @@ mod tests {
         let sealed = keys.seal(b"rows").expect("encrypted");
         assert!(sealed.starts_with(b"age-encryption.org/v1"));
         assert_eq!(keys.open("x", &sealed).expect("decrypted"), b"rows");
-        let public = keys.0.recipients.join("\n");
-        let writer = Keys::parse(&public).expect("recipients");
-        let sealed = writer.seal(b"more").expect("encrypted");
-        assert_eq!(keys.open("x", &sealed).expect("decrypted"), b"more");
-        assert!(writer.open("x", &sealed).is_err());
+        let public = Keys::parse(&keys.0.recipients.join("\n")).err();
+        assert!(
+            public
+                .expect("it can't read")
+                .to_string()
+                .contains("a public one")
+        );
         for at in [0, sealed.len() - 1] {
             let mut damaged = sealed.clone();
             damaged[at] ^= 1;
@@ -189,11 +189,14 @@ mod tests {
 
     #[test]
     fn kinds_of_keys_that_don_t_go_together_are_refused() {
-        let modern = age::pq::Identity::generate().to_public();
-        let both = format!("{}\n{modern}\n", classic().to_public());
-        let keys = Keys::parse(&both).expect("recipients");
-        let refused = keys.seal(b"rows").expect_err("they don't go together");
-        assert_eq!(refused.failure.code, Code::AccessDenied);
+        let (classic, modern) = (
+            classic().to_string(),
+            age::pq::Identity::generate().to_string(),
+        );
+        let both = format!("{}\n{}\n", classic.expose_secret(), modern.expose_secret());
+        let sealed = Keys::parse(&both).and_then(|keys| keys.seal(b"rows"));
+        let refused = sealed.expect_err("they don't go together");
+        assert_eq!(refused.failure.code, Code::ArchiveKey);
     }
 
     #[tokio::test]
@@ -223,7 +226,7 @@ mod tests {
         let none = Bucket::in_folder(&place.path().join("shop"));
         for archive in [other, none] {
             let refused = archive.read(&stored).await.expect_err("it is encrypted");
-            assert_eq!(refused.failure.code, Code::AccessDenied);
+            assert_eq!(refused.failure.code, Code::ArchiveKey);
         }
     }
 

@@ -34,6 +34,7 @@ pub enum Shape {
     Json,
     Bytes,
     Date,
+    /// A text, as [`Shape::Uuid`].
     Time {
         fraction: u8,
     },
@@ -43,6 +44,7 @@ pub enum Shape {
         zoned: bool,
     },
     Year,
+    /// A text: Spark refuses a whole file that has Parquet's own type. One that has is read all the same.
     Uuid,
     /// As ones and zeros.
     Bits {
@@ -158,7 +160,8 @@ impl Shape {
             Shape::Bytes => Value::Bytes(cell),
             Shape::Date => Value::Int32(i32::try_from(day(cell)?).ok()?),
             Shape::Time { fraction } => {
-                Value::Int64(printed_time(cell, *fraction, style.bare_fractions)?)
+                printed_time(cell, *fraction, style.bare_fractions)?;
+                Value::Bytes(cell)
             }
             Shape::Moment { fraction, .. } => {
                 let (date, rest) = cell.split_at_checked(10)?;
@@ -169,7 +172,7 @@ impl Shape {
                 4 => Value::Int32(i32::try_from(digits(cell)?).ok()?),
                 _ => return None,
             },
-            Shape::Uuid => Value::Fixed(uuid(cell)?),
+            Shape::Uuid => uuid(cell).map(|_| Value::Bytes(cell))?,
             Shape::Bits { width } => {
                 let number = u64::try_from(whole(cell)?).ok()?;
                 spare.clear();
@@ -217,7 +220,10 @@ impl Shape {
             // As a double: its own few digits may be beyond another engine's largest float.
             (Shape::Float32, Value::Float(float)) => print_float(out, f64::from(float)),
             (Shape::Float64, Value::Double(float)) => print_float(out, float),
-            (Shape::Text | Shape::Json | Shape::Bytes, Value::Bytes(bytes)) => {
+            (
+                Shape::Text | Shape::Json | Shape::Bytes | Shape::Time { .. } | Shape::Uuid,
+                Value::Bytes(bytes),
+            ) => {
                 out.extend_from_slice(bytes);
             }
             (Shape::Date, Value::Int32(day)) => print_day(out, i64::from(day))?,

@@ -167,3 +167,22 @@ fn what_would_print_otherwise_is_no_value() {
         Some(Value::Bytes(b"\xff"))
     );
 }
+
+#[test]
+fn times_and_uuids_are_texts_and_read_in_parquet_s_own_types_too() {
+    let id = "01010101-0101-0101-0101-010101010101";
+    for (shape, own, cell) in [
+        (
+            Shape::Time { fraction: 0 },
+            Value::Int64(3_723_000_000),
+            "01:02:03",
+        ),
+        (Shape::Uuid, Value::Fixed([1; 16]), id),
+    ] {
+        let (mut spare, mut printed) = (Vec::new(), Vec::new());
+        let written = shape.read(FIXED, cell.as_bytes(), &mut spare);
+        assert_eq!(written, Some(Value::Bytes(cell.as_bytes())));
+        shape.print(FIXED, own, &mut printed).expect("it is read");
+        assert_eq!(printed, cell.as_bytes());
+    }
+}
