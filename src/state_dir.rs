@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use common::code::{Code, Failure};
 use common::digest::RowHasher;
+use common::engine::url::is_same_place;
 use common::job::{JobSpec, Purpose};
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +23,13 @@ pub struct Identity {
     pub target: String,
     /// What was submitted last, under which uid.
     pub submitted: Option<Submitted>,
+}
+
+impl Identity {
+    fn is_of(&self, spec: &JobSpec) -> bool {
+        is_same_place(&self.source, &spec.source.url)
+            && is_same_place(&self.target, &spec.target.url)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -52,7 +60,7 @@ impl StateDir {
         };
         let path = match path {
             Some(path) => path.to_owned(),
-            None => default_path(&source, &target)?,
+            None => usual(spec)?,
         };
         let path = match spec.purpose {
             Purpose::Migrate => path,
@@ -74,7 +82,7 @@ impl StateDir {
             },
             Err(error) => return Err(unusable(error)),
         };
-        if (&identity.source, &identity.target) != (&source, &target) {
+        if !identity.is_of(spec) {
             let what = format!(
                 "{} belongs to {} -> {}",
                 path.display(),
@@ -168,22 +176,40 @@ pub fn option(dir: &Path, identity: &Identity) -> String {
 
 /// The migration that this user has begun under that uid, and where.
 pub fn of_job(uid: &str) -> Option<(PathBuf, Identity)> {
-    known(|submitted| submitted.uid == uid)
+    known(|_, submitted| submitted.uid == uid)
 }
 
 /// A migration that this user has begun, and whose end wasn't told yet: it can go on.
 pub fn unfinished(is_it: impl Fn(&str) -> bool) -> Option<Identity> {
-    known(|submitted| !submitted.reported && is_it(&submitted.uid)).map(|(_, identity)| identity)
+    known(|_, submitted| !submitted.reported && is_it(&submitted.uid)).map(|(_, identity)| identity)
 }
 
-fn known(is_it: impl Fn(&Submitted) -> bool) -> Option<(PathBuf, Identity)> {
+fn known(is_it: impl Fn(&Identity, &Submitted) -> bool) -> Option<(PathBuf, Identity)> {
     let all = std::fs::read_dir(base().ok()?).ok()?;
     let mut all = all.flatten().filter_map(|entry| {
         let text = std::fs::read_to_string(entry.path().join(FILE)).ok()?;
         let dir = entry.path().canonicalize().ok()?;
         Some((dir, serde_json::from_str::<Identity>(&text).ok()?))
     });
-    all.find(|(_, known)| known.submitted.as_ref().is_some_and(&is_it))
+    all.find(|(_, known)| {
+        known
+            .submitted
+            .as_ref()
+            .is_some_and(|job| is_it(known, job))
+    })
+}
+
+/// Where a job is kept of which nobody says it. One that has begun may have done so with other words for TLS: they come
+/// from the environment too.
+fn usual(spec: &JobSpec) -> Result<PathBuf> {
+    let own = default_path(&spec.source.url, &spec.target.url)?;
+    if own.join(FILE).exists() {
+        return Ok(own);
+    }
+    let begun = known(|identity, job| !job.reported && identity.is_of(spec));
+    // Not one that was given a directory of its own.
+    let begun = begun.and_then(|(_, begun)| default_path(&begun.source, &begun.target).ok());
+    Ok(begun.filter(|path| path.join(FILE).exists()).unwrap_or(own))
 }
 
 /// `$XDG_STATE_HOME/sterna/<hash>`, below `~/.local/state` by default.

@@ -84,6 +84,22 @@ pub fn client(text: &str) -> Settings {
     settings
 }
 
+/// What [`client`] says of TLS, as options of a URL. MariaDB's client has other words for it than MySQL's.
+pub fn tls(client: &Settings) -> Vec<(&'static str, String)> {
+    let is_on = |key: &str| {
+        let said = client.get(key)?.to_ascii_lowercase();
+        Some(["", "1", "on", "true"].contains(&said.as_str()))
+    };
+    let is_off = is_on("ssl") == Some(false) || is_on("skip-ssl") == Some(true);
+    let verifies = is_on("ssl-verify-server-cert") == Some(true) && !is_off;
+    let mode = client.get("ssl-mode").cloned();
+    let mode = mode.or_else(|| verifies.then(|| "VERIFY_IDENTITY".to_owned()));
+    let roots = client.get("ssl-ca").filter(|_| !is_off).cloned();
+    let said = [("ssl-mode", mode), ("ssl-ca", roots)].into_iter();
+    said.filter_map(|(option, value)| Some((option, value?)))
+        .collect()
+}
+
 /// A `#` outside of quotes begins a comment.
 fn without_comment(line: &str) -> &str {
     let (mut quote, mut escaped) = (None, false);

@@ -139,6 +139,18 @@ impl Surroundings {
             password: settings.get("password").cloned(),
             ..Known::default()
         };
+        // TLS is demanded of every server, as libpq does. A socket has none.
+        let bound = settings
+            .get("channel_binding")
+            .filter(|said| *said == "require");
+        let mode = bound.map(|_| "verify-full".to_owned());
+        let mode = mode.or_else(|| find("sslmode", "PGSSLMODE"));
+        let roots = find("sslrootcert", "PGSSLROOTCERT");
+        for (option, value) in [("sslmode", mode), ("sslrootcert", roots)] {
+            let value = value.filter(|_| !typed.has(option) && !typed.has("host"));
+            known.options.extend(value.map(|value| (option, value)));
+        }
+        known.port = find("port", "PGPORT");
         // Who names a server means nothing that was said of another one.
         if !is_placeless && service.is_none() {
             return Ok(known);
@@ -150,12 +162,7 @@ impl Surroundings {
             host.or_else(|| self.variable("PGHOSTADDR"))
         };
         known.host = said.cloned().or_else(around);
-        known.port = find("port", "PGPORT");
         known.database = find("dbname", "PGDATABASE");
-        for (option, variable) in [("sslmode", "PGSSLMODE"), ("sslrootcert", "PGSSLROOTCERT")] {
-            let value = find(option, variable).filter(|_| !typed.has(option));
-            known.options.extend(value.map(|value| (option, value)));
-        }
         if known.host.is_none() && is_placeless {
             let port = known.port.as_deref().unwrap_or("5432");
             let port = if typed.port.is_empty() {
@@ -167,6 +174,14 @@ impl Surroundings {
                 |folder: &&str| Path::new(folder).join(format!(".s.PGSQL.{port}")).exists();
             let mut folders = POSTGRES_SOCKETS.into_iter();
             known.host = folders.find(listens).map(str::to_owned);
+        }
+        if is_placeless
+            && known
+                .host
+                .as_ref()
+                .is_some_and(|host| host.starts_with('/'))
+        {
+            known.options.clear();
         }
         Ok(known)
     }
@@ -181,12 +196,11 @@ impl Surroundings {
             user: client.get("user").cloned(),
             ..Known::default()
         };
-        if !typed.is_placeless() {
-            return known;
+        if typed.is_placeless() {
+            known.host = find("host", "MYSQL_HOST");
+            known.port = find("port", "MYSQL_TCP_PORT");
         }
-        known.host = find("host", "MYSQL_HOST");
-        known.port = find("port", "MYSQL_TCP_PORT");
-        if known.host.as_deref().is_none_or(|host| host == "localhost") {
+        if typed.is_placeless() && known.host.as_deref().is_none_or(|host| host == "localhost") {
             let mut usual = MYSQL_SOCKETS.into_iter();
             let usual = || {
                 usual
@@ -196,11 +210,16 @@ impl Surroundings {
             let socket = find("socket", "MYSQL_UNIX_PORT").or_else(usual);
             known.options.extend(socket.map(|path| ("socket", path)));
         }
-        for option in ["ssl-mode", "ssl-ca"] {
-            let said = client.get(option).filter(|_| !typed.has(option));
+        // As its password, what the file says of TLS belongs to the server that it is about.
+        let named = typed
+            .host
+            .rsplit_once(':')
+            .map_or(&*typed.host, |(name, _)| name);
+        if named.is_empty() || client.get("host").is_none_or(|host| host == named) {
+            let said = files::tls(&client).into_iter();
             known
                 .options
-                .extend(said.map(|value| (option, value.clone())));
+                .extend(said.filter(|(option, _)| !typed.has(option)));
         }
         known
     }

@@ -120,3 +120,42 @@ fn passwords_are_found_where_the_clients_look() {
     write(home.path(), ".pgpass", "*:*:*:*:p\n", 0o644);
     assert_eq!(known.password("postgres://u@h/d"), None);
 }
+
+#[test]
+fn tls_that_is_demanded_is_demanded_of_every_server() {
+    let home = tempfile::tempdir().expect("a folder");
+    let known = around(home.path(), &[("PGSSLMODE", "require"), ("PGPORT", "5433")]);
+    let whole = |typed: &str| known.complete(typed).expect(typed).url;
+    for (typed, url) in [
+        ("u@db/d", "u@db/d?sslmode=require"),
+        ("u@db/d?sslmode=disable", "u@db/d?sslmode=disable"),
+        ("u@/d?host=/run/pg", "u@localhost:5433/d?host=/run/pg"),
+    ] {
+        assert_eq!(
+            whole(&format!("postgres://{typed}")),
+            format!("postgres://{url}")
+        );
+    }
+    let service = "[s]\nhost=db\nchannel_binding=require\n";
+    write(home.path(), ".pg_service.conf", service, 0o644);
+    assert!(whole("postgres://u@/d?service=s").ends_with("sslmode=verify-full"));
+    for (file, options) in [
+        ("ssl-mode=REQUIRED", "?ssl-mode=REQUIRED"),
+        ("ssl\nssl-verify-server-cert", "?ssl-mode=VERIFY_IDENTITY"),
+        ("host=db\nssl_ca=/ca.pem", "?ssl-ca=/ca.pem"),
+        ("host=other\nssl-mode=REQUIRED", ""),
+        ("skip-ssl\nssl-verify-server-cert", ""),
+    ] {
+        write(
+            home.path(),
+            ".my.cnf",
+            &format!("[client]\n{file}\n"),
+            0o600,
+        );
+        assert_eq!(
+            whole("mysql://u@db:1/d"),
+            format!("mysql://u@db:1/d{options}"),
+            "{file}"
+        );
+    }
+}

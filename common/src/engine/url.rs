@@ -33,3 +33,13 @@ pub fn encoded(text: &str) -> String {
     }
     encoded
 }
+
+/// Whether two URLs lead to the same place, however the way there is encrypted.
+pub fn is_same_place(one: &str, two: &str) -> bool {
+    fn parts(url: &str) -> impl Iterator<Item = &str> {
+        const TLS: [&str; 4] = ["sslmode=", "sslrootcert=", "ssl-mode=", "ssl-ca="];
+        let parts = url.split(['?', '&']);
+        parts.filter(|part| !TLS.iter().any(|option| part.starts_with(option)))
+    }
+    parts(one).eq(parts(two))
+}

@@ -3,7 +3,8 @@
 
 use std::fmt;
 
-use crate::job::{FollowMode, JobSpec, Purpose};
+use crate::engine::url::is_same_place;
+use crate::job::{Endpoint, FollowMode, JobSpec, Purpose};
 
 /// The key of what the leader alone acts by, windows among it.
 pub const THROTTLE: &str = "throttle";
@@ -65,8 +66,16 @@ fn fixed_by_plan(one: &JobSpec, two: &JobSpec) -> [Compared; 17] {
     [
         ("name", "", one.name != two.name),
         ("purpose", "", one.purpose != two.purpose),
-        ("source.url", "", one.source.url != two.source.url),
-        ("target.url", "", one.target.url != two.target.url),
+        (
+            "source.url",
+            "",
+            !is_same_place(&one.source.url, &two.source.url),
+        ),
+        (
+            "target.url",
+            "",
+            !is_same_place(&one.target.url, &two.target.url),
+        ),
         (
             "target.mode",
             "--target-mode",
@@ -99,9 +108,13 @@ fn fixed_by_plan(one: &JobSpec, two: &JobSpec) -> [Compared; 17] {
     ]
 }
 
-fn free(one: &JobSpec, two: &JobSpec) -> [Compared; 11] {
+fn free(one: &JobSpec, two: &JobSpec) -> [Compared; 13] {
+    let tls =
+        |one: &Endpoint, two: &Endpoint| one.url != two.url && is_same_place(&one.url, &two.url);
     let changing = one.allow_changing_source != two.allow_changing_source;
     [
+        ("source.url", "", tls(&one.source, &two.source)),
+        ("target.url", "", tls(&one.target, &two.target)),
         ("grants", "--grants", one.grants != two.grants),
         (
             "source.password",
@@ -130,16 +143,16 @@ fn free(one: &JobSpec, two: &JobSpec) -> [Compared; 11] {
 
 /// Whether both are migrations of the same two databases: a job that compares is another one.
 pub fn is_one_migration(before: &JobSpec, after: &JobSpec) -> bool {
-    let ends = |spec: &JobSpec| (spec.source.url.clone(), spec.target.url.clone());
     before.purpose == Purpose::Migrate
         && after.purpose == Purpose::Migrate
-        && ends(before) == ends(after)
+        && is_same_place(&before.source.url, &after.source.url)
+        && is_same_place(&before.target.url, &after.target.url)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::job::{DriftMode, Endpoint, SecretRef};
+    use crate::job::{DriftMode, SecretRef};
 
     #[test]
     fn what_differs_is_told_by_its_names() {
