@@ -134,8 +134,6 @@ async fn secure_within(session: &mut Session, work: &SecureWork) -> Result<Secur
     let (no, identity) = register(session, &work.job).await?;
     // Made by an earlier try, after which nothing was copied.
     drop_triggers(session, &work.job).await?;
-    let sql = format!("DELETE FROM {CHANGES} WHERE job = {no}");
-    session.run(&sql, args([])).await?;
     for (table, watch) in (0u32..).zip(&watches) {
         for sql in watch.triggers(session, &work.job.0, no, table).await? {
             current.still_ours().await?;
@@ -146,6 +144,10 @@ async fn secure_within(session: &mut Session, work: &SecureWork) -> Result<Secur
     let sql = format!("INSERT INTO {CHANGES} (job, tbl, op, at) VALUES ({no}, -1, 0, 0)");
     session.quick(&sql, args([])).await?;
     let id = last(session).await?;
+    // Of that try, or of a job that had this number. Not before there is a newer entry: ids go on from the highest
+    // that is there, and other jobs have positions among them.
+    let sql = format!("DELETE FROM {CHANGES} WHERE job = {no} AND id < {id}");
+    session.run(&sql, args([])).await?;
     let sql = format!("UPDATE {LOG} SET purged = {id} WHERE no = {no}");
     session.quick(&sql, args([])).await?;
     let place = Place {

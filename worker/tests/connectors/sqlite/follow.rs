@@ -4,6 +4,8 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use common::code::Code;
+use common::id::JobUid;
+use worker::connector::{Connector, Current, SecureWork};
 
 use crate::conformance::case::Case;
 use crate::conformance::follower::Follower;
@@ -187,6 +189,31 @@ async fn an_altered_table_stops_the_stream_by_name() {
         error.failure.what.starts_with("parent: columns are now"),
         "{error}"
     );
+}
+
+/// A job that has ended leaves its last entry, and the next one gets its number: as one reload after another.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_log_does_not_go_back_when_jobs_come_and_go() {
+    let (_keep, from, to) = files();
+    script(&from, TABLES).await;
+    let pair = copied(&from, &to, async |_| ()).await;
+    let source = connector(&from);
+    let log = source.followable().expect("it is followed");
+    let mut end = pair.p0.position.order;
+    for round in 1..=2 {
+        let job = JobUid(format!("{round:032x}"));
+        let work = SecureWork {
+            job: job.clone(),
+            tables: pair.case.plan.tables.clone(),
+            sets_identity: false,
+            current: Current::always(),
+        };
+        let begun = log.secure(work).await.expect("secured").position.order;
+        assert!(begun > end, "{begun:?} after {end:?}");
+        script(&from, &format!("INSERT INTO seq VALUES ({round}, 1);")).await;
+        log.release(&job).await.expect("released");
+        end = log.log_end().await.expect("it is there").order;
+    }
 }
 
 /// Whatever may have changed rows without a trigger knowing it.

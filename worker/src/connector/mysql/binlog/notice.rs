@@ -66,7 +66,8 @@ impl Stream {
             return Ok(());
         }
         let mut tables = Vec::new();
-        if !self.is_old() {
+        // An XA transaction that was prepared before the position may be committed beyond it.
+        if !self.is_old() || !is_alone {
             if self.programs.is_none() {
                 self.programs = Some(Programs::of(&self.host).await?);
             }

@@ -166,7 +166,13 @@ impl Stream {
 
     /// Sets where reading must begin again: at the oldest prepared group that matters.
     fn look_back(&mut self) {
-        let matters = |group: &&Group| !group.is_empty() || self.place.given;
+        let names_ours = |group: &Group| {
+            group
+                .notices
+                .iter()
+                .any(|notice| !notice.touched.tables.is_empty())
+        };
+        let matters = |group: &&Group| !group.is_empty() || names_ours(group) || self.place.given;
         let starts = self.held.values().filter(matters).map(|group| &group.start);
         self.place.from = starts.min_by_key(|start| start.order()).cloned();
     }
