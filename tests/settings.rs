@@ -171,8 +171,8 @@ async fn a_postgres_with_a_schema_for_its_extensions() {
     assert_eq!(target.says(changed).await, Ok(true));
 }
 
-/// Nothing but TLS, of which the URL says nothing; and a pool in front, for whose other clients a job's settings
-/// would stay.
+/// Nothing but TLS, of which the URL says nothing; a pool in front, for whose other clients a job's settings
+/// would stay, and one that gives each client a session.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_postgres_that_takes_only_tls_behind_a_pooler() {
     let server = postgres::Server::start(&[]);
@@ -184,11 +184,11 @@ async fn a_postgres_that_takes_only_tls_behind_a_pooler() {
     );
     let lab = Lab::new(&[]).await.expect("always there");
     let copy = lab.database(Kind::Sqlite, "tgt").await;
-    let pool = Database {
+    let [pool, own] = ["transaction", "session"].map(|mode| Database {
         kind: Kind::Postgres,
-        url: format!("postgres://postgres@127.0.0.1:{}/shop", server.pool()),
+        url: format!("postgres://postgres@127.0.0.1:{}/shop", server.pool(mode)),
         name: "shop".to_owned(),
-    };
+    });
     let file = lab.database(Kind::Sqlite, "src").await;
     file.exec(&["CREATE TABLE halt (id int PRIMARY KEY)"]).await;
     for (from, to) in [(&pool, &copy), (&file, &pool)] {
@@ -202,6 +202,11 @@ async fn a_postgres_that_takes_only_tls_behind_a_pooler() {
     follow(&lab, &server.url("shop"), &copy, changes).await;
     let both = "SELECT count(*) = 2 FROM visit";
     assert_eq!(copy.says(both).await, Ok(true));
+    let pooled = lab.database(Kind::Sqlite, "pooled").await;
+    // Whether its log is read too depends on the pooler's version.
+    lab.clone(&own, &pooled, &[]).ok().await;
+    assert_eq!(pooled.says(both).await, Ok(true));
+    lab.clone(&file, &own, &[]).ok().await;
 }
 
 /// A cluster of one member; None = there is no Galera here.

@@ -82,7 +82,7 @@ timeout 120 sh -c 'until "$BIN/psql" -XAtqU postgres -h 127.0.0.1 -p "$PORT" -c 
 
 const POOL: &str = r#"
 set -e
-cat >"$DIR/pool.ini" <<END
+cat >"$DIR/$MODE.ini" <<END
 [databases]
 * = host=127.0.0.1 port=$SERVER user=postgres
 [pgbouncer]
@@ -90,18 +90,18 @@ listen_addr = 127.0.0.1
 listen_port = $PORT
 unix_socket_dir =
 auth_type = any
-pool_mode = transaction
+pool_mode = $MODE
 server_tls_sslmode = prefer
-logfile = $DIR/pool.log
-pidfile = $DIR/pool.pid
+logfile = $DIR/$MODE.log
+pidfile = $DIR/$MODE.pid
 END
-PATH="$PATH:/usr/sbin" $AS pgbouncer -q -d "$DIR/pool.ini"
+PATH="$PATH:/usr/sbin" $AS pgbouncer -q -d "$DIR/$MODE.ini"
 timeout 120 sh -c 'until "$BIN/pg_isready" -q -h 127.0.0.1 -p "$PORT"; do :; done'
 "#;
 
 const WATCH: &str = r#"
 read -r _
-if [ -s "$DIR/pool.pid" ]; then kill -QUIT "$(cat "$DIR/pool.pid")"; fi
+for pool in "$DIR"/*.pid; do [ ! -s "$pool" ] || kill -KILL "$(cat "$pool")"; done
 if [ -s "$DIR/data/postmaster.pid" ]; then
   pid=$(head -n 1 "$DIR/data/postmaster.pid")
   kill -QUIT "$pid" && timeout 120 tail --pid="$pid" -f /dev/null
@@ -201,11 +201,15 @@ impl Server {
         shell(ONLY_TLS, &self.dir, &[("PORT", &port)]);
     }
 
-    /// The port of a PgBouncer in front, that hands one session to many clients.
-    pub fn pool(&self) -> u16 {
+    /// The port of a PgBouncer in front, with that `pool_mode`.
+    pub fn pool(&self, mode: &str) -> u16 {
         let port = free_port();
         let (at, server) = (port.to_string(), self.port.to_string());
-        shell(POOL, &self.dir, &[("PORT", &at), ("SERVER", &server)]);
+        shell(
+            POOL,
+            &self.dir,
+            &[("PORT", &at), ("SERVER", &server), ("MODE", mode)],
+        );
         port
     }
 

@@ -5,8 +5,8 @@ use common::check::Check;
 use common::code::Code;
 
 use super::super::quote::{ident, text};
-use super::super::stream::facts;
 use super::super::stream::slot::is_attended;
+use super::super::stream::{facts, passage};
 use super::ask::{Asker, Need};
 use crate::connector::Result;
 use crate::connector::answers::{listed, with_fixes};
@@ -46,6 +46,12 @@ pub async fn run(ask: &mut Asker<'_>) -> Vec<Check> {
 
 async fn level(ask: &mut Asker<'_>) -> Result<Check> {
     let level = ask.setting("wal_level").await?;
+    if level == "logical"
+        && let Some(found) = passage::refusal(ask.host).await
+    {
+        let check = ask.unfollowable("log", found, "the log is read by such a connection");
+        return Ok(check.fix(format!("-- {}", passage::FIX)));
+    }
     let found = format!("wal_level is {level}");
     Ok(match level.as_str() {
         "logical" => ask.passed("log", found),
@@ -145,6 +151,16 @@ async fn retention(ask: &mut Asker<'_>) -> Result<Check> {
         fixes.push(format!(
             "ALTER SYSTEM SET max_slot_wal_keep_size = '{wanted_mb}MB'"
         ));
+        fixes.push("SELECT pg_reload_conf()".to_owned());
+    }
+    // PostgreSQL 18's. Nobody reads the job's slot before all rows are copied.
+    let timeout = ask.setting("idle_replication_slot_timeout").await?;
+    if !["", "0"].contains(&timeout.as_str()) {
+        found.push(format!("idle_replication_slot_timeout is {timeout} s"));
+        means.push(
+            "a copy or a pause that takes longer loses its slot, and all is to be copied again",
+        );
+        fixes.push("ALTER SYSTEM SET idle_replication_slot_timeout = 0".to_owned());
         fixes.push("SELECT pg_reload_conf()".to_owned());
     }
     if found.is_empty() {

@@ -10,6 +10,7 @@ use super::super::inspect_sql::ask;
 use super::super::quote::{ident, text};
 use super::super::service;
 use super::super::session::{Host, Session};
+use super::passage;
 use crate::connector::Result;
 
 /// Tables that a message names one by one.
@@ -74,6 +75,11 @@ pub async fn in_the_way(
         return Ok(found.failure(host));
     }
     server(session, host, &mut found).await?;
+    if found.what.is_empty()
+        && let Some(what) = passage::refusal(host).await
+    {
+        found.add(what, Some(passage::FIX.to_owned()));
+    }
     for relation in relations(session, host, tables).await? {
         if let Some(table) = tables.get(relation.at) {
             check(table, &relation, sets, &mut found);

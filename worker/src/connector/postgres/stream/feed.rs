@@ -10,14 +10,13 @@ use pgwire_replication::client::{ReplicationClient, ReplicationEvent};
 use pgwire_replication::config::ReplicationConfig;
 use pgwire_replication::error::PgWireError;
 use pgwire_replication::lsn::Lsn;
-use secrecy::ExposeSecret;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::super::session::{Host, Session};
 use super::super::types::VALUES_PINNED;
 use super::place::Identity;
-use super::slot;
 use super::tunnel::Tunnel;
+use super::{passage, slot};
 use crate::connector::{Error, Result};
 
 /// How often the server hears how far we are: a keepalive of its own would be answered at once.
@@ -164,25 +163,12 @@ async fn try_open(start: &Start<'_>, session: &Session) -> std::result::Result<F
 }
 
 fn config(start: &Start<'_>, tunnel: Option<&Tunnel>) -> ReplicationConfig {
-    let link = &start.host.link;
-    let config = ReplicationConfig::new(
-        tunnel.map_or_else(|| link.host.clone(), Tunnel::host),
-        link.user.clone(),
-        link.password.expose_secret(),
-        start.host.database.clone(),
-        start.identity.slot.clone(),
-        start.publication,
-    );
-    config
-        .with_port(link.port)
+    passage::config(start.host, tunnel, &start.identity.slot, start.publication)
         .with_start_lsn(Lsn::from_u64(start.from))
         .with_ack_lsn(Lsn::from_u64(start.kept_from.unwrap_or(start.from)))
         .with_status_interval(STATUS_INTERVAL)
         .with_wakeup_interval(STATUS_INTERVAL)
         .with_buffer_size(MESSAGES_MAX)
-        // Settings of the role or database that would end a quiet session.
-        .with_options("-c idle_session_timeout=0 -c statement_timeout=0")
-        .with_application_name("sterna")
 }
 
 /// What an error of the stream means; the server's words are kept.

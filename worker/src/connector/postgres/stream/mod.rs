@@ -16,6 +16,7 @@ mod gone;
 mod looks;
 mod message;
 mod names;
+pub mod passage;
 pub mod place;
 pub mod slot;
 pub mod table;

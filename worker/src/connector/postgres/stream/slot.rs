@@ -427,9 +427,14 @@ pub async fn check_publication(session: &mut Session, name: &str, tables: &[Stri
 /// Whether the slot still has everything from `from` on; LogLost by name if not.
 pub async fn check(session: &mut Session, slot: &str, from: u64) -> Result<()> {
     let lost = |why: String| {
+        let setting = if why.ends_with("idle_timeout") {
+            "idle_replication_slot_timeout"
+        } else {
+            "max_slot_wal_keep_size"
+        };
         let mut error = Error::permanent(Code::LogLost, format!("slot {slot} {why}"));
-        let fix = "raise max_slot_wal_keep_size at the source, and copy again";
-        error.failure.fixes.push(fix.to_owned());
+        let fix = format!("raise {setting} at the source, and copy again");
+        error.failure.fixes.push(fix);
         error
     };
     // Columns that newer servers have are asked for through JSON.
