@@ -30,9 +30,9 @@ async fn options_are_taken_when_a_clone_goes_on() {
         .await;
     let stopped = first.finish(soon()).await;
     assert!(stopped.stderr.contains("zero-date:"), "{stopped}");
-    let other = clone(&["-x", "other", "--drift", "apply"]).run().await;
+    let other = clone(&["-t", "post", "--drift", "apply"]).run().await;
     assert_eq!(other.code, 7, "{other}");
-    let named = other.stderr.contains("tables.exclude (--exclude);");
+    let named = other.stderr.contains("tables.include (--table);");
     assert!(named && !other.stderr.contains("drift"), "{other}");
     let accepted = clone(&[
         "--accept",

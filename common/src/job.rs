@@ -343,6 +343,12 @@ impl JobSpec {
         self.from.is_some() || self.reverse.is_some()
     }
 
+    /// Whether the target's tables are of the job's own making.
+    pub fn makes_tables(&self) -> bool {
+        [TargetMode::RequireEmpty, TargetMode::Recreate].contains(&self.target_mode)
+            && !self.has_rows()
+    }
+
     /// The rule for a table of the source.
     pub fn rule_of(&self, source: &TableSchema) -> Option<&TableRule> {
         let name = source.full_name();
@@ -443,6 +449,18 @@ impl JobSpec {
                 && !exclude.iter().any(|matcher| matcher.is_match(table))
         };
         (tables.iter().copied().filter(wanted).collect(), unmatched)
+    }
+
+    /// Whether [`JobSpec::select`] takes the table of this name.
+    pub fn chooses(&self, table: &str) -> bool {
+        !self.select(&[table]).0.is_empty()
+    }
+
+    /// Whether one of `exclude` matches it.
+    pub fn excludes(&self, table: &str) -> bool {
+        patterns(&self.exclude)
+            .iter()
+            .any(|pattern| pattern.is_match(table))
     }
 }
 

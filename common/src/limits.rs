@@ -122,7 +122,7 @@ pub const CUTOVER_LOOKED_MS: u64 = 1_000;
 /// Guards on ten thousand tables of a busy server.
 pub const CUTOVER_PREPARE_MS: u64 = 7_200_000;
 
-/// How often a source is asked for tables that came, by jobs that copy them by themselves.
+/// How often a source is asked for tables that came or are defined otherwise, by jobs that carry that by themselves.
 pub const LOOK_FOR_TABLES_MS: u64 = 60_000;
 
 /// A binary log that has nothing new says so this often: how long an idle end stays unnoticed.

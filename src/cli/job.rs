@@ -218,7 +218,7 @@ pub enum Mode {
 pub enum Drift {
     /// Stop the job, by name, and keep the position
     Stop,
-    /// Copy that table again as it is then, alone, and new tables too, while the others are followed
+    /// Alter the target's table, or copy it again as it is then, alone, and new tables too, while the others are followed
     Apply,
 }
 

@@ -57,8 +57,9 @@ async fn stopped(from: Engine, to: Engine) {
     living.complete().await;
 }
 
-/// Indexes, keys and defaults that the source gave up stay at the target, and a check that came isn't there: the report
-/// says so. A foreign key that came is made, also if what it refers to is unique only since then.
+/// Without `--drift apply` indexes, keys and defaults that the source gave up stay at the target, and a check that came
+/// isn't there: the report says so.
+/// A foreign key that came is made, also if what it refers to is unique only since then.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_not_carried_is_told() {
     let lab = Lab::new(&[Kind::Mariadb]).await.expect("it is never off");
@@ -73,8 +74,7 @@ async fn what_is_not_carried_is_told() {
         "INSERT INTO t (id) VALUES (1)",
     ];
     source.exec(&tables).await;
-    let apply = ["--drift", "apply"];
-    lab.follow_a_while(&source, &target, &apply).await;
+    lab.follow_a_while(&source, &target, &[]).await;
     let alter = [
         "ALTER TABLE t ALTER n SET DEFAULT 4",
         "DROP INDEX i ON t",
@@ -83,8 +83,7 @@ async fn what_is_not_carried_is_told() {
         "ALTER TABLE u ADD CHECK (n > 0), ADD FOREIGN KEY (n) REFERENCES p (code)",
     ];
     source.exec(&alter).await;
-    let ended = lab.follow(&source, &target, &apply).args(&["--complete"]);
-    let ended = ended.ok().await;
+    let ended = lab.follow(&source, &target, &["--complete"]).ok().await;
     for told in [
         "index i of t is gone",
         "foreign_key t_p of t is gone",
@@ -205,7 +204,7 @@ async fn what_a_renamed_table_has_keeps_its_names() {
     );
 }
 
-/// A table of SQLite keeps its foreign keys: what it refers to stays, or it would take no row any more.
+/// A table of SQLite that isn't copied again keeps its foreign keys: what it refers to stays, or it would take no row any more.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_a_table_of_sqlite_refers_to_stays() {
     let lab = Lab::new(&[Kind::Postgres]).await.expect("it is never off");
@@ -220,11 +219,12 @@ async fn what_a_table_of_sqlite_refers_to_stays() {
         "INSERT INTO d VALUES (1, 1)",
     ];
     source.exec(&tables).await;
-    let apply = ["--drift", "apply"];
-    lab.follow_a_while(&source, &target, &apply).await;
+    lab.follow_a_while(&source, &target, &[]).await;
     let leave = ["DROP TABLE a CASCADE", "DROP TABLE b, c"];
     source.exec(&leave).await;
-    let ended = lab.follow(&source, &target, &apply);
+    let stopped = lab.follow(&source, &target, &["--complete"]).run().await;
+    assert!(stopped.stderr.contains("--reload 'a,b,c'"), "{stopped}");
+    let ended = lab.follow(&source, &target, &["--reload", "a,b,c"]);
     let ended = ended.args(&["--complete", "--dropped", "drop"]).ok().await;
     let there = "SELECT name FROM sqlite_master WHERE name GLOB '[a-d]' ORDER BY name";
     assert_eq!(texts(&target, there).await, ["a", "d"], "{ended}");

@@ -23,12 +23,16 @@ async fn followed(to: Kind) -> (Lab, Database) {
             "ALTER TYPE mood ADD VALUE 'glad'",
             "INSERT INTO day VALUES (2, 'glad')",
             "INSERT INTO other VALUES (1)",
+            "ALTER TABLE day ALTER mood SET DEFAULT 'glad'",
             "ALTER TYPE mood ADD VALUE 'new' BEFORE 'calm'",
         ])
         .await;
     let ended = lab.follow(&source, &target, &apply).args(&["--complete"]);
     ended.ok().await;
     values::assert_same(&source, &target, &[]).await;
+    target.exec(&["INSERT INTO day (id) VALUES (3)"]).await;
+    let by_default = "SELECT mood = 'glad' FROM day WHERE id = 3";
+    assert_eq!(target.says(by_default).await, Ok(true));
     (lab, target)
 }
 

@@ -54,7 +54,8 @@ fn lines(said: &str) -> Vec<String> {
 }
 
 fn way(line: &str) -> Option<Way> {
-    let options = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
+    let options =
+        |words: &[&str]| -> Vec<String> { words.iter().map(|word| (*word).to_owned()).collect() };
     let sql = [
         "ALTER ", "SET ", "CREATE ", "DROP ", "GRANT ", "DELETE ", "UPDATE ",
     ];
@@ -75,14 +76,23 @@ fn way(line: &str) -> Option<Way> {
         }
         _ => {}
     }
-    for known in ["--drift apply", "--target-mode recreate", "--no-replay"] {
+    if let Some(accepted) = value(line, "--accept ") {
+        let mut more = options(&["--accept", &accepted]);
+        if line.contains("--target-mode recreate") {
+            more.extend(options(&["--target-mode", "recreate"]));
+        }
+        return Some(Way::With(more));
+    }
+    for known in [
+        "--drift apply",
+        "--target-mode recreate",
+        "--no-replay",
+        "--set-replica-identity",
+    ] {
         if line.contains(known) {
             let words: Vec<&str> = known.split(' ').collect();
             return Some(Way::With(options(&words)));
         }
-    }
-    if let Some(accepted) = value(line, "--accept ") {
-        return Some(Way::With(options(&["--accept", &accepted])));
     }
     let again = ["the same command", "run again"];
     again

@@ -132,7 +132,7 @@ impl World {
 /// One change of definitions; empty when the dice fell on what isn't possible.
 pub fn alter(world: &mut World, random: &mut Random) -> Vec<Said> {
     let i = random.below(world.tables.len() as u64) as usize;
-    match random.below(26) {
+    match random.below(29) {
         0..=2 => add(world, i, random),
         3 => drop_column(world, i, random),
         4 => rename_column(world, i, random),
@@ -155,6 +155,7 @@ pub fn alter(world: &mut World, random: &mut Random) -> Vec<Said> {
         13 => table_made_again(world, i, random),
         14 => trigger(world, i, random),
         15 => emptied(world, i),
+        16..=18 if world.kind != Kind::Sqlite => redefined(world, i, random),
         _ => own::alter(world, i, random),
     }
 }
@@ -283,6 +284,30 @@ fn index(world: &mut World, i: usize, random: &mut Random) -> Vec<Said> {
         all.push(say("index-dropped", format!("DROP INDEX {name}{on}")));
     }
     all
+}
+
+/// What says which rows a table takes, and touches none.
+fn redefined(world: &mut World, i: usize, random: &mut Random) -> Vec<Said> {
+    let table = world.quoted(i);
+    let column = some_column(world, i, random).map(|c| world.tables[i].columns[c].clone());
+    let (what, change) = match (random.below(5), column) {
+        (0 | 1, Some(Column { name, of, .. })) if !of.default.is_empty() => (
+            "default-set",
+            format!("ALTER {name} SET DEFAULT {}", of.default),
+        ),
+        (2, Some(Column { name, .. })) => ("default-dropped", format!("ALTER {name} DROP DEFAULT")),
+        (3, Some(Column { name, .. })) if world.kind == Kind::Postgres => {
+            ("null-allowed", format!("ALTER {name} DROP NOT NULL"))
+        }
+        _ => {
+            let name = world.fresh("few");
+            (
+                "check-added",
+                format!("ADD CONSTRAINT {name} CHECK (g < 1000)"),
+            )
+        }
+    };
+    vec![say(what, format!("ALTER TABLE {table} {change}"))]
 }
 
 /// Dropped, and made under the same name with other rows.

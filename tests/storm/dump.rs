@@ -246,7 +246,8 @@ fn of_mysql(dump: &str) -> Vec<String> {
             all.push(format!("table {table}"));
         } else if line.starts_with("  `") {
             place += 1;
-            let text = without_charset(text);
+            // MySQL writes it or not, by whether the table was rebuilt after DROP DEFAULT.
+            let text = without_charset(text.trim_end_matches(" DEFAULT NULL"));
             all.push(format!("{table} column {place}: {text}"));
         } else if line.starts_with("  ") || line.starts_with(')') {
             // Where the source counts on is no part of a definition.

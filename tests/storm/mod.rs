@@ -28,7 +28,7 @@ use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
@@ -38,9 +38,8 @@ use script::Script;
 use servers::Servers;
 use tally::Tally;
 
-/// What the tests of every change play, as far as the time goes: so many seeds were clean.
-const SETTLED: u64 = WAYS;
-const SETTLED_TIME: Duration = Duration::from_secs(150);
+/// Seeds that the tests of every change play.
+const USUAL: u64 = 100;
 /// Seeds in a row that have each way of each pair once.
 const WAYS: u64 = 48;
 
@@ -158,11 +157,9 @@ async fn storm() {
         Some(count) => (number("FROM").unwrap_or(1)..)
             .take(count as usize)
             .collect(),
-        None => (0..SETTLED).map(spread).collect(),
+        None => (0..USUAL).map(spread).collect(),
     };
-    let has_time = || number("SEEDS").is_some() || started.elapsed() < SETTLED_TIME;
-    let scripts = seeds.into_iter().take_while(|_| has_time());
-    let scripts = scripts.map(|seed| generate::script(seed, &known));
+    let scripts = seeds.into_iter().map(|seed| generate::script(seed, &known));
     let scripts = scripts.filter(|script| script.pair().contains(&only));
     let scripts = scripts.map(|script| (format!("seed{}", script.seed), script));
     let mut tally = Tally::default();
@@ -170,7 +167,7 @@ async fn storm() {
     Box::pin(all(scripts, ended)).await;
     tally.print();
     println!("what went wrong is kept in {}", kept().display());
-    // Told whatever becomes of a test's output: how many there were depends on the machine.
+    // Told whatever becomes of a test's output.
     let took = started.elapsed().as_secs();
     let _ = writeln!(
         std::io::stderr(),

@@ -50,6 +50,8 @@ struct Run<'a> {
     /// Lines of advice that were followed.
     done: Vec<String>,
     count: u32,
+    /// Everything was copied, and followed.
+    was_in_sync: bool,
 }
 
 /// None when an engine is off.
@@ -69,6 +71,7 @@ pub async fn run(script: &Script, servers: &Servers, dir: &Path, name: &str) -> 
         stops: Vec::new(),
         done: Vec::new(),
         count: 0,
+        was_in_sync: false,
     };
     let mut player = Player::new(&run.source);
     timed("before", player.all(&script.steps, When::Before)).await;
@@ -119,12 +122,17 @@ impl Run<'_> {
         let words = ["fault point stalls", "in sync:"];
         timed("beginning", until(&mut job, &words, REACHED)).await;
         timed("live", player.all(&self.script.steps, When::Copying)).await;
+        if self.source.kind == Kind::Sqlite {
+            // A transaction whose beginning or end was refused would keep the one lock for ever.
+            player.end().await;
+        }
         let last = place::end(&self.source).await;
         if self.script.way != Way::Copy {
             let there = timed("copying", until(&mut job, &["in sync:"], HANGS)).await;
             if there == Seen::Nothing {
                 return hang(job, "never in sync").await;
             }
+            self.was_in_sync = there == Seen::Word;
             timed("live", player.all(&self.script.steps, When::Following)).await;
             player.end().await;
             timed("completing", complete(&job, &self.dir)).await;
@@ -144,10 +152,13 @@ impl Run<'_> {
                 Err(verdict) => return verdict,
             };
         }
-        // A plain copy shows one moment, and says which; the next run after a stop begins when all is written.
+        // A plain copy shows one moment, and says which.
         let shown = said.1.split_once("source as of ");
         let shown = shown.and_then(|(_, rest)| place::read(rest));
-        if self.script.way == Way::Copy && self.stops.is_empty() && shown < last {
+        if self.script.way == Way::Copy
+            && shown < last
+            && (self.stops.is_empty() || said.1.contains("NOT verified"))
+        {
             return Verdict::Unsure;
         }
         timed("judging", self.compared(&said.1)).await
@@ -157,7 +168,7 @@ impl Run<'_> {
         self.drop_what_was_kept(said).await;
         let accepted = self.accepted();
         let mut found = dump::compare(&self.source, &self.target, &accepted, &self.dir).await;
-        let told = told_by_now(said);
+        let told = told_by_now(said, self.script.way == Way::Apply);
         let is_told = |line: &String| told.iter().any(|name| names(line, name));
         found.definitions.retain(|line| !is_told(line));
         if !found.rows.is_empty() && !self.are_left_out(&accepted).await {
@@ -191,12 +202,10 @@ impl Run<'_> {
         accepted.is_empty() || between_engines && accepted.iter().all(|one| known.contains(one))
     }
 
-    /// Every second of those who apply drifts has what the source drops dropped at the target; the first ones,
-    /// which every change plays, are as they were found to be clean.
+    /// Every second of those who apply drifts has what the source drops dropped at the target.
     fn drops(&self) -> bool {
         let seed = self.script.seed;
-        let may = self.script.way == Way::Apply && seed > super::SETTLED;
-        may && (seed / 48 + seed / 4).is_multiple_of(2)
+        self.script.way == Way::Apply && (seed / 48 + seed / 4).is_multiple_of(2)
     }
 
     /// Tables that were dropped at the source stay at the target until somebody drops them there too.
@@ -234,8 +243,8 @@ impl Run<'_> {
             _ if said.contains("panicked") => return wrong("panic"),
             None => return wrong("no-code"),
             Some(name) if name == "ST9999" => return wrong(&name),
-            // The proof has found a mistake of the job's own, unless the source didn't log something.
-            Some(name) if name == "ST6001" && !self.script.has("not-logged") => {
+            // The proof has found a mistake of the job's own, unless nothing else can know of the change.
+            Some(name) if name == "ST6001" && !self.has_unseen_changes() => {
                 return wrong(&name);
             }
             Some(name) => name,
@@ -245,14 +254,31 @@ impl Run<'_> {
         }
         let mut ways = ways_out(said);
         ways.retain(|(line, _)| !self.done.contains(line));
+        // One table is no reason to copy all again.
+        if self.was_in_sync {
+            ways.retain(|(_, way)| !way.name().contains("recreate"));
+        }
         if ways.is_empty() {
             return wrong(&format!("{name}-for-ever"));
         }
         // Each of them has its turn, by the seed.
-        let (line, way) = ways.swap_remove(self.script.seed as usize % ways.len());
+        let (line, mut way) = ways.swap_remove(self.script.seed as usize % ways.len());
+        // Statements for several tables belong together.
+        if let (Out::AtSource(sql), Kind::Postgres) = (&mut way, self.source.kind) {
+            for (_, other) in &ways {
+                if let Out::AtSource(more) = other {
+                    sql.push_str(&format!("; {more}"));
+                }
+            }
+        }
         self.stops.push(format!("{name} {}", way.name()));
         self.done.push(line);
         match way {
+            // The source has lived on since the job stopped.
+            Out::AtSource(sql) if self.source.kind == Kind::Postgres => {
+                let sql = sql.replace("ALTER TABLE ", "ALTER TABLE IF EXISTS ");
+                self.source.exec(&[sql]).await;
+            }
             Out::AtSource(sql) => self.source.exec(&[sql]).await,
             Out::AtTarget(sql) => self.target.exec(&[sql]).await,
             Out::Repair(tables) => self.repaired(&tables).await,
@@ -265,6 +291,12 @@ impl Run<'_> {
 }
 
 impl Run<'_> {
+    /// As docs/statements.md has them.
+    fn has_unseen_changes(&self) -> bool {
+        let script = self.script;
+        script.has("not-logged") || (script.from == Kind::Sqlite && script.has("column-made-again"))
+    }
+
     async fn repaired(&self, tables: &str) {
         let file = |name: &str| self.dir.join(name).display().to_string();
         let (plan, ends) = (file("repair.json"), [&self.source.url, &self.target.url]);
@@ -281,17 +313,24 @@ impl Run<'_> {
     }
 }
 
-/// Names in the notes of the report about what was defined otherwise meanwhile, and isn't carried.
-fn told_by_now(said: &str) -> Vec<String> {
+/// Names in the notes of the report about what was defined otherwise meanwhile, and isn't carried. A job that `applies`
+/// drift has no such excuse for indexes and defaults.
+fn told_by_now(said: &str, applies: bool) -> Vec<String> {
     let mut names = Vec::new();
-    for line in said.lines().filter(|line| line.starts_with("note ")) {
-        let words: Vec<&str> = line.split_whitespace().collect();
+    // Like notes of many tables are one line.
+    let notes = said.lines().filter_map(|line| line.strip_prefix("note "));
+    for line in notes.flat_map(|line| line.split("the target; ")) {
+        let words: Vec<&str> = ["note"]
+            .into_iter()
+            .chain(line.split_whitespace())
+            .collect();
         // `note the foreign key k of t is broken by rows that the source has`
         if let ["note", "the", "foreign", "key", name, ..] = &words[..] {
             names.push(name.to_lowercase());
         }
         // `note index i of t is at the source by now, and not at the target`
-        if let [_, _, name, rest @ ..] = &words[..]
+        if let [_, kind, name, rest @ ..] = &words[..]
+            && !(applies && ["index", "default"].contains(kind))
             && (line.contains(" by now") || line.contains(" is gone at the source"))
         {
             names.push(name.to_lowercase());

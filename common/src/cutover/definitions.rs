@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::change::DriftMode;
 use crate::check::{Check, End};
 use crate::code::{Code, Failure};
 use crate::id::TableNo;
@@ -35,7 +36,10 @@ pub fn foreseen(changed: &[SchemaDifference], plan: &Plan, spec: &JobSpec) -> Ch
 pub fn is_made(one: &SchemaDifference, plan: &Plan, spec: &JobSpec) -> bool {
     let keys = &plan.target.engine.facts().keys;
     let can = one.kind == "index" || (one.kind == "foreign_key" && !keys.in_definition);
-    can && one.found.is_none() && makes_keys(plan, spec)
+    let is_carried = spec.drift == DriftMode::Apply
+        && spec.makes_tables()
+        && (one.kind == "index" || (one.kind == "default" && !keys.in_definition));
+    (is_carried || (can && one.found.is_none())) && makes_keys(plan, spec)
 }
 
 /// Whether the target's keys are the source's: not where others have brought the rows, nor where an application has made

@@ -17,6 +17,7 @@ impl State {
         spec: JobSpec,
         before: Option<&JobSpec>,
     ) -> Result<Applied, Rejected> {
+        let is_reloading = self.reload_of(id).is_some();
         let job = self.job_mut(id)?;
         if before.is_some_and(|before| *before != job.spec) {
             let what = "somebody else has changed its options meanwhile: try again";
@@ -40,6 +41,10 @@ impl State {
             let what = format!("{}; the job is {}", names.join(", "), job.phase);
             return Err(Rejected::Refused(Failure::new(Code::OptionFixed, what)));
         }
+        if spec.exclude != job.spec.exclude && is_reloading {
+            let what = "tables are being copied again: none leaves the job before that has ended, or is cancelled";
+            return Err(Rejected::WrongState(what.to_owned()));
+        }
         if spec.cutover.stop != job.spec.cutover.stop && job.is_source_stopped() {
             let what = "writers at the source are stopped, or about to be, as `cutover.stop` says: it is changed \
                         when they write there again";
@@ -52,7 +57,14 @@ impl State {
             options = differences(&job.spec.throttle, &spec.throttle);
             job.spec = spec;
         } else {
+            let leaves = spec.exclude != job.spec.exclude;
             job.take_options(spec);
+            if leaves && job.plan.is_some() {
+                job.leave_excluded();
+                // A task knows what is left out from its beginning on.
+                self.end_following(id);
+                self.advance(id);
+            }
             // Whoever follows does so by the old options, without an end.
             self.take_back_follow(id, None);
         }
@@ -84,6 +96,21 @@ impl Job {
                 let off = FollowMode::Off;
                 plan.follow != off && spec.follow != off && self.place() < Phase::Following
             }
+            // A table may leave once the others have their keys, which may refer to it. None comes back.
+            ("tables.exclude", _) => {
+                let grows = self
+                    .spec
+                    .exclude
+                    .iter()
+                    .all(|one| spec.exclude.contains(one));
+                let is_whole = [Phase::Following, Phase::Verifying].contains(&self.place());
+                let is_own = self.spec.reload.is_none()
+                    && self.spec.reverse.is_none()
+                    && !self.spec.target.is_archive();
+                grows && is_whole && is_own && self.is_followed() && !self.is_cutting_over()
+            }
+            // For tables that are yet to be copied, or copied again.
+            ("follow.set_replica_identity", _) => spec.set_replica_identity && self.is_followed(),
             _ => false,
         }
     }

@@ -18,7 +18,9 @@ impl Job {
         }
         let gone = self.apart.aside.iter().filter(|(_, aside)| aside.gone);
         gone.map(|(no, _)| *no)
-            .filter(|no| !self.is_replaced(*no) && !self.dropped.contains(no))
+            .filter(|no| {
+                !self.is_replaced(*no) && !self.dropped.contains(no) && !self.has_left(*no)
+            })
             .collect()
     }
 

@@ -132,7 +132,9 @@ impl State {
         let phase = match phase {
             Phase::Planning => Phase::Checking,
             // What was mended meanwhile is compared with the source as it is by now.
-            Phase::Verifying if job.can_follow_on() => Phase::Following,
+            Phase::Verifying if job.can_follow_on() || !job.to_reload.is_empty() => {
+                Phase::Following
+            }
             other => other,
         };
         self.enter(id, phase);

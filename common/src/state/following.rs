@@ -384,7 +384,9 @@ impl Job {
         if lost.is_empty() {
             Ok(())
         } else {
-            Err(since::failure(&lost, &self.spec, self.is_followed()))
+            let missed: Vec<&str> = lost.iter().map(|one| one.object.as_str()).collect();
+            let failure = since::failure(&lost, &self.spec, self.is_followed());
+            Err(self.with_reason(failure, &missed))
         }
     }
 
@@ -408,6 +410,8 @@ impl Job {
         self.apart.recall_gone(&known);
         self.followed = Some(mark);
         self.take_altered();
+        // The task may have begun before they were.
+        self.leave_excluded();
         Ok(())
     }
 

@@ -14,6 +14,7 @@ use crate::limits::{ENDED_JOBS_MAX, EVENTS_MAX};
 
 mod amend;
 mod answer;
+mod aside;
 mod check;
 mod command;
 mod cut;

@@ -6,13 +6,12 @@
 //! A job has one reload at a time; what is wanted meanwhile waits for the next. One that fails takes
 //! everything it made with it, and stops neither its job nor the other tables.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::change::Aside;
 use crate::code::{Code, Failure};
 use crate::epoch::{Lease, Unit};
-use crate::id::{JobId, JobUid, Millis, TableNo, TaskNo};
+use crate::id::{JobId, JobUid, Millis, TaskNo};
 use crate::job::{DriftMode, FollowMode, JobSpec, Reload, TargetMode, only};
 use crate::limits::{RELOAD_NEAR_MS, RELOAD_ROUNDS_MAX, RELOADS_IN_A_ROW_MAX};
 use crate::partition::Split;
@@ -30,6 +29,9 @@ impl State {
         if !job.is_followed() || job.spec.reload.is_some() || job.spec.reverse.is_some() {
             let what = "only a job that follows its source copies tables again by themselves";
             return refused(what.to_owned());
+        }
+        if job.shares_tables() {
+            return Err(Rejected::Refused(Job::shared()));
         }
         if job.intent == Intent::Cancel || job.ending.is_some() {
             return refused("the job is ending".to_owned());
@@ -75,6 +77,11 @@ impl State {
             return;
         }
         job.want_reloads();
+        if job.shares_tables() {
+            for pattern in std::mem::take(&mut job.to_reload) {
+                job.not_reloaded.insert(plain(&pattern), Job::shared());
+            }
+        }
         if job.to_reload.is_empty() {
             return;
         }
@@ -209,7 +216,11 @@ impl State {
         let Some(reload) = self.jobs.get(&join.job) else {
             return;
         };
-        let by = reload.spec.name.clone();
+        let (by, patterns) = (reload.spec.name.clone(), reload.spec.include.clone());
+        let tables = reload.plan.iter().flat_map(|plan| &plan.tables);
+        let found: Vec<String> = tables.map(|table| table.source.full_name()).collect();
+        let job = self.jobs.get_mut(&id).expect("callers hold the id");
+        job.note_gone(&patterns, &found);
         self.log(Some(id), EventKind::Reloaded { by });
         self.end(join.job, Ending::Completed);
     }
@@ -246,7 +257,7 @@ impl State {
             return;
         };
         if failure.code == Code::NoTableMatches {
-            job.note_gone(&patterns);
+            job.note_gone(&patterns, &[]);
         }
         job.reloads_failed += 1;
         let altered = failure.code == Code::SchemaDrift && job.spec.drift == DriftMode::Apply;
@@ -262,18 +273,24 @@ impl State {
 
     /// A table that became another one before it was copied costs none of the others: where the job is
     /// to go on by itself, its partitions bring nothing from here on, and it is copied again, alone.
+    /// So is one that has to be made otherwise for a value that was accepted since.
     pub(super) fn leave_out(&mut self, lease: Lease, failure: &Failure) -> bool {
         let now = self.now;
         let (Unit::Partition(no), Some(job)) = (lease.unit, self.jobs.get_mut(&lease.job)) else {
             return false;
         };
-        let goes_on = job.spec.drift == DriftMode::Apply && job.spec.reload.is_none();
         let Some(table) = job.table_of(no) else {
             return false;
         };
-        if failure.code != Code::SchemaDrift || !goes_on || !job.is_followed() {
+        let goes_on = match failure.code {
+            Code::SchemaDrift => job.spec.drift == DriftMode::Apply,
+            Code::NotRepresentable => failure.table.is_some(),
+            _ => false,
+        };
+        if !goes_on || job.spec.reload.is_some() || !job.is_followed() {
             return false;
         }
+        job.to_reload.extend(failure.table.as_deref().map(only));
         let aside = Aside {
             why: failure.what.clone(),
             gone: false,
@@ -305,125 +322,6 @@ impl State {
 }
 
 impl Job {
-    /// Leaves out the tables that these patterns choose.
-    fn set_aside(&mut self, patterns: &[String], why: &str) {
-        let Some(plan) = &self.plan else { return };
-        let spec = JobSpec {
-            include: patterns.to_vec(),
-            ..self.spec.clone()
-        };
-        for (no, table) in (0u32..).map(TableNo).zip(&plan.tables) {
-            if !spec.select(&[&table.source.full_name()]).0.is_empty() {
-                let aside = Aside {
-                    why: why.to_owned(),
-                    gone: false,
-                };
-                self.apart.aside.insert(no, aside);
-            }
-        }
-    }
-
-    /// What following found to be another table than the one copied, or a new one: wanted by itself
-    /// where the job is to go on so, and where its last copy didn't fail.
-    fn want_reloads(&mut self) {
-        if self.spec.drift != DriftMode::Apply {
-            return;
-        }
-        let aside = self.aside().map(|(table, _)| table.source.full_name());
-        let wanted = aside.chain(self.apart.newcomers.iter().cloned());
-        let wanted: Vec<String> = wanted
-            .filter(|name| !self.not_reloaded.contains_key(name))
-            .map(|name| only(&name))
-            .collect();
-        self.to_reload.extend(wanted);
-    }
-
-    /// Whoever goes on with a job wants all of it followed again.
-    pub(super) fn want_left(&mut self) {
-        let left = self
-            .aside()
-            .map(|(table, _)| only(&table.source.full_name()));
-        let left: Vec<String> = left.collect();
-        self.to_reload.extend(left);
-    }
-
-    /// Tables that aren't followed and that the source has, as far as is known.
-    fn aside(&self) -> impl Iterator<Item = (&TablePlan, &Aside)> {
-        let known = &self.apart.aside;
-        let tables = { self.plan.iter() }.flat_map(|plan| (0u32..).map(TableNo).zip(&plan.tables));
-        let aside = tables.filter_map(move |(no, table)| Some((table, known.get(&no)?)));
-        aside.filter(|(_, aside)| !aside.gone)
-    }
-
-    /// No table of the source matches these patterns: what was set aside of them was dropped.
-    fn note_gone(&mut self, patterns: &[String]) {
-        let Some(plan) = &self.plan else { return };
-        let spec = JobSpec {
-            include: patterns.to_vec(),
-            ..self.spec.clone()
-        };
-        for (no, aside) in &mut self.apart.aside {
-            let table = plan.tables.get(no.0 as usize);
-            let named = |table: &TablePlan| !spec.select(&[&table.source.full_name()]).0.is_empty();
-            aside.gone |= table.is_some_and(named);
-        }
-    }
-
-    /// A failure that names a value the log holds for ever, or a table that became another one while it
-    /// was copied: only a new copy of the table helps.
-    pub(super) fn reload_after(&mut self, failure: &Failure, failed_in: Phase) {
-        if self.spec.reverse.is_some() {
-            // The tables there are the application's own: the way back stays closed.
-            return;
-        }
-        let value = matches!(
-            failure.code,
-            Code::NotRepresentable | Code::ValueChanged | Code::RuleFailed | Code::LogUnusable
-        );
-        let altered = failure.code == Code::SchemaDrift && failed_in == Phase::Copying;
-        if let Some(table) = failure.table.as_ref().filter(|_| value || altered) {
-            let patterns = vec![only(table)];
-            self.set_aside(&patterns, &failure.what);
-            self.to_reload.extend(patterns);
-        }
-    }
-
-    /// Those that the source has no more.
-    pub(super) fn gone_tables(&self) -> BTreeSet<String> {
-        let gone = { self.apart.aside.iter() }.filter(|(_, aside)| aside.gone);
-        let named = gone.filter_map(|(no, _)| self.plan.as_ref()?.tables.get(no.0 as usize));
-        named.map(|table| table.source.full_name()).collect()
-    }
-
-    /// What a job that is to end can't stand for: tables that aren't followed and should be.
-    fn left_behind(&self) -> Option<Failure> {
-        let mut left: Vec<(String, String)> = { self.aside() }
-            .map(|(table, aside)| (table.source.full_name(), aside.why.clone()))
-            .collect();
-        let again = self.gone_tables().into_iter();
-        let again = again.filter(|name| self.apart.newcomers.contains(name));
-        left.extend(again.map(|name| (name, "it was dropped, and made again".to_owned())));
-        for (name, failure) in &self.not_reloaded {
-            match left.iter_mut().find(|(known, _)| known == name) {
-                Some((_, why)) => why.clone_from(&failure.what),
-                // The last proof names it, unless somebody has brought it to the target meanwhile.
-                None if self.is_verifiable() => {}
-                None if self.apart.newcomers.contains(name) => {
-                    left.push((name.clone(), failure.what.clone()));
-                }
-                // Its old copy is there, and followed.
-                None => {}
-            }
-        }
-        let (first, _) = left.first()?.clone();
-        let told: Vec<String> = { left.iter() }
-            .map(|(name, why)| format!("{name} is not as at the source: {why}"))
-            .collect();
-        let what = format!("{} (every other table is followed)", told.join("; "));
-        let fix = format!("sterna reload -j {} -t '{first}'", self.spec.name);
-        Some(Failure::new(Code::SchemaDrift, what).fix(fix))
-    }
-
     /// The plan with the tables as they are by now, and those that came. Partitions stay what they
     /// were.
     pub(super) fn take_altered(&mut self) {

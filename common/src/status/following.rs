@@ -7,6 +7,8 @@ use crate::directive::Progress;
 use crate::epoch::Lease;
 use crate::id::{JobId, Millis, TableNo};
 use crate::job::FollowMode;
+use crate::plan::Plan;
+use crate::schema::{ForeignKey, TableSchema};
 use crate::state::{Intent, Job, Phase, Task, TaskStage};
 use crate::task::{FollowTo, TaskKind};
 use crate::view::{ChangeRates, ClusterView, FollowSeen};
@@ -153,6 +155,10 @@ pub(super) fn apart(job: &Job) -> Vec<String> {
     let name = &job.spec.name;
     let failed = |table: &str| job.not_reloaded.get(table);
     let mut notes = Vec::new();
+    let mut tasks = job.tasks().map(|(_, task)| &task.kind);
+    if !job.spec.makes_tables() && tasks.any(|kind| matches!(kind, TaskKind::Join(_))) {
+        notes.push("tables that were copied again are of the job's making now: what only the target's own had of columns and indexes is gone".to_owned());
+    }
     let goes = job.to_drop();
     for (no, aside) in &job.apart.aside {
         let Some(table) = plan.tables.get(no.0 as usize) else {
@@ -163,6 +169,10 @@ pub(super) fn apart(job: &Job) -> Vec<String> {
         }
         let table = table.source.full_name();
         let state = match (aside.gone, failed(&table)) {
+            (true, _) if job.has_left(*no) => {
+                let keys = referring(plan, &plan.table(*no).target);
+                format!("is followed no more: the target's stays as it was, and isn't proven{keys}")
+            }
             (true, _) if job.dropped.contains(no) => {
                 "is gone at the source, and was dropped at the target".to_owned()
             }
@@ -201,6 +211,24 @@ pub(super) fn apart(job: &Job) -> Vec<String> {
         ));
     }
     notes
+}
+
+/// Foreign keys to a table that stands still at the target: newer rows may break them.
+fn referring(plan: &Plan, parent: &TableSchema) -> String {
+    let mut keys = Vec::new();
+    for table in plan.tables.iter().map(|table| &table.target) {
+        let refers =
+            |key: &&ForeignKey| key.references_table == parent.name && table.name != parent.name;
+        let found = table.foreign_keys.iter().filter(refers);
+        keys.extend(found.map(|key| format!("{} of {}", key.name, table.full_name())));
+    }
+    if keys.is_empty() {
+        return String::new();
+    }
+    format!(
+        "; drop the foreign keys to it at the target, newer rows may break them: {}",
+        keys.join(", ")
+    )
 }
 
 /// What holds following up, if anything is known.

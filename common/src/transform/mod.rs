@@ -6,6 +6,7 @@
 
 mod change;
 mod guard;
+mod refusal;
 pub mod uuid;
 
 #[cfg(test)]
@@ -18,18 +19,15 @@ use cel::Value;
 
 use self::change::Change;
 use self::guard::{Fit, Guard};
+pub use self::refusal::Freed;
 use crate::change::net::Row;
 use crate::code::{Code, Failure};
 use crate::expression::{Expression, computed};
 use crate::fidelity::Loss;
 use crate::limits;
-use crate::naming;
 use crate::plan::TablePlan;
 use crate::schema::{CanonicalType, CellForm, Column};
 use crate::value::RowBatch;
-
-/// Characters of a value in a message.
-const VALUE_CHARS_SHOWN: usize = 60;
 
 /// The changes to one table's rows, ready to be made.
 #[derive(Debug)]
@@ -43,6 +41,7 @@ pub struct Transform {
     key: Vec<KeyColumn>,
     /// Nothing but guards: a batch in which every value fits goes on as it is, uncopied.
     only_looks: bool,
+    freed: Freed,
     left_out: u64,
 }
 
@@ -56,6 +55,8 @@ struct Output {
     guards: Vec<Guard>,
     /// The target takes no NULL.
     required: bool,
+    /// It is a part of the target's primary key.
+    in_key: bool,
     /// Its values aren't shown.
     hidden: bool,
 }
@@ -118,8 +119,14 @@ impl Transform {
             key: key_columns(table, &outputs),
             outputs,
             only_looks,
+            freed: Freed::Anew,
             left_out: 0,
         }))
+    }
+
+    /// What messages advise; [`Freed::Anew`] unless it is said.
+    pub fn freed(self, freed: Freed) -> Transform {
+        Transform { freed, ..self }
     }
 
     /// Rows the filter has left out so far.
@@ -294,10 +301,7 @@ impl Transform {
             };
             match becomes {
                 Some(changed) => cell = Cow::Owned(changed),
-                None if output.required => {
-                    let what = format!("{} becomes NULL", self.shown(output, &cell));
-                    return Err(self.null(output, row, &what));
-                }
+                None if output.required => return Err(self.accepted_late(output, &cell, row)),
                 None => return Ok(None),
             }
         }
@@ -312,65 +316,6 @@ impl Transform {
         }
         out.push(cell);
         Ok(())
-    }
-
-    fn unfit(
-        &self,
-        output: &Output,
-        guard: &Guard,
-        cell: &[u8],
-        row: &[Option<&[u8]>],
-        helps: bool,
-    ) -> Failure {
-        let (table, name) = (&self.table, &output.name);
-        let what = format!(
-            "{table}.{name} holds {}{}: {}",
-            self.shown(output, cell),
-            self.named(row),
-            guard.loss.title()
-        );
-        let failure = Failure::new(Code::NotRepresentable, what);
-        if helps && !guard.accepted {
-            let loss = naming::as_typed(&format!("{}:{table}.{name}", guard.loss));
-            let becomes = guard.loss.accepted();
-            failure.fix(format!("--accept {loss}: such a value {becomes}"))
-        } else {
-            failure
-        }
-    }
-
-    fn null(&self, output: &Output, row: &[Option<&[u8]>], what: &str) -> Failure {
-        let (table, name) = (&self.table, &output.name);
-        let what = format!(
-            "{table}.{name}: {what}{}, and the column takes no NULL",
-            self.named(row)
-        );
-        Failure::new(Code::NotRepresentable, what)
-    }
-
-    fn shown(&self, output: &Output, cell: &[u8]) -> String {
-        if output.hidden {
-            "a value that is masked".to_owned()
-        } else {
-            format!("the value {}", shortened(cell))
-        }
-    }
-
-    /// ` in the row where id = 5`, or nothing.
-    fn named(&self, row: &[Option<&[u8]>]) -> String {
-        let parts = self.key.iter().map(|key| {
-            let value = match row.get(key.place).copied().flatten() {
-                Some(cell) => shortened(cell),
-                None => "NULL".to_owned(),
-            };
-            format!("{} = {value}", key.name)
-        });
-        let parts: Vec<String> = parts.collect();
-        if parts.is_empty() {
-            String::new()
-        } else {
-            format!(" (row {})", parts.join(", "))
-        }
     }
 }
 
@@ -393,6 +338,7 @@ fn output(
     // What becomes text first is measured afterwards.
     guards.sort_by_key(|guard| guard.loss != Loss::InvalidText);
     let required = !target.nullable;
+    let in_key = table.target.primary_key.contains(&target.name);
     if let Some(computed) = rule.and_then(|rule| rule.computed(&row.name)) {
         let expression = Expression::compile(&computed.expression, &table.source)
             .map_err(|what| invalid(&row.name, what))?;
@@ -409,6 +355,7 @@ fn output(
             uuid: uuid::Spelling::new(row, target),
             guards,
             required,
+            in_key,
         });
     }
     let column = rule.and_then(|rule| rule.behind(&row.name));
@@ -431,6 +378,7 @@ fn output(
         uuid: uuid::Spelling::new(row, target),
         guards,
         required,
+        in_key,
     })
 }
 
@@ -446,16 +394,4 @@ fn key_columns(table: &TablePlan, outputs: &[Output]) -> Vec<KeyColumn> {
             place,
         })
         .collect()
-}
-
-/// A value for a message: quoted, and not too long.
-fn shortened(cell: &[u8]) -> String {
-    let head = &cell[..cell.len().min(VALUE_CHARS_SHOWN * 4)];
-    let text = String::from_utf8_lossy(head);
-    let short: String = text.chars().take(VALUE_CHARS_SHOWN).collect();
-    if short.len() < text.len() || head.len() < cell.len() {
-        format!("{:?}…", short)
-    } else {
-        format!("{short:?}")
-    }
 }

@@ -93,14 +93,14 @@ pub fn lacking(
 }
 
 /// Indexes, defaults, keys and checks that the target kept, or doesn't have, of tables that were followed on beyond a
-/// change of them. Only one engine spells them alike.
+/// change of them. But for foreign keys, only one engine spells them alike.
 pub fn left(
     altered: &BTreeMap<TableNo, TablePlan>,
     now: &Plan,
     alike: bool,
     there: &There,
 ) -> Vec<SchemaDifference> {
-    if !alike || altered.is_empty() {
+    if altered.is_empty() {
         return Vec::new();
     }
     let names: BTreeSet<String> = { altered.values() }
@@ -108,7 +108,8 @@ pub fn left(
         .collect();
     // Among all tables: a key that is left over may refer to one that wasn't altered.
     let mut found = schema::differences(&now.target, alike, &now.tables, &[], there);
-    let kinds = ["index", "default", "foreign_key", "check"];
+    let kinds = ["foreign_key", "index", "default", "check"];
+    let kinds = if alike { &kinds[..] } else { &kinds[..1] };
     found.retain(|one| kinds.contains(&one.kind.as_str()) && names.contains(&one.object));
     found
 }
@@ -127,6 +128,7 @@ fn said(one: &SchemaDifference) -> String {
         (Some(_), None) => format!("{what} is at the source by now, and not at the target"),
         (None, _) => format!("{what} is gone at the source, and still at the target"),
         (Some(now), Some(there)) => {
+            let [now, there] = [now, there].map(|lines| lines.replace('\n', "; "));
             format!("{what} is \"{now}\" at the source by now, and \"{there}\" at the target")
         }
     }

@@ -11,7 +11,7 @@ use common::epoch::Epoch;
 use common::id::{JobUid, Millis, PartitionNo, TableNo, TaskNo};
 use common::job::JobSpec;
 use common::plan::TablePlan;
-use common::schema::TableSchema;
+use common::schema::{Column, Index, TableSchema};
 use common::value::RowBatch;
 
 use super::{Current, Error, Result};
@@ -213,14 +213,33 @@ pub trait TargetApplier: Send {
 
     async fn rollback(&mut self) -> Result<()>;
 
-    /// Adds a column (or makes a table) as the source has it now; outside any transaction,
-    /// repeatable. `table` is the plan's table with the target schema it shall have.
+    /// Adds a column (or makes a table) as the source has it now, sets the defaults that are others than `before`
+    /// and drops the indexes and foreign keys that are; it makes none. Outside any transaction, repeatable. `table` is the plan's
+    /// table with the target schema it shall have.
     async fn alter(&mut self, before: Option<&TablePlan>, table: &TablePlan) -> Result<()>;
 
     /// Puts new copies in the place of tables, whose readers see the old one until then; keys and views
     /// of others are about the new one after it. Outside any transaction, repeatable: what isn't beside
     /// any more was exchanged before.
     async fn exchange(&mut self, tables: &[Exchange]) -> Result<()>;
+}
+
+/// The indexes that `table` hasn't any more, or has otherwise.
+pub fn lost_indexes<'a>(before: &'a TablePlan, table: &TablePlan) -> Vec<&'a Index> {
+    let is_lost = |index: &&Index| !table.target.indexes.contains(index);
+    before.target.indexes.iter().filter(is_lost).collect()
+}
+
+/// The columns of `table` whose default is another one: as they were, and are.
+pub fn other_defaults<'a>(
+    before: &'a TablePlan,
+    table: &'a TablePlan,
+) -> Vec<(&'a Column, &'a Column)> {
+    let other = |now: &'a Column| {
+        let was = before.target.column(&now.name)?;
+        (was.default != now.default).then_some((was, now))
+    };
+    table.target.columns.iter().filter_map(other).collect()
 }
 
 /// A table that was copied again.

@@ -25,9 +25,9 @@ pub trait Followable: Send + Sync {
     async fn secure(&self, work: SecureWork) -> Result<Secured>;
 
     /// Has the log of a job that follows hold these tables too, where the source must be told; before
-    /// their rows are read.
-    async fn publish(&self, job: &JobUid, tables: &[TablePlan]) -> Result<()> {
-        let _ = (job, tables);
+    /// their rows are read. `sets`: as for [`Followable::log_facts`].
+    async fn publish(&self, job: &JobUid, tables: &[TablePlan], sets: bool) -> Result<()> {
+        let _ = (job, tables, sets);
         Ok(())
     }
 

@@ -10,6 +10,7 @@ pub(crate) mod images;
 mod labels;
 mod look;
 mod read;
+mod redefine;
 mod show;
 mod write;
 
@@ -32,7 +33,7 @@ use self::read::Reading;
 use self::show::Show;
 pub use self::write::{Set, as_altered, take_over};
 use crate::connector::changes::{Drift, Event};
-use crate::connector::{Connector, Held, Result, Role};
+use crate::connector::{Connector, Error, Held, Result, Role};
 use crate::meter::Wait;
 use crate::unit::TaskContext;
 
@@ -74,7 +75,7 @@ enum Pause {
     There,
     /// What the statement concerns was altered; everything before it is applied.
     Drift(Box<Drift>),
-    /// [`Follow::ahead`] is known now.
+    /// [`Follow::ahead`] is known now, or tables are defined otherwise.
     Again,
 }
 
@@ -150,7 +151,7 @@ impl<'a> Follow<'a> {
                 Ok(None) => continue,
                 Err(error) => error,
             };
-            if self.has_other_labels(&error).await {
+            if self.has_other_labels(&error).await || self.was_redefined(&error).await {
                 continue;
             }
             if error.class != ErrorClass::Transient || self.moved.elapsed() > patience {
@@ -179,8 +180,11 @@ impl<'a> Follow<'a> {
         self.show.applied(set.mark());
         self.looked = None;
         let is_last = matches!(self.to, FollowTo::Now | FollowTo::BeforeCutover);
-        if is_last && !self.exact && self.may_grow() {
-            self.look_for_tables(&mut set).await?;
+        // The keys that are made after a copy are those that the source has by then.
+        let makes_keys = self.to == FollowTo::EndOfCopy && redefine::is_asked(self.ctx)?;
+        let is_to_look = (is_last && !self.exact && self.may_grow()) || makes_keys;
+        if is_to_look && self.look_at_tables(&mut set).await? {
+            return Ok(None);
         }
         if self.has_news(&set) {
             return Ok(Some(set.mark().clone()));
@@ -240,18 +244,42 @@ impl<'a> Follow<'a> {
         self.to == FollowTo::Open && (aside || !found.newcomers.is_subset(&self.apart.newcomers))
     }
 
-    /// Asks the source for tables that the job's patterns choose and that weren't there before.
-    async fn look_for_tables(&mut self, set: &mut Set<'_>) -> Result<()> {
-        let looking = self.source.inspect(Role::Source, &self.ctx.job.spec);
-        let tables = self.ctx.meter.timed(Wait::Source, looking).await?.tables;
+    /// Asks the source how its tables are defined, and for those that the job's patterns choose and that weren't there
+    /// before. Whether some are defined otherwise: it takes a new set to go on.
+    async fn look_at_tables(&mut self, set: &mut Set<'_>) -> Result<bool> {
+        let ctx = self.ctx;
+        let looking = self.source.inspect(Role::Source, &ctx.job.spec);
+        let tables = ctx.meter.timed(Wait::Source, looking).await?.tables;
         self.looked = Some(Instant::now());
-        let makes_keys = definitions::makes_keys(self.ctx.plan()?, &self.ctx.job.spec);
-        if self.to == FollowTo::BeforeCutover && makes_keys {
-            let keyed = drift::with_new_keys(self.ctx, set, &tables);
-            set.note_keys(keyed).await?;
+        let cuts_over = self.to == FollowTo::BeforeCutover;
+        // No table is copied again within a cutover: it names what is left.
+        let mut redefined =
+            redefine::is_asked(ctx)? && redefine::carry(ctx, set, &tables, !cuts_over).await?;
+        if !redefined && cuts_over && definitions::makes_keys(ctx.plan()?, &ctx.job.spec) {
+            redefined = redefine::note_keys(ctx, set, &tables).await?;
         }
-        let newcomers = look::among(self.ctx, tables, &set.there())?;
-        set.note_newcomers(newcomers).await
+        if self.strict() {
+            let newcomers = look::among(ctx, tables, &set.there())?;
+            set.note_newcomers(newcomers).await?;
+        }
+        Ok(redefined)
+    }
+
+    /// Whether a row was refused for a constraint that the source has given up, and the target takes it now, or
+    /// needn't.
+    async fn was_redefined(&mut self, refused: &Error) -> bool {
+        let is_of_table = refused.class == ErrorClass::Permanent && refused.failure.table.is_some();
+        let looked = async {
+            if !is_of_table || self.exact || !redefine::is_asked(self.ctx)? {
+                return Ok(false);
+            }
+            let mut set = Set::open(self.ctx, self.strict(), &self.from, &self.apart).await?;
+            self.look_at_tables(&mut set).await
+        };
+        looked.await.unwrap_or_else(|error| {
+            tracing::warn!(lease = %self.ctx.lease, %error, "the source's tables can't be looked at");
+            false
+        })
     }
 
     /// A task without an end looks for new tables once it has caught up: a large catalogue takes long, and
@@ -341,7 +369,9 @@ impl<'a> Follow<'a> {
                 Some(pause) => return Ok(pause),
                 None if there => return Ok(Pause::There),
                 None if caught_up && self.is_to_look(idle) => {
-                    self.look_for_tables(set).await?;
+                    if self.look_at_tables(set).await? {
+                        return Ok(Pause::Again);
+                    }
                     if self.has_news(set) {
                         return Ok(Pause::There);
                     }

@@ -1,9 +1,10 @@
 //! P0: the source keeps its log from here on, and nothing that was open then is still open. A position
 //! that was only read before a SELECT says nothing of transactions that were open.
 
+use common::code::{Code, ErrorClass};
 use common::task::TaskResult;
 
-use crate::connector::{Result, SecureWork};
+use crate::connector::{Connector, Error, Result, Role, SecureWork};
 use crate::meter::Wait;
 use crate::task::chain;
 use crate::unit::TaskContext;
@@ -22,8 +23,11 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
     }
     if let Some(reload) = &ctx.job.spec.reload {
         // Whatever is open when that is done has ended when our own place is secured.
-        let tables = &ctx.plan()?.tables;
-        source.followable()?.publish(&reload.uid, tables).await?;
+        let (tables, sets) = (&ctx.plan()?.tables, ctx.job.spec.set_replica_identity);
+        source
+            .followable()?
+            .publish(&reload.uid, tables, sets)
+            .await?;
     }
     let work = SecureWork {
         job: ctx.job.uid.clone(),
@@ -31,11 +35,37 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
         sets_identity: ctx.job.spec.set_replica_identity,
         current: ctx.shared.fresh.of(ctx.word.clone()),
     };
-    let secured = ctx
-        .meter
-        .timed(Wait::Source, source.followable()?.secure(work))
-        .await?;
+    let securing = source.followable()?.secure(work);
+    let secured = match ctx.meter.timed(Wait::Source, securing).await {
+        Err(error) if error.class == ErrorClass::Permanent => {
+            return Err(if_gone(ctx, &*source, error).await);
+        }
+        secured => secured?,
+    };
     // Last: what was made here moves it too.
     let mark = ctx.meter.timed(Wait::Source, source.mark()).await?;
     Ok(TaskResult::SecuredAt(secured, mark))
+}
+
+/// A table went between the plan and now: no attempt mends that, and nothing is copied yet.
+async fn if_gone(ctx: &TaskContext, source: &dyn Connector, error: Error) -> Error {
+    let spec = &ctx.job.spec;
+    let (Ok(plan), Ok(seen)) = (ctx.plan(), source.inspect(Role::Source, spec).await) else {
+        return error;
+    };
+    let mut planned = plan.tables.iter().map(|table| table.source.full_name());
+    let Some(gone) =
+        planned.find(|name| seen.tables.iter().all(|table| table.full_name() != *name))
+    else {
+        return error;
+    };
+    let what = format!("table {gone} was dropped, or got another name, after the job was planned");
+    if spec.reload.is_some() {
+        return Error::permanent(Code::SchemaDrift, what);
+    }
+    let mut error = Error::permanent(Code::SourceChanged, what);
+    let fix =
+        "run again with --target-mode recreate: no row was copied, and the job is planned anew";
+    error.failure.fixes.push(fix.to_owned());
+    error
 }

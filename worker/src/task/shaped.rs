@@ -4,10 +4,11 @@
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
+use common::change::FollowMode;
 use common::code::{Code, ErrorClass, Failure};
 use common::plan::TablePlan;
 use common::rules::{Mask, TableRule};
-use common::transform::Transform;
+use common::transform::{Freed, Transform};
 use common::value::RowBatch;
 use secrecy::ExposeSecret;
 
@@ -21,7 +22,13 @@ pub fn transform(ctx: &TaskContext, table: &TablePlan) -> Result<Option<Transfor
         Some(rule) => salts(rule, &ctx.shared.secrets)?,
         None => BTreeMap::new(),
     };
-    Transform::compile(table, &salts).map_err(permanent)
+    let freed = match ctx.plan()?.follow {
+        _ if !ctx.job.spec.makes_tables() => Freed::Never,
+        FollowMode::Off => Freed::Anew,
+        _ => Freed::Alone,
+    };
+    let transform = Transform::compile(table, &salts).map_err(permanent)?;
+    Ok(transform.map(|transform| transform.freed(freed)))
 }
 
 /// The salts of a rule's masked columns, by column.

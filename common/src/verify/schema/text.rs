@@ -24,7 +24,9 @@ pub fn plain(text: &str) -> String {
 /// The lines that only one of them has.
 pub fn lines_apart(one: &str, two: &str) -> (String, String) {
     let lines = |text: &str| -> Vec<String> {
-        let lines = text.lines().map(|line| plain(line.trim_end_matches(',')));
+        let lines = text
+            .lines()
+            .map(|line| plain(line.trim_end_matches([',', ';'])));
         lines.filter(|line| !line.is_empty()).collect()
     };
     let (one, two) = (lines(one), lines(two));

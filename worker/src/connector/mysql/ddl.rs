@@ -229,7 +229,8 @@ pub fn column(column: &Column) -> String {
     sql
 }
 
-fn default(value: &ColumnDefault, native_type: &str) -> String {
+/// What follows DEFAULT.
+pub fn default(value: &ColumnDefault, native_type: &str) -> String {
     match value {
         ColumnDefault::CurrentTimestamp {
             fraction,

@@ -249,13 +249,7 @@ pub fn bare(native_type: &str) -> String {
 /// Builds what is missing of a table's indexes, all in one pass over it, then its counter.
 pub async fn index(at: &mut Target, database: &str, table: &TableSchema) -> Result<()> {
     let name = table_name(database, table);
-    let sql = format!(
-        "SELECT DISTINCT index_name FROM information_schema.statistics WHERE table_schema = {} \
-         AND table_name = {}",
-        text(database_of(database, table)),
-        text(&table.name)
-    );
-    let there = first_cells(&mut at.session, &sql).await?;
+    let there = index_names(&mut at.session, database, table).await?;
     let missing = |item: &&common::schema::Index| {
         !there
             .iter()
@@ -274,6 +268,21 @@ pub async fn index(at: &mut Target, database: &str, table: &TableSchema) -> Resu
         faults::point(Fault::IndexMidway).await?;
     }
     Ok(())
+}
+
+/// Those that the table has.
+pub async fn index_names(
+    session: &mut Session,
+    database: &str,
+    table: &TableSchema,
+) -> Result<Vec<String>> {
+    let sql = format!(
+        "SELECT DISTINCT index_name FROM information_schema.statistics WHERE table_schema = {} \
+         AND table_name = {}",
+        text(database_of(database, table)),
+        text(&table.name)
+    );
+    first_cells(session, &sql).await
 }
 
 /// What the server would give next in a table that counts; it may keep 1 to itself.
@@ -300,16 +309,25 @@ pub fn about(failed: Failed, table: &TableSchema) -> Error {
     error
 }
 
-/// Adds what is missing of a table's foreign keys. The session has foreign_key_checks off: the
-/// rows are the source's, and a parent may be left out of the job.
-pub async fn foreign_keys(at: &mut Target, database: &str, table: &TableSchema) -> Result<()> {
+/// Those of the foreign keys that the table has.
+pub async fn key_names(
+    session: &mut Session,
+    database: &str,
+    table: &TableSchema,
+) -> Result<Vec<String>> {
     let sql = format!(
         "SELECT constraint_name FROM information_schema.table_constraints WHERE table_schema = {} \
          AND table_name = {} AND constraint_type = 'FOREIGN KEY'",
         text(database_of(database, table)),
         text(&table.name)
     );
-    let there = first_cells(&mut at.session, &sql).await?;
+    first_cells(session, &sql).await
+}
+
+/// Adds what is missing of a table's foreign keys. The session has foreign_key_checks off: the
+/// rows are the source's, and a parent may be left out of the job.
+pub async fn foreign_keys(at: &mut Target, database: &str, table: &TableSchema) -> Result<()> {
+    let there = key_names(&mut at.session, database, table).await?;
     let mut items = Vec::new();
     for (name, key) in ddl::named_keys(table) {
         if !there.iter().any(|there| there.eq_ignore_ascii_case(&name)) {

@@ -168,7 +168,7 @@ impl Engine for Sets {
             schema: self.host.schema.clone(),
             same_engine: ddl_is_own(table),
         };
-        alter::run(&mut at, table, &self.work.tables).await?;
+        alter::run(&mut at, before, table, &self.work.tables).await?;
         Ok(at.session)
     }
 

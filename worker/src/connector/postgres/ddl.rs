@@ -176,6 +176,18 @@ pub fn column_item(column: &Column) -> String {
     sql
 }
 
+/// Gives a column of `table` its default. Partitions and heirs have their own.
+pub fn set_default(table: &str, column: &Column) -> String {
+    let what = match &column.default {
+        Some(value) => format!("SET DEFAULT {}", default(value, &column.canonical)),
+        None => "DROP DEFAULT".to_owned(),
+    };
+    format!(
+        "ALTER TABLE ONLY {table} ALTER {} {what}",
+        ident(&column.name)
+    )
+}
+
 fn default(value: &ColumnDefault, canonical: &CanonicalType) -> String {
     match value {
         // A number, which the type has as digits of its own.

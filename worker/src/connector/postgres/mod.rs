@@ -279,8 +279,8 @@ impl Followable for Postgres {
         follow::secure(&self.host, work).await
     }
 
-    async fn publish(&self, job: &JobUid, tables: &[TablePlan]) -> Result<()> {
-        stream::publish(&self.host, job, tables).await
+    async fn publish(&self, job: &JobUid, tables: &[TablePlan], sets: bool) -> Result<()> {
+        stream::publish(&self.host, job, tables, sets).await
     }
 
     async fn release(&self, job: &JobUid) -> Result<()> {

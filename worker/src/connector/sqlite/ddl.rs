@@ -341,7 +341,7 @@ pub fn create_table(table: &TableSchema) -> String {
 }
 
 /// Not a part of the table's own statement.
-fn is_own(index: &Index) -> bool {
+pub fn is_own(index: &Index) -> bool {
     !index.name.starts_with(AUTO_INDEX)
 }
 

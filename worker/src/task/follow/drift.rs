@@ -4,21 +4,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use common::change::{Apart, Aside, DriftMode, LogFacts};
-use common::code::{Code, Failure};
+use common::change::{Apart, Aside, DriftMode};
+use common::code::Code;
 use common::id::TableNo;
 use common::mapping::other_flavour;
-use common::plan::{self, TablePlan};
-use common::schema::{
-    Catalog, Column, ColumnDefault, InspectedTable, KeySample, Member, TableRef, TableSchema, There,
-};
+use common::plan::TablePlan;
+use common::schema::{Column, ColumnDefault, Member, TableRef, TableSchema, There};
 use common::verify::schema;
 
 use super::look;
+use super::redefine::{self, has_other_columns, is_freed, planned, reads_alike};
 use super::write::Set;
 use crate::connector::changes::{Added, Drift, Effect};
 use crate::connector::{Connector, Error, Result, Role};
-use crate::task::inspect;
 use crate::unit::TaskContext;
 
 /// Of a statement, in messages.
@@ -63,13 +61,7 @@ pub async fn settle(
         return Ok(settled);
     }
     if spec.drift == DriftMode::Stop {
-        let gone = concerned.iter().any(|(_, present)| present.is_none());
-        let why = if gone {
-            "the source has no such table now"
-        } else {
-            &drift.why
-        };
-        return Err(stop(ctx, drift, why));
+        return Err(stop_at(ctx, set, drift, &concerned));
     }
     let aside = concerned.into_iter().map(|(no, present)| {
         let aside = Aside {
@@ -174,28 +166,24 @@ async fn alter(
     let Some(before) = set.plan(no).cloned() else {
         return Ok(None);
     };
-    let table = match planned(ctx, set, present) {
+    let table = match planned(ctx, set, &before, present) {
         Ok(table) => table,
         // The statement is not what made it so.
         Err(_) if drift.effect == Effect::Beside => return Ok(Some(Settled::Passed)),
         Err(_) => return Ok(None),
     };
-    // Partitions are those of the first copy.
-    let table = TablePlan {
-        split: before.split.clone(),
-        ..table
-    };
     let altered = |table| Ok(Some(Settled::Altered(no, Box::new(table))));
-    let freed = unique(&before.source)
-        .difference(&unique(&table.source))
-        .count()
-        > 0;
+    let freed = is_freed(&before.source, &table.source);
     if drift.effect == Effect::Beside {
         return match reads_alike(&before.source, &table.source) {
+            true if redefine::is_asked(ctx)? => {
+                let is_done = redefine::in_place(ctx, set, &before, &table).await?;
+                if is_done { altered(table) } else { Ok(None) }
+            }
             // The target's key would refuse rows.
             _ if freed && by_itself => Ok(None),
             // New indexes are made when the job ends.
-            true => altered(table),
+            true => altered(redefine::with_keys(before, table)),
             // Something else was changed since, and is still to come in the log.
             false => Ok(Some(Settled::Passed)),
         };
@@ -206,88 +194,20 @@ async fn alter(
         if !drift.added.as_ref().is_some_and(is_plain) || before.rule.is_some() {
             return Ok(None);
         }
-        set.alter(no, &table).await?;
+        if !redefine::is_asked(ctx)? {
+            set.alter(&before, &table).await?;
+        } else if !redefine::in_place(ctx, set, &before, &table).await? {
+            return Ok(None);
+        }
         tracing::info!(lease = %ctx.lease, table = %drift.name, "a column was added");
         return altered(table);
     }
     // Its user may have altered the target in the same way.
-    if !reads_alike(&before.source, &table.source) && fits(ctx, &table).await? {
+    if has_other_columns(&before.source, &table.source) && fits(ctx, &table).await? {
         altered(table)
     } else {
         Ok(None)
     }
-}
-
-/// The plans of those among the source's `tables` that have got an index or a foreign key, and whose rows are read as
-/// before.
-pub fn with_new_keys(
-    ctx: &TaskContext,
-    set: &Set<'_>,
-    tables: &[TableSchema],
-) -> BTreeMap<TableNo, TablePlan> {
-    let has_more = |before: &TableSchema, now: &TableSchema| {
-        { now.indexes.iter() }.any(|index| !before.indexes.contains(index)) || {
-            now.foreign_keys.iter()
-        }
-        .any(|key| !before.foreign_keys.contains(key))
-    };
-    let present: BTreeMap<String, &TableSchema> = { tables.iter() }
-        .map(|table| (table.full_name(), table))
-        .collect();
-    let keyed = |(no, before): (TableNo, TablePlan)| {
-        let present = present.get(&before.source.full_name())?;
-        // What was noted before may be gone again, and needn't be made.
-        let was_noted = set.mark().altered.contains_key(&no);
-        let differ = |before: &TableSchema, now: &TableSchema| {
-            has_more(before, now) || (was_noted && has_more(now, before))
-        };
-        if set.mark().apart.aside.contains_key(&no) || !differ(&before.source, present) {
-            return None;
-        }
-        // One that can't be planned is named by whoever looks at the catalogue next.
-        let table = TablePlan {
-            split: before.split,
-            ..planned(ctx, set, present).ok()?
-        };
-        let is_keyed = differ(&before.target, &table.target);
-        (is_keyed && reads_alike(&before.source, &table.source)).then_some((no, table))
-    };
-    (0u32..)
-        .map(TableNo)
-        .zip(set.plans())
-        .filter_map(keyed)
-        .collect()
-}
-
-/// The plan of a table as it is now, among the others.
-fn planned(
-    ctx: &TaskContext,
-    set: &Set<'_>,
-    present: &TableSchema,
-) -> std::result::Result<TablePlan, Failure> {
-    let missing = || Failure::new(Code::Internal, "the job has no plan");
-    let plan = ctx.job.plan.as_ref().ok_or_else(missing)?;
-    let others = set.plans();
-    let names: Vec<String> = { others.iter() }
-        .map(|other| other.source.name.clone())
-        .collect();
-    let mut schema = present.clone();
-    inspect::cut_dangling_keys(std::slice::from_mut(&mut schema), &names);
-    let catalog = Catalog {
-        source: plan.source.clone(),
-        target: plan.target.clone(),
-        tables: vec![InspectedTable {
-            schema,
-            key: KeySample::default(),
-        }],
-        objects: Vec::new(),
-        mark: None,
-        log: Some(LogFacts::Usable),
-        there: None,
-        notes: Vec::new(),
-    };
-    let plan = plan::plan_among(catalog, &ctx.job.spec, 0, 1, &others)?;
-    plan.tables.into_iter().next().ok_or_else(missing)
 }
 
 /// Nothing but the column that the statement has added, and it still gives new rows what the old ones got: the
@@ -307,29 +227,6 @@ fn is_plain_addition(before: &TableSchema, now: &TableSchema, added: &Added) -> 
     kept.into_iter().eq(&before.columns)
         && now.primary_key == before.primary_key
         && matches!(new.as_slice(), [one] if plain(one))
-}
-
-/// Whether a row of one is one of the other, by what the tables declare.
-fn reads_alike(before: &TableSchema, now: &TableSchema) -> bool {
-    let same = |(one, two): (&Column, &Column)| {
-        one.name == two.name
-            && one.native_type == two.native_type
-            && one.canonical == two.canonical
-            && one.nullable == two.nullable
-            && one.charset == two.charset
-            && one.collation == two.collation
-            && one.generated == two.generated
-    };
-    before.columns.len() == now.columns.len()
-        && before.columns.iter().zip(&now.columns).all(same)
-        && before.primary_key == now.primary_key
-}
-
-/// What is unique beside the primary key.
-fn unique(table: &TableSchema) -> BTreeSet<Vec<&str>> {
-    let keys = table.indexes.iter().filter(|index| index.unique);
-    let columns = keys.map(|index| index.columns.iter().map(|column| column.name.as_str()));
-    columns.map(Iterator::collect).collect()
 }
 
 /// Whether the target's own table takes the rows of the planned one as they are.
@@ -356,8 +253,45 @@ async fn fits(ctx: &TaskContext, table: &TablePlan) -> Result<bool> {
     Ok(!found.iter().any(|one| OF_ROWS.contains(&one.kind.as_str())))
 }
 
+/// [`stop`], with what else leads on from these tables as they are now.
+fn stop_at(
+    ctx: &TaskContext,
+    set: &Set<'_>,
+    drift: &Drift,
+    concerned: &[(TableNo, Option<TableSchema>)],
+) -> Error {
+    if concerned.iter().any(|(_, present)| present.is_none()) {
+        let then = "goes on with what the source has of these names by now";
+        // It may be one of these by now.
+        let came = &set.mark().apart.newcomers;
+        return stopped(ctx, drift, "the source has no such table now", (then, came));
+    }
+    let mut error = stop(ctx, drift, &drift.why);
+    // Only other columns show at the target that the change was made there too.
+    if let [(no, Some(present))] = concerned
+        && set
+            .plan(*no)
+            .is_some_and(|before| has_other_columns(&before.source, present))
+    {
+        let fix = "or make the same change at the target, and resume the job";
+        error.failure.fixes.push(fix.to_owned());
+    }
+    error
+}
+
 /// The error that ends the task; the target stands before the statement.
 pub fn stop(ctx: &TaskContext, drift: &Drift, why: &str) -> Error {
+    let then = "copies this table again, alone, and the job goes on";
+    stopped(ctx, drift, why, (then, &BTreeSet::new()))
+}
+
+/// `then`: what a reload does, of the statement's tables and of those that `came`.
+fn stopped(
+    ctx: &TaskContext,
+    drift: &Drift,
+    why: &str,
+    (then, came): (&str, &BTreeSet<String>),
+) -> Error {
     let Drift {
         name, statement, ..
     } = drift;
@@ -367,13 +301,15 @@ pub fn stop(ctx: &TaskContext, drift: &Drift, why: &str) -> Error {
     );
     let mut error = Error::permanent(Code::SchemaDrift, what);
     let job = &ctx.job.spec.name;
-    let tables = name.replace(", ", ",");
+    let mut tables: Vec<&str> = name.split(", ").collect();
+    let more: Vec<&str> = { came.iter().map(String::as_str) }
+        .filter(|new| !tables.contains(new))
+        .collect();
+    tables.extend(more);
+    let tables = tables.join(",");
     error.failure = { error.failure }
-        .fix(format!(
-            "sterna reload -j {job} -t '{tables}': copies this table again, alone, and the job goes on"
-        ))
-        .fix("or --drift apply (`drift = \"apply\"` in the job file): does so by itself, now and later")
-        .fix("or make the same change at the target, and resume the job");
+        .fix(format!("sterna reload -j {job} -t '{tables}': {then}"))
+        .fix("or --drift apply (`drift = \"apply\"` in the job file): does so by itself, now and later");
     error
 }
 

@@ -104,8 +104,7 @@ impl<'a> Set<'a> {
         let snapshots = marks.snapshots.into_iter();
         let snapshots =
             snapshots.filter_map(|(no, snapshot)| Some((ctx.job.table_of(no)?, snapshot)));
-        let mut next = mark.clone();
-        next.apart.merge(apart);
+        let mut next = apart::known(ctx, &mark, apart);
         let mut clock = None;
         if ctx.job.spec.target.is_archive() {
             next.identity = Some(from.identity.clone());
@@ -188,12 +187,6 @@ impl<'a> Set<'a> {
 
     pub fn plan(&self, no: TableNo) -> Option<&TablePlan> {
         self.tables.get(&no).map(|table| &table.plan)
-    }
-
-    /// Gives the target's table what the source's has got. Nothing is gathered by now.
-    pub async fn alter(&mut self, no: TableNo, table: &TablePlan) -> Result<()> {
-        let before = self.tables.get(&no).map(|table| table.plan.clone());
-        self.applier.alter(before.as_ref(), table).await
     }
 
     /// Notes that a statement was dealt with, and what the table is beyond it. What follows is read

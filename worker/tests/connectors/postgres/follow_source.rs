@@ -190,10 +190,6 @@ async fn a_publication_that_was_altered_is_named() {
     let from = secure(&source, &job, &tables).await;
     for (alter, words) in [
         (
-            format!("ALTER PUBLICATION sterna_{job} DROP TABLE t"),
-            "no longer has t:",
-        ),
-        (
             format!("ALTER PUBLICATION sterna_{job} SET (publish = 'insert')"),
             "was altered",
         ),

@@ -1,11 +1,12 @@
-//! Additive changes of a table's definition, as its source has them now: a new table, a new column,
-//! a wider type. Looks at what is there and does the rest, so a second run ends the same.
+//! Changes of a table's definition that refuse no row, as its source has them now: a new table, a new column, a wider
+//! type, another default, an index or a foreign key less. Looks at what is there and does the rest, so a second run ends the same.
 
 use common::code::Code;
 use common::job::TargetMode;
 use common::plan::TablePlan;
 use common::schema::{Column, ColumnDefault};
 
+use crate::connector::changes::{lost_indexes, other_defaults};
 use crate::connector::mysql::define::{self, about, bare};
 use crate::connector::mysql::quote::{database_of, ident, table_name};
 use crate::connector::mysql::target::Target;
@@ -23,14 +24,14 @@ pub async fn run(
     inspect::refuse_unsupported(table)?;
     let home = database_of(database, table);
     let found = define::occupied(&mut at.session, home, &table.name).await?;
-    if before.is_none() || found == Occupied::Absent {
+    let Some(before) = before.filter(|_| found != Occupied::Absent) else {
         if home != database {
             at.change(&ddl::create_database(home)).await?;
         }
         define::create(at, database, plan, TargetMode::Append).await?;
         define::index(at, database, table).await?;
         return define::foreign_keys(at, database, table).await;
-    }
+    };
     let there = columns::columns_of(&mut at.session, home, &table.name).await?;
     let mut changes = Vec::new();
     let mut place = "FIRST".to_owned();
@@ -48,6 +49,30 @@ pub async fn run(
         }
         place = format!("AFTER {}", ident(&column.name));
     }
+    for (was, column) in other_defaults(before, plan) {
+        changes.push(set_default(was, column, plan));
+    }
+    let (there, kept) = (
+        define::key_names(&mut at.session, database, table).await?,
+        ddl::named_keys(table),
+    );
+    for key in ddl::named_keys(&before.target)
+        .iter()
+        .filter(|key| !kept.contains(key))
+    {
+        if there.iter().any(|name| name.eq_ignore_ascii_case(&key.0)) {
+            changes.push(format!("DROP FOREIGN KEY {}", ident(&key.0)));
+        }
+    }
+    let there = define::index_names(&mut at.session, database, table).await?;
+    for index in lost_indexes(before, plan) {
+        if there
+            .iter()
+            .any(|name| name.eq_ignore_ascii_case(&index.name))
+        {
+            changes.push(format!("DROP INDEX {}", ident(&index.name)));
+        }
+    }
     if changes.is_empty() {
         return Ok(());
     }
@@ -55,6 +80,27 @@ pub async fn run(
     let alter = format!("ALTER TABLE {name} {}", changes.join(", "));
     let altered = at.change(&alter).await;
     altered.map_err(|failed| about(failed, table))
+}
+
+/// What follows ALTER TABLE to give a column its default.
+fn set_default(was: &Column, column: &Column, plan: &TablePlan) -> String {
+    let is_clock =
+        |one: &Column| matches!(one.default, Some(ColumnDefault::CurrentTimestamp { .. }));
+    let (name, text) = (ident(&column.name), text_of(column, plan));
+    // ALTER COLUMN can't say ON UPDATE. MODIFY is for no text: that would get the character set of the target's table.
+    if is_clock(was) || is_clock(column) {
+        return format!("MODIFY COLUMN {text}");
+    }
+    // After DROP DEFAULT MySQL refuses rows without a value, also where that may be NULL.
+    let is_null = text.contains(" DEFAULT NULL") || plan.target.native_ddl.is_none();
+    match &column.default {
+        Some(value) => {
+            let value = ddl::default(value, &column.native_type);
+            format!("ALTER COLUMN {name} SET DEFAULT {value}")
+        }
+        None if column.nullable && is_null => format!("ALTER COLUMN {name} SET DEFAULT NULL"),
+        None => format!("ALTER COLUMN {name} DROP DEFAULT"),
+    }
 }
 
 /// The column's definition: the server's own text of it where there is one.

@@ -298,6 +298,11 @@ impl RowDecoder {
             let fix = "SET GLOBAL binlog_row_value_options = ''";
             error.failure.fixes.push(fix.to_owned());
         }
+        // The log holds these rows so for ever.
+        let then =
+            "and no session sets another; then resume the job: it copies this table again, alone";
+        error.failure.fixes.push(then.to_owned());
+        error.failure.table = Some(self.table.clone());
         error
     }
 

@@ -1,11 +1,12 @@
-//! Additive changes of a table's definition, as its source has them now: a new table, a new column,
-//! a wider type. Looks at what is there and does the rest, so a second run ends the same.
+//! Changes of a table's definition that refuse no row, as its source has them now: a new table, a new column, a wider
+//! type, another default, an index or a foreign key less. Looks at what is there and does the rest, so a second run ends the same.
 
 use common::code::Code;
 use common::job::TargetMode;
 use common::plan::TablePlan;
 use common::schema::{Column, ColumnDefault};
 
+use crate::connector::changes::{lost_indexes, other_defaults};
 use crate::connector::postgres::define::keys::foreign_keys;
 use crate::connector::postgres::define::{self, Made, Target, bare};
 use crate::connector::postgres::quote::{ident, text};
@@ -13,7 +14,12 @@ use crate::connector::postgres::{ddl, inspect_tables};
 use crate::connector::{Error, Result};
 
 /// See [`crate::connector::TargetApplier::alter`].
-pub async fn run(at: &mut Target, plan: &TablePlan, tables: &[TablePlan]) -> Result<()> {
+pub async fn run(
+    at: &mut Target,
+    before: Option<&TablePlan>,
+    plan: &TablePlan,
+    tables: &[TablePlan],
+) -> Result<()> {
     let table = &plan.target;
     let name = ddl::name(table, &at.schema);
     let there = format!("SELECT to_regclass({})::text", text(&name));
@@ -43,12 +49,44 @@ pub async fn run(at: &mut Target, plan: &TablePlan, tables: &[TablePlan]) -> Res
             Some(_) => {}
         }
     }
-    if changes.is_empty() {
-        return Ok(());
+    let mut statements = Vec::new();
+    if !changes.is_empty() {
+        statements.push(format!("ALTER TABLE {name} {}", changes.join(", ")));
     }
-    let alter = format!("ALTER TABLE {name} {}", changes.join(", "));
-    let altered = at.change(&alter).await;
-    Ok(altered.map_err(|failed| failed.about(&format!("table {}", table.full_name())))?)
+    if let Some(before) = before {
+        let defaults = other_defaults(before, plan).into_iter();
+        statements.extend(defaults.map(|(_, column)| ddl::set_default(&name, column)));
+        let keys = |of| ddl::foreign_keys(of, at.same_engine, &at.schema);
+        let kept = keys(plan);
+        for (key, _) in keys(before).iter().filter(|key| !kept.contains(key)) {
+            statements.push(format!(
+                "ALTER TABLE {name} DROP CONSTRAINT IF EXISTS {}",
+                ident(key)
+            ));
+        }
+        for index in lost_indexes(before, plan) {
+            statements.extend(drop_index(at, &name, &index.name).await?);
+        }
+    }
+    for statement in statements {
+        let altered = at.change(&statement).await;
+        altered.map_err(|failed| failed.about(&format!("table {}", table.full_name())))?;
+    }
+    Ok(())
+}
+
+/// What drops an index of a table, with the constraint that it is for; None = the table has no such one.
+async fn drop_index(at: &mut Target, table: &str, index: &str) -> Result<Option<String>> {
+    let sql = format!(
+        "SELECT CASE WHEN k.conname IS NULL THEN format('DROP INDEX %s', i.indexrelid::regclass) \
+         ELSE format('ALTER TABLE %s DROP CONSTRAINT %I', i.indrelid::regclass, k.conname) END \
+         FROM pg_catalog.pg_index i JOIN pg_catalog.pg_class c ON c.oid = i.indexrelid \
+         LEFT JOIN pg_catalog.pg_constraint k ON k.conindid = c.oid AND k.contype IN ('u', 'x') \
+         WHERE i.indrelid = {}::regclass AND c.relname = {}",
+        text(table),
+        text(index)
+    );
+    Ok(at.session.cell(&sql).await?)
 }
 
 /// What the rows that are there hold in the new column at the source must be known here.

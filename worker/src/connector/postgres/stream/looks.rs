@@ -16,7 +16,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use common::change::{LogOrder, Position};
-use common::code::Code;
 use common::id::TableNo;
 use common::plan::TablePlan;
 use common::schema::{CanonicalType, CellForm, Member};
@@ -29,8 +28,8 @@ use super::catalog::Catalog;
 use super::end::log_end;
 use super::place::{self, Known};
 use super::table::columns_are_now;
+use crate::connector::Result;
 use crate::connector::changes::{Drift, Effect};
-use crate::connector::{Error, Result};
 
 /// How often the catalogue is asked, and how much longer than its answer took that is at least.
 const EVERY: Duration = Duration::from_secs(2);
@@ -160,7 +159,7 @@ impl Looks {
                     continue;
                 };
                 let before = self.known.partitions.get(&seen.no);
-                let mut found = judge(plan, &seen, others, before)?;
+                let mut found = judge(plan, &seen, others, before);
                 if found.is_none() {
                     found = retyped(plans, &seen);
                 }
@@ -227,13 +226,8 @@ type Judged = Option<(Effect, String, &'static str)>;
 const NOT_LOGGED: &str = "the log doesn't hold what that did to the rows";
 
 /// `others`: some of the job's tables are other objects than before.
-fn judge(
-    plan: &TablePlan,
-    seen: &Seen,
-    others: bool,
-    partitions: Option<&String>,
-) -> Result<Judged> {
-    let rows = |statement: &str| Ok(Some((Effect::Rows, statement.to_owned(), NOT_LOGGED)));
+fn judge(plan: &TablePlan, seen: &Seen, others: bool, partitions: Option<&String>) -> Judged {
+    let rows = |statement: &str| Some((Effect::Rows, statement.to_owned(), NOT_LOGGED));
     if !seen.found {
         return rows("it was dropped, or has another name");
     }
@@ -241,9 +235,7 @@ fn judge(
         return rows("another table took its place");
     }
     if !seen.is_published {
-        let table = plan.source.full_name();
-        let what = format!("the publication no longer has {table}: changes since may be lost");
-        return Err(Error::permanent(Code::LogLost, what));
+        return rows("it was taken out of the job's publication");
     }
     if let Some(columns) = &seen.columns {
         let planned: Vec<(&str, &str)> = { plan.source.copied_columns() }
@@ -267,7 +259,7 @@ fn judge(
             return rows("its rows were written anew, with other values or columns");
         }
         if columns.len() > kept.len() {
-            return Ok(Some((Effect::Columns, now, "columns came")));
+            return Some((Effect::Columns, now, "columns came"));
         }
     }
     let is_leaf = plan.source.member == Some(Member::Leaf);
@@ -281,7 +273,7 @@ fn judge(
     if partitions.is_some_and(|before| seen.before.as_ref() != Some(before)) {
         return rows("a partition was dropped or detached");
     }
-    Ok(None)
+    None
 }
 
 /// A type whose values read otherwise than before.

@@ -54,7 +54,10 @@ pub async fn begin(
     entries.extend(now(session, &lacking).await?);
     let begun = if may { MAY } else { PUTS_BACK };
     let note = noted(session, publication).await?;
-    let mut note = note.unwrap_or_else(|| format!("[{begun}]"));
+    let mut note = note.map_or_else(
+        || format!("[{begun}]"),
+        |note| note.replacen(PUTS_BACK, begun, 1),
+    );
     for entry in entries {
         note.truncate(note.len() - 1);
         note.push_str(&format!(", {entry}]"));
@@ -69,11 +72,11 @@ pub async fn begin(
     Ok(std::iter::once(comment).chain(all).collect())
 }
 
-/// What a job has noted; None = it may not do so.
-pub async fn noted(session: &mut Session, publication: &str) -> Result<Option<String>> {
+/// What a job has noted; None = nothing.
+async fn noted(session: &mut Session, publication: &str) -> Result<Option<String>> {
     let sql = format!(
         "SELECT btrim(obj_description(oid, 'pg_publication')) FROM pg_catalog.pg_publication WHERE pubname \
-         = {} AND obj_description(oid, 'pg_publication') ~ '^\\[\\[(?!-1)'",
+         = {} AND obj_description(oid, 'pg_publication') ~ '^\\[\\['",
         text(publication)
     );
     Ok(session.cell(&sql).await?)
@@ -133,7 +136,7 @@ pub async fn end(session: &mut Session, publication: &str) -> Result<Vec<String>
 
 /// See [`crate::connector::Followable::publish`]: tables that came, or were made again, aren't in the
 /// publication.
-pub async fn publish(host: &Host, job: &JobUid, tables: &[TablePlan]) -> Result<()> {
+pub async fn publish(host: &Host, job: &JobUid, tables: &[TablePlan], may: bool) -> Result<()> {
     let mut session = host.open(Role::Source, Duty::Define).await?;
     let name = names::name(job);
     let there = format!(
@@ -155,16 +158,16 @@ pub async fn publish(host: &Host, job: &JobUid, tables: &[TablePlan]) -> Result<
              = {}::regclass",
             text(&table)
         );
+        // One that is in it may have lost its key.
+        let one = std::slice::from_ref(&plan.source);
+        let mut add = begin(&mut session, host, &name, one, may).await?;
         if session.cell(&has).await?.is_none() {
-            let one = std::slice::from_ref(&plan.source);
-            let mut add = match noted(&mut session, &name).await? {
-                Some(_) => begin(&mut session, host, &name, one, true).await?,
-                None => Vec::new(),
-            };
             add.push(format!(
                 "ALTER PUBLICATION {} ADD TABLE ONLY {table}",
                 ident(&name)
             ));
+        }
+        if !add.is_empty() {
             session.run(&add.join("; ")).await?;
         }
     }

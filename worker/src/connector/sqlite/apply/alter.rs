@@ -1,15 +1,16 @@
-//! The target's part of DDL seen at the source: a new table, a new column.
+//! The target's part of DDL seen at the source: a new table, a new column, an index less.
 
 use common::code::Code;
 use common::plan::TablePlan;
 
+use crate::connector::changes::{lost_indexes, other_defaults};
 use crate::connector::sqlite::clauses::column_clause;
-use crate::connector::sqlite::ddl::create_table;
+use crate::connector::sqlite::ddl::{create_table, is_own};
 use crate::connector::sqlite::rowid::is_hidden_rowid;
 use crate::connector::sqlite::session::{Session, args, cell, quote};
 use crate::connector::{Error, Result};
 
-/// Brings a table to what its source has become: makes it, or adds columns. Repeatable, inside the
+/// Brings a table to what its source has become: makes it, or adds columns and drops indexes. Repeatable, inside the
 /// open transaction.
 pub async fn alter(
     session: &mut Session,
@@ -42,6 +43,32 @@ pub async fn alter(
             column_clause(column, false)
         );
         session.run(&sql, args([])).await?;
+    }
+    let Some(before) = before else {
+        return Ok(());
+    };
+    let lost = lost_indexes(before, plan);
+    let has_other_keys = before.target.foreign_keys != table.foreign_keys;
+    if has_other_keys
+        || !other_defaults(before, plan).is_empty()
+        || !lost.iter().all(|index| is_own(index))
+    {
+        let what = format!(
+            "SQLite alters neither defaults nor constraints of {}",
+            table.name
+        );
+        return Err(Error::permanent(Code::NotBuilt, what));
+    }
+    for index in lost {
+        let there = "SELECT count(*) FROM pragma_index_list(?) WHERE name = ? COLLATE NOCASE";
+        if session
+            .number(there, args([&table.name, &index.name]))
+            .await?
+            == Some(1)
+        {
+            let sql = format!("DROP INDEX {}", quote(&index.name));
+            session.run(&sql, args([])).await?;
+        }
     }
     Ok(())
 }

@@ -4,12 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use common::change::{Aside, Joining, Mark};
+use common::change::{Apart, Aside, Joining, Mark};
+use common::code::ErrorClass;
 use common::id::TableNo;
 use common::plan::TablePlan;
 use common::schema::TableSchema;
 
-use super::Set;
+use super::{Set, session};
 use crate::connector::changes::{ALWAYS, Exchange};
 use crate::connector::{Result, StreamRequest};
 use crate::unit::TaskContext;
@@ -43,13 +44,43 @@ impl Set<'_> {
         }
     }
 
-    /// Tables that have got indexes or foreign keys. Their rows are applied as before.
-    pub async fn note_keys(&mut self, tables: BTreeMap<TableNo, TablePlan>) -> Result<()> {
-        if tables.is_empty() {
-            return Ok(());
+    /// Tables whose rows are applied as before, though they are defined otherwise, and those that are left out for
+    /// that. Whether there were any: what follows is applied by a new set.
+    pub async fn note_definitions(
+        &mut self,
+        altered: BTreeMap<TableNo, TablePlan>,
+        apart: &Apart,
+    ) -> Result<bool> {
+        if altered.is_empty() && apart.aside.is_empty() {
+            return Ok(false);
         }
-        self.next.altered.extend(tables);
-        self.write_mark().await
+        self.next.altered.extend(altered);
+        self.next.apart.merge(apart);
+        self.write_mark().await?;
+        Ok(true)
+    }
+
+    /// Gives the target's table what the source's has got. Nothing is gathered by now.
+    pub async fn alter(&mut self, before: &TablePlan, table: &TablePlan) -> Result<()> {
+        self.applier.alter(Some(before), table).await
+    }
+
+    /// The same; false if the target refuses it.
+    pub async fn try_alter(
+        &mut self,
+        ctx: &TaskContext,
+        before: &TablePlan,
+        table: &TablePlan,
+    ) -> Result<bool> {
+        match self.alter(before, table).await {
+            Err(error) if error.class == ErrorClass::Permanent => {
+                tracing::info!(lease = %ctx.lease, %error, "a table isn't altered in place");
+                // The session went with the error. Who has lost the fence gets no other.
+                (self.applier, _) = session::begin(ctx, &self.plans()).await?;
+                Ok(false)
+            }
+            altered => altered.map(|()| true),
+        }
     }
 
     /// What the source is to deliver beyond the mark.
@@ -110,6 +141,16 @@ impl Set<'_> {
         self.next.joining = Some(joining);
         self.write_mark().await
     }
+}
+
+/// The mark with what the state knows to be left out, and without tables that came and were excluded since.
+pub fn known(ctx: &TaskContext, mark: &Mark, apart: &Apart) -> Mark {
+    let mut mark = mark.clone();
+    mark.apart.merge(apart);
+    mark.apart
+        .newcomers
+        .retain(|name| !ctx.job.spec.excludes(name));
+    mark
 }
 
 /// The tables as they are by now, and those that came.

@@ -1,0 +1,222 @@
+//! Tables of a job that aren't followed: which are to be copied again, which are gone or have left the job, and what a
+//! job that can't end without them says.
+
+use std::collections::BTreeSet;
+
+use crate::change::Aside;
+use crate::code::{Code, Failure};
+use crate::id::TableNo;
+use crate::job::{DriftMode, JobSpec, TargetMode, only};
+use crate::naming::as_typed;
+use crate::plan::TablePlan;
+use crate::state::{Job, Phase};
+
+impl Job {
+    /// Leaves out the tables that these patterns choose.
+    pub(super) fn set_aside(&mut self, patterns: &[String], why: &str) {
+        let Some(plan) = &self.plan else { return };
+        let spec = JobSpec {
+            include: patterns.to_vec(),
+            ..self.spec.clone()
+        };
+        for (no, table) in (0u32..).map(TableNo).zip(&plan.tables) {
+            if spec.chooses(&table.source.full_name()) {
+                let aside = Aside {
+                    why: why.to_owned(),
+                    gone: false,
+                };
+                self.apart.aside.insert(no, aside);
+            }
+        }
+    }
+
+    /// What following found to be another table than the one copied, or a new one: wanted by itself
+    /// where the job is to go on so, and where its last copy didn't fail.
+    pub(super) fn want_reloads(&mut self) {
+        if self.spec.drift != DriftMode::Apply {
+            return;
+        }
+        let aside = self.aside().map(|(table, _)| table.source.full_name());
+        let wanted = aside.chain(self.apart.newcomers.iter().cloned());
+        let wanted: Vec<String> = wanted
+            .filter(|name| !self.not_reloaded.contains_key(name))
+            .map(|name| only(&name))
+            .collect();
+        self.to_reload.extend(wanted);
+    }
+
+    /// Whether the target's tables may hold rows of others beside the job's.
+    pub(super) fn shares_tables(&self) -> bool {
+        self.spec.target_mode == TargetMode::Append && !self.spec.has_rows()
+    }
+
+    /// Why none of these is copied again.
+    pub(super) fn shared() -> Failure {
+        let what = "the job adds its rows to those that the target had, and a new copy would take the place of both";
+        Failure::new(Code::WrongState, what)
+    }
+
+    /// Whoever goes on with a job wants all of it followed again, also tables that came and couldn't be copied.
+    pub(super) fn want_left(&mut self) {
+        let left = self
+            .aside()
+            .map(|(table, _)| only(&table.source.full_name()));
+        let left: Vec<String> = left.collect();
+        self.to_reload.extend(left);
+        let came = self
+            .not_reloaded
+            .keys()
+            .filter(|name| self.apart.newcomers.contains(*name));
+        self.to_reload.extend(came.map(|name| only(name)));
+    }
+
+    /// Tables that aren't followed and that the source has, as far as is known.
+    fn aside(&self) -> impl Iterator<Item = (&TablePlan, &Aside)> {
+        let known = &self.apart.aside;
+        let tables = { self.plan.iter() }.flat_map(|plan| (0u32..).map(TableNo).zip(&plan.tables));
+        let aside = tables.filter_map(move |(no, table)| Some((table, known.get(&no)?)));
+        aside.filter(|(_, aside)| !aside.gone)
+    }
+
+    /// Of the source's tables these patterns match only those `found`: what else was set aside of them was dropped.
+    pub(super) fn note_gone(&mut self, patterns: &[String], found: &[String]) {
+        let Some(plan) = &self.plan else { return };
+        let spec = JobSpec {
+            include: patterns.to_vec(),
+            ..self.spec.clone()
+        };
+        for (no, aside) in &mut self.apart.aside {
+            let table = plan.tables.get(no.0 as usize);
+            let name = table.map(|table| table.source.full_name());
+            aside.gone |= name.is_some_and(|name| spec.chooses(&name) && !found.contains(&name));
+        }
+    }
+
+    /// Lets go of the tables that were excluded since they were copied: to the job they are gone.
+    pub(super) fn leave_excluded(&mut self) {
+        let tables = self.plan.iter().flat_map(|plan| &plan.tables);
+        for (no, table) in (0u32..).map(TableNo).zip(tables) {
+            let name = table.source.full_name();
+            if self.spec.excludes(&name) {
+                let why = "it was excluded".to_owned();
+                self.apart.aside.insert(no, Aside { why, gone: true });
+                self.to_reload.remove(&only(&name));
+            }
+        }
+        self.apart
+            .newcomers
+            .retain(|name| !self.spec.excludes(name));
+        self.not_reloaded
+            .retain(|name, _| !self.spec.excludes(name));
+    }
+
+    /// Whether a table that was copied was excluded since.
+    pub fn has_left(&self, no: TableNo) -> bool {
+        let table = self
+            .plan
+            .as_ref()
+            .and_then(|plan| plan.tables.get(no.0 as usize));
+        table.is_some_and(|table| self.spec.excludes(&table.source.full_name()))
+    }
+
+    /// A failure that names a value the log holds for ever, or a table that became another one while it
+    /// was copied: only a new copy of the table helps.
+    pub(super) fn reload_after(&mut self, failure: &Failure, failed_in: Phase) {
+        if self.spec.reverse.is_some() {
+            // The tables there are the application's own: the way back stays closed.
+            return;
+        }
+        let value = matches!(
+            failure.code,
+            Code::NotRepresentable | Code::ValueChanged | Code::RuleFailed | Code::LogUnusable
+        );
+        let altered = failure.code == Code::SchemaDrift && failed_in == Phase::Copying;
+        if let Some(table) = failure.table.as_ref().filter(|_| value || altered) {
+            let patterns = vec![only(table)];
+            self.set_aside(&patterns, &failure.what);
+            self.to_reload.extend(patterns);
+        }
+    }
+
+    /// Those that the source has no more.
+    pub(super) fn gone_tables(&self) -> BTreeSet<String> {
+        let gone = { self.apart.aside.iter() }.filter(|(_, aside)| aside.gone);
+        let named = gone.filter_map(|(no, _)| self.plan.as_ref()?.tables.get(no.0 as usize));
+        named.map(|table| table.source.full_name()).collect()
+    }
+
+    /// What a job that is to end can't stand for: tables that aren't followed and should be.
+    pub(super) fn left_behind(&self) -> Option<Failure> {
+        let mut left: Vec<(String, String)> = { self.aside() }
+            .map(|(table, aside)| (table.source.full_name(), aside.why.clone()))
+            .collect();
+        let again = self.gone_tables().into_iter();
+        let again = again.filter(|name| self.apart.newcomers.contains(name));
+        left.extend(again.map(|name| (name, "it was dropped, and made again".to_owned())));
+        for (name, failure) in &self.not_reloaded {
+            match left.iter_mut().find(|(known, _)| known == name) {
+                Some((_, why)) => why.clone_from(&failure.what),
+                // The last proof names it, unless somebody has brought it to the target meanwhile.
+                None if self.is_verifiable() => {}
+                None if self.apart.newcomers.contains(name) => {
+                    left.push((name.clone(), failure.what.clone()));
+                }
+                // Its old copy is there, and followed.
+                None => {}
+            }
+        }
+        let is_named = |name: &String| {
+            self.not_reloaded
+                .get(name)
+                .is_some_and(|why| why.what.contains(name))
+        };
+        let (first, _) = left.iter().min_by_key(|(name, _)| !is_named(name))?.clone();
+        let told: Vec<String> = { left.iter() }
+            .map(|(name, why)| format!("{name} is not as at the source: {why}"))
+            .collect();
+        let what = format!("{} (every other table is followed)", told.join("; "));
+        let mut failure = Failure::new(Code::SchemaDrift, what);
+        failure.fixes = match self.not_reloaded.get(&first) {
+            Some(why) => self.ways_on(&first, why),
+            None => vec![format!("sterna reload -j {} -t '{first}'", self.spec.name)],
+        };
+        Some(failure)
+    }
+
+    /// What the last look at the catalogue found, with why a table that it misses couldn't be copied.
+    pub(super) fn with_reason(&self, mut failure: Failure, missed: &[&str]) -> Failure {
+        let failed = self
+            .not_reloaded
+            .iter()
+            .filter(|(table, _)| missed.contains(&table.as_str()));
+        // Those that were copied together share the failure of one.
+        if let Some((table, why)) = failed.min_by_key(|(table, why)| !why.what.contains(*table)) {
+            failure
+                .what
+                .push_str(&format!("; {table} could not be copied: {}", why.what));
+            failure.fixes = self.ways_on(table, why);
+        }
+        failure
+    }
+
+    /// For a table whose copy has failed: to try the same again is none.
+    fn ways_on(&self, table: &str, why: &Failure) -> Vec<String> {
+        let again = format!("sterna reload -j {} -t '{table}'", self.spec.name);
+        let mut fixes = match why.code {
+            // It was altered again and again, and its advice is about the copy's own job.
+            Code::SchemaDrift => vec![again],
+            _ if self.shares_tables() => Vec::new(),
+            _ => {
+                let mut fixes = why.fixes.clone();
+                fixes.retain(|fix| !fix.contains(" -x "));
+                fixes.push(format!("{again}: once that is mended"));
+                fixes
+            }
+        };
+        let pattern = as_typed(&only(table));
+        fixes.push(format!(
+            "-x {pattern} (`exclude` in the job file): the job goes on without it"
+        ));
+        fixes
+    }
+}

@@ -1,0 +1,131 @@
+//! What is said of a value that doesn't fit, and what leads on from there.
+
+use super::guard::Guard;
+use super::{Output, Transform};
+use crate::code::{Code, Failure};
+use crate::naming;
+
+/// Characters of a value in a message.
+const VALUE_CHARS_SHOWN: usize = 60;
+
+/// How a column that takes no NULL comes to take it, once a loss is accepted that leaves NULL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Freed {
+    /// The job copies its table again, alone.
+    Alone,
+    /// The job has to begin anew.
+    Anew,
+    /// The table is somebody else's.
+    Never,
+}
+
+impl Transform {
+    pub(super) fn unfit(
+        &self,
+        output: &Output,
+        guard: &Guard,
+        cell: &[u8],
+        row: &[Option<&[u8]>],
+        helps: bool,
+    ) -> Failure {
+        let (table, name) = (&self.table, &output.name);
+        let what = format!(
+            "{table}.{name} holds {}{}: {}",
+            self.shown(output, cell),
+            self.named(row),
+            guard.loss.title()
+        );
+        let failure = Failure::new(Code::NotRepresentable, what);
+        if !helps || guard.accepted {
+            return failure;
+        }
+        let loss = naming::as_typed(&format!("{}:{table}.{name}", guard.loss));
+        let becomes = guard.loss.accepted();
+        let frees = output.required && guard.loss.leaves_null();
+        match frees.then(|| self.freed_of(output)) {
+            None => failure.fix(format!("--accept {loss}: such a value {becomes}")),
+            Some(Freed::Alone) => failure.fix(format!(
+                "--accept {loss}: such a value {becomes}; the table is copied again, with a column that takes NULL"
+            )),
+            Some(Freed::Anew) => failure.fix(format!(
+                "--accept {loss} --target-mode recreate: such a value {becomes}; the job begins anew, with a column \
+                 that takes NULL"
+            )),
+            Some(Freed::Never) => failure,
+        }
+    }
+
+    fn freed_of(&self, output: &Output) -> Freed {
+        if output.in_key {
+            Freed::Never
+        } else {
+            self.freed
+        }
+    }
+
+    /// The loss was accepted after the table was made.
+    pub(super) fn accepted_late(
+        &self,
+        output: &Output,
+        cell: &[u8],
+        row: &[Option<&[u8]>],
+    ) -> Failure {
+        let what = format!("{} becomes NULL", self.shown(output, cell));
+        let mut failure = self.null(output, row, &what);
+        match self.freed_of(output) {
+            Freed::Alone => failure.table = Some(self.table.clone()),
+            Freed::Anew => {
+                let fix = "cancel the job, and begin anew with --target-mode recreate: the column takes NULL then";
+                failure.fixes.push(fix.to_owned());
+            }
+            Freed::Never => {}
+        }
+        failure
+    }
+
+    pub(super) fn null(&self, output: &Output, row: &[Option<&[u8]>], what: &str) -> Failure {
+        let (table, name) = (&self.table, &output.name);
+        let what = format!(
+            "{table}.{name}: {what}{}, and the column takes no NULL",
+            self.named(row)
+        );
+        Failure::new(Code::NotRepresentable, what)
+    }
+
+    fn shown(&self, output: &Output, cell: &[u8]) -> String {
+        if output.hidden {
+            "a value that is masked".to_owned()
+        } else {
+            format!("the value {}", shortened(cell))
+        }
+    }
+
+    /// ` in the row where id = 5`, or nothing.
+    pub(super) fn named(&self, row: &[Option<&[u8]>]) -> String {
+        let parts = self.key.iter().map(|key| {
+            let value = match row.get(key.place).copied().flatten() {
+                Some(cell) => shortened(cell),
+                None => "NULL".to_owned(),
+            };
+            format!("{} = {value}", key.name)
+        });
+        let parts: Vec<String> = parts.collect();
+        if parts.is_empty() {
+            String::new()
+        } else {
+            format!(" (row {})", parts.join(", "))
+        }
+    }
+}
+
+/// A value for a message: quoted, and not too long.
+fn shortened(cell: &[u8]) -> String {
+    let head = &cell[..cell.len().min(VALUE_CHARS_SHOWN * 4)];
+    let text = String::from_utf8_lossy(head);
+    let short: String = text.chars().take(VALUE_CHARS_SHOWN).collect();
+    if short.len() < text.len() || head.len() < cell.len() {
+        format!("{:?}…", short)
+    } else {
+        format!("{short:?}")
+    }
+}

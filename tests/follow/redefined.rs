@@ -1,0 +1,122 @@
+//! `--drift apply`: defaults, indexes and constraints become the source's, whether its log tells of them or not. The
+//! target is asked as an application would ask it.
+
+use crate::apps::Step::{Done, Refused};
+use crate::apps::{all, works};
+use crate::harness::lab::{Database, Kind, Lab};
+use crate::harness::oracle::values;
+
+const APPLY: [&str; 2] = ["--drift", "apply"];
+
+fn drop_index(source: &Database, index: &str) -> String {
+    let on = if source.kind.is_mysql() { " ON t" } else { "" };
+    format!("DROP INDEX {index}{on}")
+}
+
+/// What the job said, which was stopped while `changes` were made.
+async fn followed(
+    lab: &Lab,
+    (source, target): (&Database, &Database),
+    changes: &[String],
+) -> String {
+    source
+        .exec(&[
+            "CREATE TABLE t (id int PRIMARY KEY, n int DEFAULT 3, m int DEFAULT 5, was int, will int)",
+            "CREATE UNIQUE INDEX t_was ON t (was)",
+            "CREATE INDEX t_will ON t (will)",
+            "CREATE TABLE u (id int PRIMARY KEY, n int NOT NULL, m int, CONSTRAINT few CHECK (m < 9))",
+            "CREATE TABLE c (id int PRIMARY KEY, u int, CONSTRAINT c_u FOREIGN KEY (u) REFERENCES u (id))",
+            "INSERT INTO t VALUES (1, 1, 1, 1, 1)",
+            "INSERT INTO u VALUES (1, 1, 1)",
+        ])
+        .await;
+    lab.follow_a_while(source, target, &APPLY).await;
+    source.exec(changes).await;
+    let ended = lab.follow(source, target, &APPLY).args(&["--complete"]);
+    let ended = ended.env("STERNA_LOG", "info").ok().await;
+    values::assert_same(source, target, &[]).await;
+    assert!(
+        !ended.stdout.contains("after the job was planned"),
+        "{ended}"
+    );
+    ended.to_string()
+}
+
+/// One index goes and rows come that it would refuse; another becomes unique under its name.
+async fn indexes_and_defaults(from: Kind, to: Kind) {
+    let Some(lab) = Lab::new(&[from, to]).await else {
+        return;
+    };
+    let source = lab.database(from, "redefined").await;
+    let target = lab.database(to, "redefined_copy").await;
+    if from == Kind::Sqlite {
+        source.exec(&["PRAGMA journal_mode = WAL"]).await;
+    }
+    let mut changes = vec![
+        drop_index(&source, "t_was"),
+        "INSERT INTO t VALUES (2, 2, 2, 1, 2)".to_owned(),
+        drop_index(&source, "t_will"),
+        "CREATE UNIQUE INDEX t_will ON t (will)".to_owned(),
+    ];
+    let has_defaults = from != Kind::Sqlite;
+    if has_defaults {
+        changes.push("ALTER TABLE c DROP CONSTRAINT c_u".to_owned());
+        changes.push("ALTER TABLE t ALTER n SET DEFAULT 4, ALTER m SET DEFAULT NULL".to_owned());
+    }
+    let said = followed(&lab, (&source, &target), &changes).await;
+    assert_eq!(
+        said.contains("isn't altered in place"),
+        has_defaults && to == Kind::Sqlite,
+        "{said}"
+    );
+    let steps = [
+        Done(all("INSERT INTO t (id, was, will) VALUES (3, 1, 3)")),
+        Refused(all("INSERT INTO t (id, was, will) VALUES (4, 4, 3)")),
+    ];
+    works(&steps, &target, &format!("{from:?} to {to:?}")).await;
+    if has_defaults {
+        works(
+            &[Done(all("INSERT INTO c VALUES (1, 99)"))],
+            &target,
+            "no key",
+        )
+        .await;
+    }
+    let defaults = "SELECT n = 4 AND m IS NULL FROM t WHERE id = 3";
+    assert_eq!(target.says(defaults).await, Ok(has_defaults));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn indexes_and_defaults_within_an_engine() {
+    for kind in [Kind::Postgres, Kind::Mariadb, Kind::Mysql9, Kind::Sqlite] {
+        indexes_and_defaults(kind, kind).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn indexes_and_defaults_between_engines() {
+    indexes_and_defaults(Kind::Postgres, Kind::Mariadb).await;
+    indexes_and_defaults(Kind::Mariadb, Kind::Postgres).await;
+    indexes_and_defaults(Kind::Postgres, Kind::Sqlite).await;
+}
+
+/// The target refuses a row before anybody has seen that the source's table takes it.
+#[tokio::test(flavor = "multi_thread")]
+async fn constraints_come_with_a_new_copy() {
+    let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
+    let source = lab.database(Kind::Postgres, "constrained").await;
+    let target = lab.database(Kind::Postgres, "constrained_copy").await;
+    let changes = [
+        "ALTER TABLE u ALTER n DROP NOT NULL, DROP CONSTRAINT few",
+        "INSERT INTO u VALUES (2, NULL, 99)",
+        "ALTER TABLE t ALTER n SET NOT NULL, ADD CHECK (m > 0)",
+    ];
+    let changes = changes.map(str::to_owned);
+    followed(&lab, (&source, &target), &changes).await;
+    let steps = [
+        Done(all("INSERT INTO u VALUES (3, NULL, 100)")),
+        Refused(all("INSERT INTO t (id, n) VALUES (5, NULL)")),
+        Refused(all("INSERT INTO t (id, m) VALUES (5, 0)")),
+    ];
+    works(&steps, &target, "constraints").await;
+}

@@ -1,0 +1,231 @@
+//! One table is in the way of a job that follows. What its message says to do leads on, and never back to the beginning.
+
+use crate::harness::lab::{Database, Kind, Lab};
+use crate::harness::oracle::values;
+use crate::harness::process::{Finished, Sterna, soon};
+
+const APPLY: [&str; 2] = ["--drift", "apply"];
+
+/// Tables `t` and `other`, which were copied and followed by a job that is stopped.
+struct Stopped {
+    lab: Lab,
+    source: Database,
+    target: Database,
+}
+
+impl Stopped {
+    async fn new(kind: Kind, args: &[&str]) -> Stopped {
+        let lab = Lab::new(&[kind]).await.expect("never off");
+        let source = lab.database(kind, "ways").await;
+        let target = lab.database(kind, "ways_copy").await;
+        source
+            .exec(&[
+                "CREATE TABLE t (id int PRIMARY KEY, v int)",
+                "CREATE TABLE other (id int PRIMARY KEY)",
+                "INSERT INTO t VALUES (1, 1)",
+            ])
+            .await;
+        lab.follow_a_while(&source, &target, args).await;
+        source.exec(&["INSERT INTO other VALUES (1)"]).await;
+        Stopped {
+            lab,
+            source,
+            target,
+        }
+    }
+
+    async fn complete(&self, args: &[&str]) -> Finished {
+        let job = self.lab.follow(&self.source, &self.target, args);
+        job.args(&["--complete"]).run().await
+    }
+
+    /// It stops, and says all of that.
+    async fn stops(&self, args: &[&str], words: &[&str]) -> Finished {
+        let stopped = self.complete(args).await;
+        assert_ne!(stopped.code, 0, "{stopped}");
+        for word in words {
+            assert!(stopped.stderr.contains(word), "{word}: {stopped}");
+        }
+        stopped
+    }
+
+    async fn ends_equal(&self, args: &[&str]) {
+        self.complete(args).await.expect_ok();
+        values::assert_same(&self.source, &self.target, &[]).await;
+    }
+}
+
+/// Its old copy isn't one that the source has dropped.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_table_that_cannot_be_copied_again_is_left_out() {
+    let job = Stopped::new(Kind::Postgres, &APPLY).await;
+    let keyless = [
+        "ALTER TABLE t DROP CONSTRAINT t_pkey",
+        "INSERT INTO t VALUES (1, 2)",
+    ];
+    job.source.exec(&keyless).await;
+    job.stops(&APPLY, &["REPLICA IDENTITY FULL", "-x t"]).await;
+    let without = [&APPLY[..], &["-x", "t", "--dropped", "drop"]].concat();
+    let ended = job.complete(&without).await;
+    ended.expect_ok();
+    assert!(ended.stdout.contains("t is followed no more"), "{ended}");
+    let both = "SELECT (SELECT count(*) FROM other) = 1 AND (SELECT count(*) FROM t) = 1";
+    assert_eq!(job.target.says(both).await, Ok(true));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_that_cascades_unlogged_is_followed_without() {
+    let job = Stopped::new(Kind::Mariadb, &[]).await;
+    let key = "ALTER TABLE t ADD FOREIGN KEY (v) REFERENCES other (id) ON DELETE CASCADE";
+    job.source
+        .exec(&[key, "INSERT INTO other VALUES (2)"])
+        .await;
+    job.stops(&[], &["ST2012", "-x t"]).await;
+    job.complete(&["-x", "t"]).await.expect_ok();
+    assert_eq!(
+        job.target.says("SELECT count(*) = 2 FROM other").await,
+        Ok(true)
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_table_without_a_key_says_what_it_needs() {
+    let job = Stopped::new(Kind::Postgres, &APPLY).await;
+    let new = ["CREATE TABLE w (v int)", "INSERT INTO w VALUES (1), (1)"];
+    job.source.exec(&new).await;
+    job.stops(&APPLY, &["w could not be copied", "--set-replica-identity"])
+        .await;
+    job.ends_equal(&[&APPLY[..], &["--set-replica-identity"]].concat())
+        .await;
+    let as_it_was = "SELECT relreplident = 'd' FROM pg_class WHERE oid = 'w'::regclass";
+    assert_eq!(job.source.says(as_it_was).await, Ok(true));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reload_that_failed_is_tried_again_when_the_job_goes_on() {
+    let job = Stopped::new(Kind::Postgres, &[]).await;
+    job.source.exec(&["CREATE TABLE w (v int)"]).await;
+    let mend = "ALTER TABLE public.w REPLICA IDENTITY FULL";
+    job.stops(&[], &["--reload 'w'"]).await;
+    job.stops(&["--reload", "w"], &[mend]).await;
+    job.source.exec(&[mend]).await;
+    job.ends_equal(&[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_table_that_left_the_publication_is_copied_again() {
+    let job = Stopped::new(Kind::Postgres, &APPLY).await;
+    let out = "DO $$ BEGIN EXECUTE format('ALTER PUBLICATION %I DROP TABLE t', (SELECT pubname FROM pg_publication)); \
+               END $$";
+    job.source.exec(&[out, "INSERT INTO t VALUES (2, 2)"]).await;
+    job.ends_equal(&APPLY).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_renamed_table_stops_its_job_once() {
+    let job = Stopped::new(Kind::Mariadb, &[]).await;
+    job.source.exec(&["RENAME TABLE t TO w"]).await;
+    let stopped = job.stops(&[], &["--reload 't,w'"]).await;
+    assert!(
+        !stopped.stderr.contains("the same change at the target"),
+        "{stopped}"
+    );
+    job.ends_equal(&["--reload", "t,w", "--dropped", "drop"])
+        .await;
+}
+
+/// The target's table has all columns of the source's, though nobody has altered it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_column_that_was_moved_is_not_taken_for_one_that_the_target_has() {
+    let job = Stopped::new(Kind::Mariadb, &[]).await;
+    job.source.exec(&["ALTER TABLE t MODIFY v int FIRST"]).await;
+    job.stops(&[], &["--reload 't'"]).await;
+    job.ends_equal(&["--reload", "t"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rows_that_were_logged_in_part_are_copied_again() {
+    let job = Stopped::new(Kind::Mariadb, &[]).await;
+    let in_part = [
+        "SET SESSION binlog_row_image = MINIMAL",
+        "UPDATE t SET v = 2",
+    ];
+    job.source.exec(&in_part).await;
+    job.stops(&[], &["ST2012", "the same command again"]).await;
+    job.ends_equal(&[]).await;
+}
+
+/// The target's own row would go with the table that a new copy replaces.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_table_with_rows_of_others_is_not_copied_again() {
+    let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
+    let source = lab.database(Kind::Postgres, "shared").await;
+    let target = lab.database(Kind::Postgres, "shared_copy").await;
+    let table = "CREATE TABLE t (id int PRIMARY KEY, v int)";
+    source.exec(&[table, "INSERT INTO t VALUES (1, 1)"]).await;
+    target
+        .exec(&[table, "INSERT INTO t VALUES (100, 100)"])
+        .await;
+    let appends = [&APPLY[..], &["--target-mode", "append"]].concat();
+    lab.follow_a_while(&source, &target, &appends).await;
+    source.exec(&["ALTER TABLE t ALTER v TYPE bigint"]).await;
+    let job = Stopped {
+        lab,
+        source,
+        target,
+    };
+    job.stops(&appends, &["would take the place of both", "-x t"])
+        .await;
+    assert_eq!(
+        job.target.says("SELECT count(*) = 2 FROM t").await,
+        Ok(true)
+    );
+}
+
+/// It says nothing of where the job leads.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_job_goes_on_with_other_words_for_tls() {
+    let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
+    let source = lab.database(Kind::Postgres, "tls").await;
+    let target = lab.database(Kind::Postgres, "tls_copy").await;
+    source.exec(&["CREATE TABLE t (id int PRIMARY KEY)"]).await;
+    let clone = || {
+        let words = [
+            "clone",
+            &source.url,
+            &target.url,
+            "--follow",
+            "--progress",
+            "plain",
+        ];
+        Sterna::new(lab.dir.path(), &words).env("XDG_STATE_HOME", &lab.dir.file("home"))
+    };
+    let mut first = clone().spawn();
+    first.says("in sync", soon()).await;
+    first.signal("INT");
+    first.finish(soon()).await;
+    let ended = clone()
+        .args(&["--complete"])
+        .env("PGSSLMODE", "disable")
+        .ok()
+        .await;
+    assert!(ended.stderr.contains("going on where"), "{ended}");
+}
+
+/// It is read once for each table that it names, and is prepared before the position the second time.
+#[tokio::test(flavor = "multi_thread")]
+async fn statements_of_an_xa_transaction_are_all_found() {
+    let job = Stopped::new(Kind::Mariadb, &APPLY).await;
+    job.source
+        .exec(&[
+            "SET SESSION binlog_format = STATEMENT",
+            "XA START 'two'",
+            "UPDATE t SET v = 2",
+            "INSERT INTO other VALUES (2)",
+            "XA END 'two'",
+            "XA PREPARE 'two'",
+            "XA COMMIT 'two'",
+        ])
+        .await;
+    job.ends_equal(&APPLY).await;
+}
