@@ -21,6 +21,7 @@ mod compat;
 mod cutover;
 mod faults;
 mod follow;
+mod foreseen;
 mod grants;
 mod harness;
 mod kinds;

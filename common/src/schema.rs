@@ -428,6 +428,9 @@ pub struct SchemaObject {
     /// Removes it if it is there (`DROP … IF EXISTS …`).
     #[serde(default)]
     pub undo: Vec<String>,
+    /// It needs something that isn't carried, and is made only where the target has that. A note of the plan says so.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub optional: bool,
 }
 
 /// When an object is made.

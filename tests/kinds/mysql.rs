@@ -141,9 +141,15 @@ pub const OBJECTS: &[Object] = &[
         LIKE,
     ),
     (
-        "LIBRARIES, ROUTINE_LIBRARIES, JSON_DUALITY_VIEWS, JSON_DUALITY_VIEW_COLUMNS, JSON_DUALITY_VIEW_LINKS, \
-         JSON_DUALITY_VIEW_TABLES",
-        "library or JSON duality view of MySQL 9",
+        "LIBRARIES, ROUTINE_LIBRARIES",
+        "library of MySQL 9",
+        "",
+        "",
+        LIKE,
+    ),
+    (
+        "JSON_DUALITY_VIEWS, JSON_DUALITY_VIEW_COLUMNS, JSON_DUALITY_VIEW_LINKS, JSON_DUALITY_VIEW_TABLES",
+        "JSON duality view of MySQL 9",
         "",
         "",
         NONE,

@@ -17,6 +17,7 @@ pub use self::doomed::{Doomed, doomed};
 
 mod doomed;
 pub mod kin;
+mod names;
 mod pair;
 
 /// The check of that name.
@@ -64,7 +65,10 @@ pub async fn run(spec: &JobSpec, secrets: &Secrets) -> Vec<Check> {
     );
     checks.extend(others);
     if let (Ok(target), Ok(from), Ok(to)) = (&target, &at_source, &at_target) {
-        checks.push(target_empty(&**target, spec, &tables, (&from.facts, &to.facts)).await);
+        let facts = (&from.facts, &to.facts);
+        checks.push(target_empty(&**target, spec, &tables, facts).await);
+        let there: Vec<TableRef> = to.tables.iter().map(TableSchema::place).collect();
+        checks.extend(names::check(&**target, spec, (&tables, &there), facts).await);
     }
     if let (Ok(source), Ok(target), Ok(_), Ok(_)) = (&source, &target, &at_source, &at_target) {
         checks.push(kin::check(&**source, &**target, spec, &tables).await);
@@ -74,12 +78,12 @@ pub async fn run(spec: &JobSpec, secrets: &Secrets) -> Vec<Check> {
 }
 
 /// What a job asks first, of ends that it has inspected: everything but whether they answer and
-/// whether its tables are at the target, which it has found out already.
+/// whether its tables are at the target, which it has found out already. `there` are all of the target's.
 pub async fn before_job(
     (source, from): (&dyn Connector, &EndpointFacts),
     (target, to): (&dyn Connector, &EndpointFacts),
     spec: &JobSpec,
-    tables: &[TableSchema],
+    (tables, there): (&[TableSchema], &[TableRef]),
     objects: &[SchemaObject],
 ) -> Vec<Check> {
     let at_target = CheckRequest {
@@ -93,6 +97,7 @@ pub async fn before_job(
     );
     checks.extend(at_target);
     checks.extend(of_both);
+    checks.extend(names::check(target, spec, (tables, there), (from, to)).await);
     checks
 }
 

@@ -6,6 +6,7 @@ use common::job::JobSpec;
 use common::plan::Plan;
 use common::schema::Catalog;
 
+use crate::checks;
 use crate::connector::{self, Result};
 use crate::secret::Secrets;
 use crate::task::inspect;
@@ -16,7 +17,7 @@ pub struct Preview {
     pub catalog: Catalog,
     /// Those of the catalog's notes that are about the target.
     pub target_notes: Vec<String>,
-    /// What else would stop the job: tables that are at the target already.
+    /// What else would stop the job: tables that are at the target already, checks that fail.
     pub problems: Vec<Failure>,
 }
 
@@ -25,7 +26,9 @@ pub async fn preview(spec: &JobSpec, secrets: &Secrets, slots: u32) -> Result<Pr
     let source = connector::open(&spec.source, secrets)?;
     let target = connector::open(&spec.target, secrets)?;
     let mut seen = inspect::look(&*source, &*target, spec).await?;
-    let problems = seen.in_the_way.take().into_iter().collect();
+    let checks = Box::pin(seen.checks(&*source, &*target, spec)).await;
+    let failed = checks::in_the_way(&checks).map(|error| error.failure);
+    let problems = seen.in_the_way.take().into_iter().chain(failed).collect();
     let target_notes = seen.target_notes.clone();
     Ok(Preview {
         catalog: seen.catalog(&*source, spec, slots).await?,

@@ -191,6 +191,9 @@ pub trait Dialect: Sync {
         version: &str,
     ) -> Option<&'static str>;
 
+    /// Names of a table's parts that no other table of its schema may use, at a server of this version: (kind, name).
+    fn shared_names(&self, table: &TableSchema, version: &str) -> Vec<(&'static str, String)>;
+
     /// The definition of an index says no more than its columns do.
     fn is_plain_index(&self, definition: &str) -> bool {
         let _ = definition;

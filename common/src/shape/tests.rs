@@ -408,6 +408,7 @@ fn objects_that_name_what_is_renamed_are_left_out() {
         stage: ObjectStage::AfterData,
         statements: vec![statement.to_owned()],
         undo: Vec::new(),
+        optional: false,
     };
     let views = vec![
         view("a", "CREATE VIEW a AS SELECT * FROM \"Users\""),

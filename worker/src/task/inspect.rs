@@ -43,9 +43,6 @@ pub async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
         source.followable()?.identify(&seen.tables).await?;
     }
     let checking = Box::pin(async {
-        if only_reads(spec) {
-            return Ok(Vec::new());
-        }
         let checks = seen.checks(&*source, &*target, spec).await;
         checks::in_the_way(&checks).map_or_else(|| Ok(checks::notes(&checks)), Err)
     });
@@ -74,6 +71,8 @@ pub struct Seen {
     at_source: Inspection,
     target: EndpointFacts,
     tables: Vec<TableSchema>,
+    /// All that the target has.
+    at_target: Vec<TableRef>,
     notes: Vec<String>,
     /// Of the target, about how the job will go.
     pub target_notes: Vec<String>,
@@ -118,6 +117,7 @@ pub async fn look(source: &dyn Connector, target: &dyn Connector, spec: &JobSpec
     checks::kin::refuse(source, target, spec, &tables).await?;
     notes.extend(cut_dangling_keys(&mut tables, &others));
     let spec = &called_there(spec, &tables, &at_target.tables, (from, to), &mut notes);
+    let places = at_target.tables.iter().map(TableSchema::place).collect();
     let there = match (spec.purpose.is_migration(), only_reads(spec)) {
         (true, _) => own_tables(target, spec, &tables, (from, to), at_target.tables).await?,
         (false, true) => Some((at_target.tables, at_target.objects)),
@@ -132,6 +132,7 @@ pub async fn look(source: &dyn Connector, target: &dyn Connector, spec: &JobSpec
         at_source,
         target: at_target.facts,
         tables,
+        at_target: places,
         notes,
         target_notes: if spec.purpose.is_migration() {
             at_target.notes
@@ -225,20 +226,24 @@ fn both(mut first: Error, second: Error) -> Error {
 }
 
 impl Seen {
-    /// What `sterna check` would say of these ends and tables.
-    async fn checks(
+    /// What `sterna check` would say of these ends and tables; nothing where the job only reads.
+    pub async fn checks(
         &self,
         source: &dyn Connector,
         target: &dyn Connector,
         spec: &JobSpec,
     ) -> Vec<Check> {
+        if only_reads(spec) {
+            return Vec::new();
+        }
         let (from, to) = (&self.at_source.facts, &self.target);
         let there = self.there.as_ref();
         let there = there.map_or(&[][..], |there| &there.tables);
         let tables: Vec<&TableSchema> = self.tables.iter().collect();
         let spec = &naming::onto(spec, &tables, there, (from.engine, to.engine));
         let objects = &self.at_source.objects;
-        checks::before_job((source, from), (target, to), spec, &self.tables, objects).await
+        let tables = (&self.tables[..], &self.at_target[..]);
+        checks::before_job((source, from), (target, to), spec, tables, objects).await
     }
 
     /// What the plan is made from: the chosen tables with their cuts.

@@ -2,6 +2,8 @@
 //! collations and clauses that one of them lacks. A table is made anew from its columns; what can't
 //! be said in the other's language is a note.
 
+mod defaults;
+
 use crate::engine::Mapping;
 use crate::schema::{CanonicalType, Column, EndpointFacts, Index, IndexColumn, TableSchema};
 
@@ -59,6 +61,7 @@ pub fn translate(
             } else {
                 to_mysql_type(column)
             }
+            defaults::translate(&name, column, mapping);
             if column.charset.as_deref() == Some("gb18030") && to_mariadb {
                 mapping.types.push(format!(
                     "{name}.{} has the character set gb18030, which MariaDB doesn't know",
@@ -327,9 +330,14 @@ fn to_mariadb_type(column: &mut Column, target: &EndpointFacts) {
 }
 
 fn at_least(facts: &EndpointFacts, major: u32, minor: u32) -> bool {
-    let mut numbers = facts.version.split(|c: char| !c.is_ascii_digit());
+    version(&facts.version) >= (major, minor)
+}
+
+/// The first two numbers of a server's version.
+pub fn version(text: &str) -> (u32, u32) {
+    let mut numbers = text.split(|c: char| !c.is_ascii_digit());
     let mut next = || numbers.next().and_then(|n| n.parse::<u32>().ok());
-    (next().unwrap_or(0), next().unwrap_or(0)) >= (major, minor)
+    (next().unwrap_or(0), next().unwrap_or(0))
 }
 
 /// The nearest collation the target has.

@@ -102,6 +102,17 @@ impl Dialect for Mysql {
         &FACTS
     }
 
+    fn shared_names(&self, table: &TableSchema, version: &str) -> Vec<(&'static str, String)> {
+        // Since 12.1 MariaDB's are a table's own.
+        if is_mariadb(version) && family::version(version) >= (12, 1) {
+            return Vec::new();
+        }
+        let named = table.foreign_keys.iter().filter(|key| !key.name.is_empty());
+        named
+            .map(|key| ("foreign key", key.name.to_lowercase()))
+            .collect()
+    }
+
     fn catalogue(&self) -> Entries {
         types::all()
     }

@@ -52,6 +52,13 @@ pub fn finish(
         prefix_long_columns(table);
         keys::note_collations(source, table, ends.from, mapping);
     }
+    let is_ours = |column: &Column| column.collation.as_deref() == Some(collation);
+    if tables.iter().any(|table| table.columns.iter().any(is_ours)) {
+        mapping.notes.push(format!(
+            "texts get the collation {collation}: =, LIKE and unique keys tell upper from lower case. An application \
+             that counts on MySQL's usual ones needs a cast with COLLATE, or tables of its own making"
+        ));
+    }
     widths::agree(tables, true);
     keys::map_foreign_keys(tables, Engine::Mysql, mapping);
     name_foreign_keys(tables);

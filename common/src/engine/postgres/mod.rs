@@ -119,6 +119,18 @@ impl Dialect for Postgres {
         &FACTS
     }
 
+    fn shared_names(&self, table: &TableSchema, _: &str) -> Vec<(&'static str, String)> {
+        // A primary key has a name only in the server's own statement; without one it gets one that is free.
+        let key = table.native_key.as_deref().and_then(|sql| {
+            let (_, rest) = sql.split_once(" ADD CONSTRAINT ")?;
+            let (name, _) = rest.split_once(" PRIMARY KEY")?;
+            Some(name.trim_matches('"').replace("\"\"", "\""))
+        });
+        let key = key.filter(|_| table.native_ddl.is_some());
+        let indexes = table.indexes.iter().map(|index| index.name.clone());
+        indexes.chain(key).map(|name| ("index", name)).collect()
+    }
+
     /// The name of a NOT NULL, which is kept since 18.
     fn needless_words(&self, words: &[&str]) -> usize {
         match words {

@@ -92,6 +92,14 @@ impl Dialect for Sqlite {
         &FACTS
     }
 
+    fn shared_names(&self, table: &TableSchema, _: &str) -> Vec<(&'static str, String)> {
+        let names = table
+            .indexes
+            .iter()
+            .map(|index| index.name.to_ascii_lowercase());
+        names.map(|name| ("index", name)).collect()
+    }
+
     fn catalogue(&self) -> Entries {
         types::all()
     }

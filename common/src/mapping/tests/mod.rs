@@ -141,7 +141,10 @@ fn sqlite_types_become_mysql_types() {
     let mut source = table("track", columns, &["id"]);
     source.indexes = vec![index("by_text", false, &["t", "n"])];
     let (mapped, notes) = to_mysql(&[&source]);
-    assert_eq!(notes, Vec::<String>::new());
+    assert!(
+        matches!(&notes[..], [one] if one.contains("tell upper from lower case")),
+        "{notes:?}"
+    );
     assert_eq!(
         natives(&mapped[0]),
         [
@@ -224,7 +227,7 @@ fn defaults_and_indexes_that_are_left_out_are_noted() {
     partial.native = Some("CREATE UNIQUE INDEX part ON t(s) WHERE s > ''".into());
     source.indexes = vec![partial, index("sqlite_autoindex_t_1", true, &["s"])];
     let (mapped, notes) = to_mysql(&[&source]);
-    assert_eq!(notes.len(), 2, "{notes:?}");
+    assert_eq!(notes.len(), 3, "{notes:?}");
     assert_eq!(mapped[0].columns[0].default, None);
     assert_eq!(
         mapped[0].columns[1].default,

@@ -45,6 +45,7 @@ pub async fn read(host: &Host, plan: &Plan) -> Result<Vec<SchemaObject>> {
             stage: ObjectStage::AfterData,
             statements,
             undo: Vec::new(),
+            optional: false,
         });
     }
     Ok(accounts)

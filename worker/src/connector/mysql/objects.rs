@@ -1,8 +1,10 @@
-//! What a database holds beside its tables: sequences, routines, views, triggers and events, as the
+//! What a database holds beside its tables: sequences, libraries, routines, views, triggers and events, as the
 //! statements that make them again, each with the settings it was made under.
 //!
 //! What refers to a table the job leaves out or gives another shape is left out and named. Whether
 //! a definer exists at the target is asked there (`carry`).
+
+mod newer;
 
 use std::collections::BTreeSet;
 
@@ -40,11 +42,12 @@ pub async fn of(
     found.renamed = there.map(|_| database.to_owned());
     let missing = reshaped(spec, tables);
     sequences(session, database, &mut found).await?;
+    newer::libraries(session, database, &mut found).await?;
     routines(session, database, &mut found).await?;
     views(session, database, &missing, &mut found).await?;
     triggers(session, database, &missing, &mut found).await?;
     events(session, database, &mut found).await?;
-    newer(session, database, &mut found).await?;
+    newer::left_behind(session, database, &mut found).await?;
     if carried && !found.definers.is_empty() {
         let definers: Vec<&str> = found.definers.iter().map(String::as_str).collect();
         found.notes.push(format!(
@@ -133,6 +136,7 @@ async fn sequences(session: &mut Session, database: &str, found: &mut Collection
             stage: ObjectStage::BeforeTables,
             statements: vec![create.to_owned()],
             name: name.clone(),
+            optional: false,
         });
         found.objects.push(SchemaObject {
             kind: VALUE.to_owned(),
@@ -140,6 +144,7 @@ async fn sequences(session: &mut Session, database: &str, found: &mut Collection
             stage: ObjectStage::AfterData,
             statements: vec![value(session, database, &name).await?],
             name,
+            optional: false,
         });
     }
     Ok(())
@@ -208,7 +213,7 @@ async fn routines(session: &mut Session, database: &str, found: &mut Collection)
             continue;
         };
         let mut statements = made_under(shown.cell(1), shown.cell(4));
-        statements.push(create.to_owned());
+        statements.push(newer::with_own_libraries(create, database));
         found.add(&kind, name, statements);
     }
     Ok(())
@@ -329,46 +334,6 @@ async fn events(session: &mut Session, database: &str, found: &mut Collection) -
     Ok(())
 }
 
-/// Kinds of newer MySQLs, named but not carried. Others have no such catalogue.
-async fn newer(session: &mut Session, database: &str, found: &mut Collection) -> Result<()> {
-    if session.facts.mariadb {
-        return Ok(());
-    }
-    for (kind, catalogue, name, schema) in [
-        (
-            "histogram of table",
-            "column_statistics",
-            "DISTINCT table_name",
-            "schema_name",
-        ),
-        ("library", "libraries", "library_name", "library_schema"),
-        (
-            "JSON duality view",
-            "json_duality_views",
-            "table_name",
-            "table_schema",
-        ),
-    ] {
-        let sql = format!(
-            "SELECT {name} FROM information_schema.{catalogue} WHERE {schema} = {} ORDER BY 1",
-            text(database)
-        );
-        let rows = match session.rows(&sql).await {
-            Err(failed) if failed.number != 0 => continue,
-            rows => rows?,
-        };
-        for name in rows.into_iter().flatten().flatten() {
-            // The server may list a duality view among its views, too.
-            let is_it = |object: &SchemaObject| {
-                kind.ends_with("view") && object.kind == "view" && object.name == name
-            };
-            found.objects.retain(|object| !is_it(object));
-            found.notes.push(format!("{kind} {name} is not carried"));
-        }
-    }
-    Ok(())
-}
-
 /// The settings an object keeps from the session that makes it.
 fn made_under(sql_mode: Option<&str>, collation: Option<&str>) -> Vec<String> {
     let mut settings = Vec::new();
@@ -404,6 +369,7 @@ impl Collection {
             stage: ObjectStage::AfterData,
             undo: mode.into_iter().chain([drop]).collect(),
             statements,
+            optional: false,
         });
     }
 

@@ -70,6 +70,7 @@ fn role(name: String, statements: Vec<String>) -> SchemaObject {
         stage: ObjectStage::AfterData,
         statements,
         undo: Vec::new(),
+        optional: false,
     }
 }
 

@@ -6,7 +6,7 @@
 mod empty;
 pub mod fence;
 pub mod keys;
-mod objects;
+pub mod objects;
 
 use common::code::Code;
 use common::fault::Fault;
@@ -128,7 +128,7 @@ async fn occupied_at(session: &mut Session, schema: &str, name: &str) -> Result<
 
 async fn create(at: &mut Target, work: &DefineWork) -> Result<()> {
     refuse_lost(at, &work.tables)?;
-    objects::refuse_others(at, work).await?;
+    objects::refuse_others(&mut at.session, &work.spec, &work.objects).await?;
     for schema in ddl::schemas(&work.tables, &at.schema) {
         let there = format!(
             "SELECT 1::text FROM pg_catalog.pg_namespace WHERE nspname = {}",
@@ -372,7 +372,8 @@ pub async fn index(at: &mut Target, plan: &TablePlan, tables: &[TablePlan]) -> R
     let there = first_cells(&mut at.session, &sql).await?;
     for made in ddl::indexes(plan, at.same_engine, &at.schema) {
         if !there.contains(&made.name) {
-            at.change(&made.create).await?;
+            let created = at.change(&made.create).await;
+            created.map_err(|failed| if_too_long(failed, &made.name))?;
             faults::point(Fault::IndexMidway).await?;
         }
     }
@@ -393,6 +394,19 @@ pub async fn index(at: &mut Target, plan: &TablePlan, tables: &[TablePlan]) -> R
         at.change(&set).await?;
     }
     Ok(())
+}
+
+/// An entry of a B-tree holds some 2,700 bytes, where other engines hash or cut what is longer.
+fn if_too_long(failed: Failed, index: &str) -> Error {
+    const PROGRAM_LIMIT_EXCEEDED: &str = "54000";
+    let mut error = failed.error;
+    if failed.sqlstate == PROGRAM_LIMIT_EXCEEDED {
+        error.failure.fixes.push(format!(
+            "make an index {} at the target yourself, over md5() of the long columns, then resume the job",
+            ident(index)
+        ));
+    }
+    error
 }
 
 /// Attaching twice does nothing; the other index may not be there yet.

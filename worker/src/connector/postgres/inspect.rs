@@ -13,6 +13,7 @@ use super::objects;
 use super::quote::{ident, text};
 use super::session::resting;
 use super::session::{Duty, Host, Session};
+use super::wanting::{self, Wanting};
 use crate::connector::{Error, Inspection, Result, Role};
 
 /// The oldest server whose catalogue is known.
@@ -78,7 +79,20 @@ async fn source(session: &mut Session, host: &Host, spec: &JobSpec) -> Result<In
     }
     let left_out = left_out(spec, &found);
     let all = objects::read(session).await?;
-    let objects = objects::without(all, &left_out, &mut notes);
+    let wanting = if same_engine {
+        wanting::read(session, &left_out).await?
+    } else {
+        Wanting::new()
+    };
+    let objects = objects::without(all, &left_out, &wanting, &mut notes);
+    for found in &found {
+        if let Some(needs) = wanting.get(&found.oid) {
+            let table = found.table.full_name();
+            notes.push(format!(
+                "table {table} needs {needs}, which is not carried: unless the target has that, leave it out with -x"
+            ));
+        }
+    }
     objects::not_carried(session, spec, &mut notes).await?;
     Ok(Inspection {
         facts: facts(session, WRITERS_MAX),

@@ -62,6 +62,7 @@ mod tls;
 #[doc(hidden)]
 pub mod types;
 mod waits;
+mod wanting;
 mod writer;
 
 use self::session::resting;

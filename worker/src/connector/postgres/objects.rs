@@ -12,6 +12,7 @@ use super::objects_after;
 use super::objects_sql::{self, PLAIN};
 use super::quote::text;
 use super::session::Session;
+use super::wanting::Wanting;
 use crate::connector::Result;
 
 /// Names of one kind that are shown.
@@ -39,7 +40,7 @@ pub struct Dependent {
     own: Option<u32>,
     /// What the view reads.
     needs: Vec<u32>,
-    /// Grows with the time it was made.
+    /// Its number in its catalogue, which grows with the time it was made; 0 = it isn't told.
     at: u32,
 }
 
@@ -104,6 +105,7 @@ async fn read_into(
             stage,
             statements: row.statements,
             undo: row.undo,
+            optional: false,
         },
         relation: row.relation,
         own: row.own,
@@ -158,6 +160,7 @@ fn value_of(sequence: &SequenceRow, value: &ValueRow) -> Dependent {
             stage: ObjectStage::AfterData,
             statements: vec![statement],
             undo: Vec::new(),
+            optional: false,
         },
         // A sequence that isn't an identity's is made whether or not its table is.
         relation: sequence.relation.filter(|_| sequence.identity),
@@ -168,9 +171,11 @@ fn value_of(sequence: &SequenceRow, value: &ValueRow) -> Dependent {
 }
 
 /// Takes out what is about tables that aren't copied, directly or through views, and says so.
+/// What is `wanting` anything else is tried: the target may have that.
 pub fn without(
     found: Vec<Dependent>,
     left_out: &[u32],
+    wanting: &Wanting,
     notes: &mut Vec<String>,
 ) -> Vec<SchemaObject> {
     let mut gone: BTreeSet<u32> = left_out.iter().copied().collect();
@@ -191,15 +196,22 @@ pub fn without(
         gone.extend(more);
     }
     let mut kept = Vec::with_capacity(found.len());
-    for item in found {
+    for mut item in found {
+        let (kind, name) = (&item.object.kind, &item.object.name);
         if touches(&item, &gone) {
-            let (kind, name) = (&item.object.kind, &item.object.name);
             notes.push(format!(
                 "{kind} {name} is left out: it is about a table that is not copied"
             ));
-        } else {
-            kept.push(item.object);
+            continue;
         }
+        let mut numbers = [Some(item.at), item.own, item.relation].into_iter();
+        if let Some(needs) = numbers.find_map(|oid| wanting.get(&oid?)) {
+            notes.push(format!(
+                "{kind} {name} needs {needs}, which is not carried: it is made only if the target has that"
+            ));
+            item.object.optional = true;
+        }
+        kept.push(item.object);
     }
     kept
 }

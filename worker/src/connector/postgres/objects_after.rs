@@ -85,7 +85,7 @@ fn rules() -> String {
     );
     let undo = "format('DROP RULE IF EXISTS %I ON %s', r.rulename, c.oid::regclass)";
     format!(
-        "SELECT {} FROM pg_rewrite r JOIN pg_class c ON c.oid = r.ev_class {} AND r.rulename <> \
+        "SELECT {}, r.oid::int8 AS at FROM pg_rewrite r JOIN pg_class c ON c.oid = r.ev_class {} AND r.rulename <> \
          '_RETURN' ORDER BY r.oid",
         object("'rule'", name, "c.oid", &[create, enabled, &comment], undo),
         namespaced("pg_class", "c", "relnamespace")
@@ -105,7 +105,7 @@ fn triggers() -> String {
     );
     let undo = "format('DROP TRIGGER IF EXISTS %I ON %s', g.tgname, c.oid::regclass)";
     format!(
-        "SELECT {} FROM pg_trigger g JOIN pg_class c ON c.oid = g.tgrelid {} AND NOT \
+        "SELECT {}, g.oid::int8 AS at FROM pg_trigger g JOIN pg_class c ON c.oid = g.tgrelid {} AND NOT \
          g.tgisinternal AND g.tgparentid = 0 AND g.tgname !~ '^{GUARDS}' ORDER BY g.oid",
         object(
             "'trigger'",
@@ -140,7 +140,7 @@ fn row_security() -> Vec<String> {
     let condition = namespaced("pg_class", "c", "relnamespace");
     vec![
         format!(
-            "SELECT {} FROM pg_policy p JOIN pg_class c ON c.oid = p.polrelid {condition} ORDER \
+            "SELECT {}, p.oid::int8 AS at FROM pg_policy p JOIN pg_class c ON c.oid = p.polrelid {condition} ORDER \
              BY p.oid",
             object("'policy'", name, "c.oid", &[create, &comment], undo)
         ),

@@ -245,6 +245,7 @@ mod tests {
             stage: ObjectStage::BeforeTables,
             statements: vec!["CREATE DOMAIN code AS character(3) NOT NULL".to_owned()],
             undo: Vec::new(),
+            optional: false,
         };
         for (native_type, canonical_type, native, canonical) in [
             ("text", text(None), "a\\tb\\\\", "a\tb\\"),

@@ -51,6 +51,7 @@ pub async fn objects(
             kind,
             stage: ObjectStage::AfterData,
             statements: vec![statement],
+            optional: false,
         });
     }
     objects.extend(settings(session).await?);
@@ -70,6 +71,7 @@ pub async fn settings(session: &mut Session) -> Result<Vec<SchemaObject>> {
                 stage: ObjectStage::AfterData,
                 statements: vec![format!("PRAGMA {pragma} = {value}")],
                 undo: Vec::new(),
+                optional: false,
             }),
         }
     }

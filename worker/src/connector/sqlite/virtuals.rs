@@ -155,6 +155,7 @@ pub async fn objects(
             name,
             stage: ObjectStage::AfterData,
             statements,
+            optional: false,
         });
     }
     Ok((objects, notes))

@@ -60,7 +60,7 @@ fn right(kind: &str) -> Option<&'static str> {
     Some(match kind {
         "view" => "CREATE VIEW",
         "trigger" => "TRIGGER",
-        "function" | "procedure" | "package" | "package body" => "CREATE ROUTINE",
+        "function" | "procedure" | "package" | "package body" | "library" => "CREATE ROUTINE",
         "event" => "EVENT",
         _ => return None,
     })

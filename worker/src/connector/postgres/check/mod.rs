@@ -12,11 +12,13 @@
 //! | `left` | slots and publications that nobody uses |
 //! | `target` | writing: rights, two-phase commit, other writers, durability |
 //! | `triggers` | what would act on what is written |
+//! | `objects` | what extensions, collations and policies need; objects that are in the way |
 
 mod ask;
 pub mod identity;
 mod left;
 mod log;
+mod objects;
 mod server;
 mod source;
 mod target;

@@ -6,7 +6,7 @@ use common::job::{Purpose, TargetMode};
 
 use super::super::quote::{ident, qualified, text};
 use super::ask::Asker;
-use super::triggers;
+use super::{objects, triggers};
 use crate::connector::Result;
 use crate::connector::answers::{listed, with_fixes};
 
@@ -23,6 +23,8 @@ pub async fn run(ask: &mut Asker<'_>) -> Vec<Check> {
     checks.push(ask.settled("privileges", answer).await);
     let answer = existing(ask).await;
     checks.push(ask.settled("existing-tables", answer).await);
+    let answer = objects::check(ask).await;
+    checks.push(ask.settled("objects", answer).await);
     // Those at a side that a cutover leads back to are the job's own.
     if ask.request.spec.large_objects && ask.request.spec.reverse.is_none() {
         let answer = large_objects(ask).await;

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use common::code::Code;
 use common::fault::Fault;
-use common::job::TargetMode;
+use common::job::{JobSpec, TargetMode};
 use common::plan::TablePlan;
 use common::schema::{ObjectStage, SchemaObject};
 
@@ -15,6 +15,7 @@ use super::super::ddl;
 use super::super::labels;
 use super::super::objects;
 use super::super::quote::text;
+use super::super::session::Session;
 use super::{Made, Target, create_table};
 use crate::connector::{DefineWork, Error, Result};
 use crate::faults;
@@ -26,11 +27,11 @@ enum Item<'a> {
 }
 
 /// The objects at the target, by kind and name, with their statements.
-type There = BTreeMap<(String, String), Vec<String>>;
+pub type There = BTreeMap<(String, String), Vec<String>>;
 
 /// Objects that tables need, and the tables.
 pub async fn with_tables(at: &mut Target, work: &DefineWork) -> Result<()> {
-    let mut there = there(at, work).await?;
+    let mut there = there(&mut at.session, &work.objects).await?;
     if work.spec.reload.is_some() {
         follow_labels(at, work, &mut there).await?;
     }
@@ -38,10 +39,13 @@ pub async fn with_tables(at: &mut Target, work: &DefineWork) -> Result<()> {
     let items = before.chain(work.tables.iter().map(Item::Table)).collect();
     let mode = Some(work.spec.target_mode);
     let left = until_no_progress(at, mode, items, &there).await?;
+    // Only then a task comes that tries again. What a reload doesn't make is its job's business.
+    let has_later =
+        of_stage(work, ObjectStage::AfterData).next().is_some() || work.spec.reload.is_some();
     for (item, error) in left {
         match item {
             // It may be about a view.
-            Item::Object(object) if may_come_later(object) => {}
+            Item::Object(object) if object.optional || (has_later && may_come_later(object)) => {}
             _ => return Err(error),
         }
     }
@@ -75,28 +79,35 @@ async fn follow_labels(at: &mut Target, work: &DefineWork, there: &mut There) ->
     Ok(())
 }
 
-/// What can't be made after the copy, because another one is there, is found out before anything is
-/// changed.
-pub async fn refuse_others(at: &mut Target, work: &DefineWork) -> Result<()> {
+/// What can't be made after the copy, because another one is there or a role isn't, is found out before anything is
+/// changed. Returns what is there.
+pub async fn refuse_others(
+    session: &mut Session,
+    spec: &JobSpec,
+    objects: &[SchemaObject],
+) -> Result<There> {
     // With --grants they come too.
-    if !work.spec.grants {
-        refuse_roles(at, work).await?;
+    if !spec.grants {
+        refuse_roles(session, objects).await?;
     }
-    let there = there(at, work).await?;
-    for object in of_stage(work, ObjectStage::AfterData) {
-        state_of(object, &there, Some(work.spec.target_mode))?;
+    let there = there(session, objects).await?;
+    // Types may have got labels since a reload's job has made them.
+    let is_asked =
+        |object: &&SchemaObject| spec.reload.is_none() || object.stage == ObjectStage::AfterData;
+    for object in objects.iter().filter(is_asked) {
+        state_of(object, &there, Some(spec.target_mode))?;
     }
-    Ok(())
+    Ok(there)
 }
 
 /// A policy can only be about roles that the target has; they aren't a database's own.
-async fn refuse_roles(at: &mut Target, work: &DefineWork) -> Result<()> {
-    let policies = work.objects.iter().filter(|object| object.kind == "policy");
+async fn refuse_roles(session: &mut Session, objects: &[SchemaObject]) -> Result<()> {
+    let policies = objects.iter().filter(|object| object.kind == "policy");
     let named: BTreeSet<&str> = policies.flat_map(roles).collect();
     let mut missing = Vec::new();
     for role in named {
         let there = format!("SELECT pg_catalog.to_regrole({})::text", text(role));
-        if at.session.cell(&there).await?.is_none() {
+        if session.cell(&there).await?.is_none() {
             missing.push(role);
         }
     }
@@ -129,13 +140,15 @@ fn roles(policy: &SchemaObject) -> Vec<&str> {
 
 /// Objects that need the data, and what of the others waited for them.
 pub async fn after_data(at: &mut Target, work: &DefineWork) -> Result<()> {
-    let mut there = there(at, work).await?;
+    let mut there = there(&mut at.session, &work.objects).await?;
     follow_labels(at, work, &mut there).await?;
     let late = of_stage(work, ObjectStage::BeforeTables).filter(|object| may_come_later(object));
     let all = late.chain(of_stage(work, ObjectStage::AfterData));
     let items = all.map(Item::Object).collect();
     let left = until_no_progress(at, None, items, &there).await?;
-    match left.into_iter().next() {
+    let is_needed =
+        |(item, _): &(Item<'_>, Error)| !matches!(item, Item::Object(object) if object.optional);
+    match left.into_iter().find(is_needed) {
         Some((_, error)) => Err(error),
         None => Ok(()),
     }
@@ -143,7 +156,7 @@ pub async fn after_data(at: &mut Target, work: &DefineWork) -> Result<()> {
 
 /// Removes what would hold on to tables that are to be dropped.
 pub async fn undo_after_data(at: &mut Target, work: &DefineWork) -> Result<()> {
-    let there = there(at, work).await?;
+    let there = there(&mut at.session, &work.objects).await?;
     let mut found: Vec<&SchemaObject> = of_stage(work, ObjectStage::AfterData)
         .filter(|object| there.contains_key(&key(object)))
         .collect();
@@ -179,15 +192,15 @@ fn may_come_later(object: &SchemaObject) -> bool {
     matches!(object.kind.as_str(), "function" | "procedure" | "aggregate")
 }
 
-fn key(object: &SchemaObject) -> (String, String) {
+pub fn key(object: &SchemaObject) -> (String, String) {
     (object.kind.clone(), object.name.clone())
 }
 
-async fn there(at: &mut Target, work: &DefineWork) -> Result<There> {
-    if work.objects.is_empty() {
+async fn there(session: &mut Session, wanted: &[SchemaObject]) -> Result<There> {
+    if wanted.is_empty() {
         return Ok(There::new());
     }
-    let found = objects::read(&mut at.session).await?;
+    let found = objects::read(session).await?;
     let found = found.into_iter().map(|found| found.object);
     Ok(found.map(|o| (key(&o), o.statements)).collect())
 }

@@ -1,0 +1,193 @@
+//! What would stop a job after its rows are copied is found by `check` and `plan`, or doesn't stop it; and what a
+//! refusal advises leads to no second one.
+
+use crate::harness::lab::{Database, Kind, Lab};
+use crate::harness::oracle::values::{self, View};
+use crate::harness::process::Sterna;
+
+const TABLE: &str = "CREATE TABLE t (id int PRIMARY KEY, v int)";
+
+async fn ends(from: Kind, to: Kind) -> Option<(Lab, Database, Database)> {
+    let lab = Lab::new(&[from, to]).await?;
+    let source = lab.database(from, "foreseen").await;
+    let target = lab.database(to, "foreseen_copy").await;
+    source.exec(&[TABLE, "INSERT INTO t VALUES (1, 1)"]).await;
+    Some((lab, source, target))
+}
+
+/// All three say these words, and the target has no table `t`.
+async fn refused(lab: &Lab, source: &Database, target: &Database, words: &[&str]) {
+    let asked = |command| Sterna::new(lab.dir.path(), &[command, &source.url, &target.url]);
+    for command in [
+        asked("check"),
+        asked("plan"),
+        lab.clone(source, target, &[]),
+    ] {
+        let said = command.run().await;
+        assert_eq!(said.code, 8, "{said}");
+        for word in words {
+            assert!(said.to_string().contains(word), "{word}: {said}");
+        }
+    }
+    let there = values::tables(target, View::Meaning).await;
+    assert!(there.iter().all(|table| table.name != "t"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn names_that_other_tables_have() {
+    let index = "CREATE INDEX taken ON t (v)";
+    let key = "ALTER TABLE t ADD CONSTRAINT taken FOREIGN KEY (v) REFERENCES t (id)";
+    for (from, to, part, word) in [
+        (Kind::Postgres, Kind::Postgres, "", "index t_pkey"),
+        (Kind::Mariadb, Kind::Postgres, index, "index taken"),
+        (Kind::Postgres, Kind::Mariadb, key, "foreign key taken"),
+        (Kind::Sqlite, Kind::Sqlite, index, "index taken"),
+    ] {
+        let (lab, source, target) = ends(from, to).await.expect("never off");
+        let parts: Vec<&str> = [part].into_iter().filter(|sql| !sql.is_empty()).collect();
+        source.exec(&parts).await;
+        target
+            .exec(&[&[TABLE], &parts[..], &["ALTER TABLE t RENAME TO old"]].concat())
+            .await;
+        refused(&lab, &source, &target, &[word, "old has one"]).await;
+    }
+}
+
+/// The source's catalogue is told that it has what no machine has.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_extension_and_a_locale_that_the_target_lacks() {
+    let (lab, source, target) = ends(Kind::Postgres, Kind::Postgres)
+        .await
+        .expect("never off");
+    source
+        .exec(&[
+            "CREATE EXTENSION citext",
+            "UPDATE pg_extension SET extname = 'elsewhere' WHERE extname = 'citext'",
+            "CREATE COLLATION local (locale = 'C')",
+            "UPDATE pg_collation SET collcollate = 'xx_XX', collctype = 'xx_XX' WHERE collname = 'local'",
+        ])
+        .await;
+    refused(
+        &lab,
+        &source,
+        &target,
+        &["install the extension elsewhere", "xx_XX"],
+    )
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_view_that_is_another_one_at_the_target() {
+    let (lab, source, target) = ends(Kind::Postgres, Kind::Postgres)
+        .await
+        .expect("never off");
+    source.exec(&["CREATE VIEW w AS SELECT v FROM t"]).await;
+    target.exec(&["CREATE VIEW w AS SELECT 1"]).await;
+    refused(&lab, &source, &target, &["view w is at the target already"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_needs_something_that_stays_behind_is_named() {
+    let (lab, source, target) = ends(Kind::Postgres, Kind::Postgres)
+        .await
+        .expect("never off");
+    let operator = "CREATE OPERATOR === (leftarg = int, rightarg = int, function = int4eq)";
+    source
+        .exec(&[
+            "CREATE FOREIGN DATA WRAPPER none; CREATE SERVER far FOREIGN DATA WRAPPER none",
+            "CREATE FOREIGN TABLE far (a text) SERVER far",
+            "CREATE VIEW near AS SELECT * FROM far; CREATE VIEW nearer AS SELECT * FROM near",
+            "CREATE TABLE u (id int PRIMARY KEY)",
+            "CREATE FUNCTION of_u() RETURNS SETOF u LANGUAGE sql AS 'SELECT * FROM u'",
+            "CREATE LANGUAGE own HANDLER plpgsql_call_handler",
+            "CREATE FUNCTION own() RETURNS trigger LANGUAGE own AS 'BEGIN RETURN NEW; END'",
+            "CREATE TRIGGER own BEFORE INSERT ON t FOR EACH ROW EXECUTE FUNCTION own()",
+            operator,
+            "CREATE VIEW one AS SELECT * FROM t WHERE id === 1; CREATE VIEW plain AS SELECT * FROM t",
+        ])
+        .await;
+    target.exec(&[operator]).await;
+    let ended = lab.copy(&source, &target, &["-x", "u"]).await;
+    for note in [
+        "view near needs foreign table far",
+        "view nearer needs foreign table far",
+        "function of_u() needs table u",
+        "function own() needs language own",
+        "trigger own on t needs language own",
+    ] {
+        assert!(ended.stdout.contains(note), "{note}: {ended}");
+    }
+    assert!(!ended.stdout.contains("plain"), "{ended}");
+    let made = "SELECT (SELECT count(*) FROM one) = (SELECT count(*) FROM plain)";
+    assert_eq!(target.says(made).await, Ok(true));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_default_that_only_mysql_has() {
+    let Some((lab, source, target)) = ends(Kind::Mysql9, Kind::Mariadb).await else {
+        return;
+    };
+    let own = "CREATE TABLE d (id int PRIMARY KEY, a binary(16) DEFAULT (uuid_to_bin(uuid())), \
+               b int DEFAULT (is_uuid('x')))";
+    source.exec(&[own]).await;
+    let ended = lab.copy(&source, &target, &[]).await;
+    assert!(ended.stdout.contains("d.b: the default"), "{ended}");
+    target.exec(&["INSERT INTO d (id) VALUES (1), (2)"]).await;
+    assert_eq!(
+        target.says("SELECT count(DISTINCT a) = 2 FROM d").await,
+        Ok(true)
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn libraries_go_along_with_their_routines() {
+    let Some((lab, source, target)) = ends(Kind::Mysql9, Kind::Mysql9).await else {
+        return;
+    };
+    source
+        .exec(&[
+            "CREATE LIBRARY l LANGUAGE JAVASCRIPT AS 'export function f(n) { return n }'",
+            "CREATE FUNCTION f(n int) RETURNS int DETERMINISTIC LANGUAGE JAVASCRIPT USING (l) AS 'return l.f(n)'",
+        ])
+        .await;
+    lab.copy(&source, &target, &[]).await;
+    let own = "SELECT library_schema = DATABASE() FROM information_schema.routine_libraries WHERE routine_schema = \
+               DATABASE()";
+    assert_eq!(target.says(own).await, Ok(true));
+}
+
+/// The column was made NOT NULL before anybody knew of the value.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_value_that_becomes_null_is_accepted_after_its_refusal() {
+    const ACCEPT: [&str; 2] = ["--accept", "zero-date:post.at"];
+    for (way, more) in [
+        (&[][..], &[][..]),
+        (&["--no-replay"], &["--target-mode", "recreate"]),
+    ] {
+        let (lab, source, target) = ends(Kind::Mariadb, Kind::Postgres)
+            .await
+            .expect("never off");
+        source
+            .exec(&[
+                "SET sql_mode = ''",
+                "CREATE TABLE post (id int PRIMARY KEY, at date NOT NULL)",
+                "INSERT INTO post VALUES (1, '0000-00-00'), (2, '2020-02-02')",
+            ])
+            .await;
+        let state = lab.dir.file("state");
+        let clone = || {
+            let clone = Sterna::new(lab.dir.path(), &["clone", &source.url, &target.url]);
+            clone.args(&["--state-dir", &state]).args(way)
+        };
+        let advice = [&ACCEPT[..], more].concat();
+        let stopped = clone().run().await;
+        assert!(
+            stopped.stderr.contains(&format!("{}: ", advice.join(" "))),
+            "{stopped}"
+        );
+        clone().args(&advice).ok().await;
+        let all =
+            "SELECT count(*) = 2 AND count(at) = 1 AND (SELECT count(*) FROM t) = 1 FROM post";
+        assert_eq!(target.says(all).await, Ok(true));
+    }
+}

@@ -1,0 +1,109 @@
+//! What is made beside the tables and needs something of the target's server or machine: extensions, locales, files of
+//! dictionaries, roles; and whether others of their names are in the way.
+
+use common::check::Check;
+use common::code::{Code, ErrorClass};
+use common::schema::SchemaObject;
+
+use super::super::ddl;
+use super::super::define::objects::{There, key, refuse_others};
+use super::super::quote::ident;
+use super::ask::Asker;
+use crate::connector::Result;
+use crate::connector::answers::{listed, with_fixes};
+
+/// Kinds that need no table, in the order in which they are made.
+const TRIED: [&str; 4] = ["schema", "extension", "collation", "text search dictionary"];
+/// Something of that name is there.
+const DUPLICATE: [&str; 2] = ["42710", "23505"];
+
+pub async fn check(ask: &mut Asker<'_>) -> Result<Check> {
+    let name = "objects";
+    let request = ask.request;
+    if request.objects.is_empty() || ask.session.facts.in_recovery {
+        return Ok(ask.passed(name, "nothing but tables is to be made"));
+    }
+    let there = match refuse_others(&mut ask.session, &request.spec, &request.objects).await {
+        Err(error) if error.class == ErrorClass::Permanent => {
+            let failure = error.failure;
+            let check = ask.failed(name, failure.code, failure.what);
+            let check = check.means("the source's own can't be made");
+            return Ok(with_fixes(check, failure.fixes));
+        }
+        asked => asked?,
+    };
+    let refused = tried(ask, &there).await?;
+    let Some((_, code, _)) = refused.first() else {
+        return Ok(ask.passed(
+            name,
+            "what the source's objects need is here (tried and rolled back)",
+        ));
+    };
+    let found: Vec<String> = { refused.iter() }
+        .map(|(object, _, why)| format!("{} {}: {why}", object.kind, object.name))
+        .collect();
+    let check = ask.failed(name, *code, listed(&found));
+    let check = check.means("tables, views or functions of the source may need it");
+    Ok(with_fixes(
+        check,
+        refused
+            .iter()
+            .map(|(object, code, _)| fix(object, *code, &ask.host.database)),
+    ))
+}
+
+/// Makes those that aren't `there`, and rolls that back. Those that the server refused, and why.
+async fn tried<'a>(
+    ask: &mut Asker<'a>,
+    there: &There,
+) -> Result<Vec<(&'a SchemaObject, Code, String)>> {
+    let objects = ask.request.objects.iter();
+    let objects: Vec<&SchemaObject> = objects
+        .filter(|one| TRIED.contains(&one.kind.as_str()) && !there.contains_key(&key(one)))
+        .collect();
+    let mut refused = Vec::new();
+    if objects.iter().all(|object| object.kind == "schema") {
+        return Ok(refused);
+    }
+    let schema = format!("CREATE SCHEMA IF NOT EXISTS {}", ident(&ask.host.schema));
+    ask.session.run("BEGIN READ WRITE").await?;
+    let statements = objects
+        .into_iter()
+        .map(|object| (Some(object), ddl::together(object)));
+    for (object, sql) in [(None, schema)].into_iter().chain(statements) {
+        let Err(failed) = ask.session.run(&format!("SAVEPOINT tried; {sql}")).await else {
+            continue;
+        };
+        if !ask.session.is_alive() {
+            return Err(failed.into());
+        }
+        ask.session.run("ROLLBACK TO tried").await?;
+        // Of rights on schemas another check tells.
+        let object = object.filter(|object| object.kind != "schema");
+        if let Some(object) = object.filter(|_| !DUPLICATE.contains(&failed.sqlstate.as_str())) {
+            let failure = failed.error.failure;
+            let code = match failure.code {
+                Code::Privileges => Code::Privileges,
+                _ => Code::CheckFound,
+            };
+            refused.push((object, code, failure.what));
+        }
+    }
+    ask.session.run("ROLLBACK").await?;
+    Ok(refused)
+}
+
+fn fix(object: &SchemaObject, code: Code, database: &str) -> String {
+    let create = object.statements.first().map_or("", String::as_str);
+    match (code, object.kind.as_str()) {
+        (Code::Privileges, _) => format!("{create}; -- in the database {database}, as a superuser"),
+        (_, "extension") => format!(
+            "-- install the extension {} on the target's machine",
+            object.name
+        ),
+        (_, "collation") => {
+            format!("-- install the locale on the target's machine, so that it takes: {create}")
+        }
+        _ => format!("-- put its files on the target's machine, so that it takes: {create}"),
+    }
+}

@@ -1,0 +1,79 @@
+//! What needs something that doesn't go to the target: a view over a foreign table, a function on the rows of a table
+//! that is left out, in a language or with an operator of the user's own. The server knows what depends on what.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+
+use super::inspect_sql::{SCHEMAS, ask, own};
+use super::objects_sql::PLAIN;
+use super::session::Session;
+use crate::connector::Result;
+
+/// By the number of an object or a table: one thing that it needs, as the server calls it.
+pub type Wanting = BTreeMap<u32, String>;
+
+#[derive(Debug, Deserialize)]
+struct Row {
+    id: u32,
+    needs: String,
+}
+
+/// Everything that needs the tables `left_out` or what is of a kind that isn't carried, by however many steps.
+pub async fn read(session: &mut Session, left_out: &[u32]) -> Result<Wanting> {
+    let roots = roots(left_out);
+    if session
+        .cell(&format!("SELECT 1::text FROM ({roots}) r LIMIT 1"))
+        .await?
+        .is_none()
+    {
+        return Ok(Wanting::new());
+    }
+    // A view is its rule's, a composite type its relation's. A table is named, and leads no further: it is copied,
+    // or the job stops at it.
+    let sql = format!(
+        "WITH RECURSIVE g(class, id, needs, is_root) AS (SELECT class, id, pg_describe_object(class, id, 0) COLLATE \"C\", \
+         true FROM ({roots}) r(class, id) UNION SELECT x.class, x.id, g.needs, false FROM g CROSS JOIN LATERAL (\
+         SELECT d.classid, d.objid FROM pg_depend d WHERE d.refclassid = g.class AND d.refobjid = g.id AND (d.classid = \
+         ANY ('{{pg_proc, pg_type, pg_rewrite, pg_trigger, pg_policy}}'::regclass[]) OR (d.classid = \
+         'pg_class'::regclass AND d.objsubid > 0)) UNION ALL SELECT d.refclassid, d.refobjid FROM pg_depend d WHERE \
+         d.classid = g.class AND d.objid = g.id AND d.deptype = 'i' AND d.refclassid = ANY ('{{pg_class, \
+         pg_type}}'::regclass[])) x(class, id) WHERE g.is_root OR NOT EXISTS (SELECT FROM pg_class c WHERE c.oid = \
+         g.id AND c.relkind IN ('r', 'p'))) SELECT id::int8, min(needs) AS needs FROM g GROUP BY id HAVING NOT \
+         bool_or(is_root)"
+    );
+    let rows: Vec<Row> = ask(session, &sql).await?;
+    Ok(rows.into_iter().map(|row| (row.id, row.needs)).collect())
+}
+
+/// (catalogue, number) of what isn't carried and may be needed.
+fn roots(left_out: &[u32]) -> String {
+    let scoped = |class: &str, prefix: &str, which: &str| {
+        format!(
+            "SELECT x.tableoid, x.oid FROM {class} x JOIN pg_namespace n ON n.oid = x.{prefix}namespace WHERE x.oid \
+             >= 16384 AND {SCHEMAS} AND {which} AND {}",
+            own(class, "x.oid")
+        )
+    };
+    let left_out: Vec<String> = left_out.iter().map(u32::to_string).collect();
+    let tables = format!(
+        "(x.relkind = 'f' OR x.oid = ANY ('{{{}}}'::oid[]))",
+        left_out.join(",")
+    );
+    let aggregates = format!(
+        "x.prokind = 'a' AND NOT EXISTS (SELECT FROM pg_aggregate g, pg_proc p WHERE g.aggfnoid = x.oid AND p.oid = \
+         x.oid AND {PLAIN})"
+    );
+    let languages = format!(
+        "SELECT x.tableoid, x.oid FROM pg_language x WHERE x.oid >= 16384 AND {}",
+        own("pg_language", "x.oid")
+    );
+    [
+        scoped("pg_class", "rel", &tables),
+        scoped("pg_type", "typ", "x.typtype = 'b' AND x.typelem = 0"),
+        scoped("pg_proc", "pro", &aggregates),
+        scoped("pg_operator", "opr", "true"),
+        languages,
+    ]
+    .join(" UNION ALL ")
+}
