@@ -12,13 +12,18 @@ use crate::plan::TablePlan;
 use crate::state::{Job, Phase};
 
 impl Job {
+    /// Its options, with these patterns for its tables.
+    fn narrowed(&self, patterns: &[String]) -> JobSpec {
+        JobSpec {
+            include: patterns.to_vec(),
+            ..self.spec.clone()
+        }
+    }
+
     /// Leaves out the tables that these patterns choose.
     pub(super) fn set_aside(&mut self, patterns: &[String], why: &str) {
         let Some(plan) = &self.plan else { return };
-        let spec = JobSpec {
-            include: patterns.to_vec(),
-            ..self.spec.clone()
-        };
+        let spec = self.narrowed(patterns);
         for (no, table) in (0u32..).map(TableNo).zip(&plan.tables) {
             if spec.chooses(&table.source.full_name()) {
                 let aside = Aside {
@@ -81,10 +86,7 @@ impl Job {
     /// Of the source's tables these patterns match only those `found`: what else was set aside of them was dropped.
     pub(super) fn note_gone(&mut self, patterns: &[String], found: &[String]) {
         let Some(plan) = &self.plan else { return };
-        let spec = JobSpec {
-            include: patterns.to_vec(),
-            ..self.spec.clone()
-        };
+        let spec = self.narrowed(patterns);
         for (no, aside) in &mut self.apart.aside {
             let table = plan.tables.get(no.0 as usize);
             let name = table.map(|table| table.source.full_name());
