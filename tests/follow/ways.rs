@@ -1,5 +1,6 @@
 //! One table is in the way of a job that follows. What its message says to do leads on, and never back to the beginning.
 
+use crate::harness::hold::Hold;
 use crate::harness::lab::{Database, Kind, Lab};
 use crate::harness::oracle::values;
 use crate::harness::process::{Finished, Sterna, soon};
@@ -228,4 +229,46 @@ async fn statements_of_an_xa_transaction_are_all_found() {
         ])
         .await;
     job.ends_equal(&APPLY).await;
+}
+
+/// SQLite has a table's UNIQUE from its first row on, and partitions are read at different moments.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_unique_value_that_moves_during_the_copy_costs_its_table_alone() {
+    let lab = Lab::new(&[Kind::Sqlite]).await.expect("never off");
+    for (name, options) in [("stops", &[][..]), ("applies", &APPLY[..])] {
+        let source = lab.database(Kind::Sqlite, name).await;
+        let target = lab.database(Kind::Sqlite, &format!("{name}_copy")).await;
+        source
+            .exec(&[
+                "PRAGMA journal_mode = WAL",
+                "CREATE TABLE t (id INTEGER PRIMARY KEY, u INTEGER UNIQUE, pad TEXT)",
+                "WITH RECURSIVE n(i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM n WHERE i < 999) \
+                 INSERT INTO t SELECT i, i, hex(randomblob(50)) FROM n",
+            ])
+            .await;
+        let job = |more: &[&str]| {
+            let one_by_one = ["--partition-size=16KiB", "--workers=1", "--slots=1"];
+            let job = lab.follow(&source, &target, options).args(&one_by_one);
+            job.args(&["--complete"]).args(more)
+        };
+        let hold = Hold::new();
+        let first = job(&[]).env("STERNA_LOG", "warn");
+        let second_partition = hold.at("worker-before-begin") + "@2";
+        let mut first = first.env("STERNA_FAULT", &second_partition).spawn();
+        first.says("fault point stalls", soon()).await;
+        let moves = [
+            "UPDATE t SET u = -1 - u",
+            "UPDATE t SET u = (id + 500) % 1000",
+        ];
+        source.exec(&moves).await;
+        hold.let_go();
+        let ended = first.finish(soon()).await;
+        if options.is_empty() {
+            assert!(ended.stderr.contains("--reload 't'"), "{ended}");
+            job(&["--reload", "t"]).ok().await;
+        } else {
+            ended.expect_ok();
+        }
+        values::assert_same(&source, &target, &[]).await;
+    }
 }

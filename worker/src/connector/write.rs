@@ -12,7 +12,7 @@ use common::task::{ResolveUnit, TaskKind};
 use common::value::RowBatch;
 
 use super::changes::{ApplyWork, TargetApplier};
-use super::error::Result;
+use super::error::{Error, Result};
 use super::pieces::Piece;
 use super::read::Portion;
 use crate::fresh::Current;
@@ -122,6 +122,11 @@ pub trait TargetWriter: Send {
     /// Appends rows to T. All or an error, here or at `prepare`; a row the server would change or skip
     /// is an error.
     async fn load(&mut self, batch: RowBatch) -> Result<()>;
+
+    /// Whether `load` was refused for a unique key that the table has from its first row on. Most make theirs last.
+    fn met_duplicate(&self, _refused: &Error) -> bool {
+        false
+    }
 
     /// The snapshot the rows were read in, for the ledger row; before `prepare`.
     fn note_snapshot(&mut self, snapshot: String);

@@ -67,15 +67,16 @@ pub async fn run(ctx: &TaskContext, spec: PartitionSpec, decided: Option<Epoch>)
                 // Nothing was read of it: that isn't why.
                 failed(error)
             } else {
-                failed(if_altered(ctx, table, error).await)
+                let is_duplicate = writer.met_duplicate(&error);
+                failed(if_changed(ctx, table, error, is_duplicate).await)
             }
         }
     }
 }
 
-/// A table that was altered since the job was planned fails in many words, and for good. Where the source's
-/// changes are followed that costs this table alone.
-async fn if_altered(ctx: &TaskContext, table: TableNo, error: Error) -> Error {
+/// A table that was altered since the job was planned fails in many words, and for good; so does one of which two
+/// partitions saw the same unique value. Where the source's changes are followed that costs this table alone.
+async fn if_changed(ctx: &TaskContext, table: TableNo, error: Error, is_duplicate: bool) -> Error {
     let (Ok(plan), Ok(source)) = (ctx.table(table), ctx.source()) else {
         return error;
     };
@@ -87,9 +88,15 @@ async fn if_altered(ctx: &TaskContext, table: TableNo, error: Error) -> Error {
     };
     let name = plan.source.full_name();
     let mut tables = seen.tables.iter();
+    // The source has the same key, and its values arrive as they are: it never had both rows at once.
+    let has_moved = is_duplicate
+        && ctx.job.spec.makes_tables()
+        && plan.rule.is_none()
+        && declares_alike(&plan.source, &plan.target);
     let what = match tables.find(|table| table.full_name() == name) {
-        Some(now) if declares_alike(now, &plan.source) => return error,
-        Some(_) => "was altered",
+        Some(now) if !declares_alike(now, &plan.source) => "was altered",
+        Some(_) if has_moved => "gave a unique value to another row",
+        Some(_) => return error,
         None => "was dropped, or got another name,",
     };
     let what = format!(

@@ -149,6 +149,10 @@ impl Writer {
 
 #[async_trait]
 impl TargetWriter for Writer {
+    fn met_duplicate(&self, refused: &Error) -> bool {
+        refused.failure.what.contains("UNIQUE constraint failed")
+    }
+
     async fn begin(&mut self, _decided: Option<Epoch>) -> Result<Recovered> {
         self.expect_stage(Stage::Idle, "begin")?;
         let mut session = self.open().await?;
