@@ -123,7 +123,8 @@ pub trait TargetWriter: Send {
     /// is an error.
     async fn load(&mut self, batch: RowBatch) -> Result<()>;
 
-    /// Whether `load` was refused for a unique key that the table has from its first row on. Most make theirs last.
+    /// Whether `load` was refused for a unique key, beside the primary one, that the table has from its first row on.
+    /// Most engines get theirs last.
     fn met_duplicate(&self, _refused: &Error) -> bool {
         false
     }

@@ -88,8 +88,10 @@ async fn if_changed(ctx: &TaskContext, table: TableNo, error: Error, is_duplicat
     };
     let name = plan.source.full_name();
     let mut tables = seen.tables.iter();
+    let follows = ctx.plan().is_ok_and(|plan| plan.follow != FollowMode::Off);
     // The source has the same key, and its values arrive as they are: it never had both rows at once.
     let has_moved = is_duplicate
+        && follows
         && ctx.job.spec.makes_tables()
         && plan.rule.is_none()
         && declares_alike(&plan.source, &plan.target);
@@ -103,7 +105,6 @@ async fn if_changed(ctx: &TaskContext, table: TableNo, error: Error, is_duplicat
         "table {name} {what} after the job was planned: {}",
         error.failure.what
     );
-    let follows = ctx.plan().is_ok_and(|plan| plan.follow != FollowMode::Off);
     let failure = if follows {
         let job = &ctx.job.spec.name;
         let mut failure = Failure::new(Code::SchemaDrift, what)

@@ -12,9 +12,11 @@ use common::epoch::{Epoch, TxnId, Unit};
 use common::fault::Fault;
 use common::limits;
 use common::plan::{Loaded, TablePlan};
+use common::schema::{Index, TableSchema};
 use common::value::RowBatch;
 use tokio::time::Instant;
 
+use super::ddl::is_own;
 use super::fence;
 use super::insert::Insert;
 use super::session::{Access, Session};
@@ -41,10 +43,24 @@ pub struct Writer {
     unit: String,
     insert: Insert,
     table: String,
+    /// How a row is refused for each of the table's UNIQUE clauses.
+    duplicates: Vec<String>,
     session: Option<Session>,
     stage: Stage,
     rows: u64,
     snapshot: Option<String>,
+}
+
+fn duplicates(table: &TableSchema) -> Vec<String> {
+    let words = |index: &Index| {
+        let columns = index.columns.iter();
+        let columns: Vec<String> = columns
+            .map(|column| format!("{}.{}", table.name, column.name))
+            .collect();
+        format!("UNIQUE constraint failed: {} (", columns.join(", "))
+    };
+    let clauses = table.indexes.iter().filter(|index| !is_own(index));
+    clauses.map(words).collect()
 }
 
 impl Writer {
@@ -55,6 +71,7 @@ impl Writer {
             txn,
             insert: Insert::new(table),
             table: table.target.name.clone(),
+            duplicates: duplicates(&table.target),
             session: None,
             stage: Stage::Idle,
             rows: 0,
@@ -150,7 +167,8 @@ impl Writer {
 #[async_trait]
 impl TargetWriter for Writer {
     fn met_duplicate(&self, refused: &Error) -> bool {
-        refused.failure.what.contains("UNIQUE constraint failed")
+        let is_said = |words: &String| refused.failure.what.contains(words);
+        self.duplicates.iter().any(is_said)
     }
 
     async fn begin(&mut self, _decided: Option<Epoch>) -> Result<Recovered> {
