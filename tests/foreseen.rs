@@ -191,3 +191,40 @@ async fn a_value_that_becomes_null_is_accepted_after_its_refusal() {
         assert_eq!(target.says(all).await, Ok(true));
     }
 }
+
+/// A foreign key stops nothing, a CHECK does: both are told before the copy.
+#[tokio::test(flavor = "multi_thread")]
+async fn rows_that_break_their_own_constraints() {
+    let key = "CREATE TABLE c (id int PRIMARY KEY, t int, CONSTRAINT c_t FOREIGN KEY (t) REFERENCES t (id))";
+    let positive = "ALTER TABLE c ADD CHECK (id > 0)";
+    for (from, unseen, id) in [
+        (
+            Kind::Mariadb,
+            "SET foreign_key_checks = 0, check_constraint_checks = 0",
+            -4,
+        ),
+        (Kind::Mysql9, "SET foreign_key_checks = 0", 4),
+        (Kind::Postgres, "SET session_replication_role = replica", 4),
+    ] {
+        let Some((lab, source, target)) = ends(from, Kind::Postgres).await else {
+            continue;
+        };
+        let said = async |command| {
+            let asked = Sterna::new(lab.dir.path(), &[command, &source.url, &target.url]);
+            asked.args(&["-o", "json"]).run().await.stdout
+        };
+        let sound = "INSERT INTO c VALUES (1, 1), (2, NULL)";
+        source.exec(&[key, positive, sound]).await;
+        assert!(!said("plan").await.contains("rows break"));
+        let broken = format!("INSERT INTO c VALUES (3, 9), ({id}, 9)");
+        source.exec(&[unseen, &broken]).await;
+        for command in ["check", "plan"] {
+            let said = said(command).await;
+            assert!(
+                said.contains("2 rows break the foreign key c_t of c"),
+                "{said}"
+            );
+            assert_eq!(said.contains("1 rows break the CHECK"), id < 0, "{said}");
+        }
+    }
+}

@@ -30,6 +30,7 @@ mod memory;
 mod oddities;
 mod operate;
 mod pairs;
+mod partitioned;
 mod plan;
 mod prove;
 mod quoting;

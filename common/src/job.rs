@@ -2,6 +2,7 @@
 
 pub mod archive;
 mod changes;
+mod choice;
 mod contradictions;
 mod patterns;
 
@@ -11,7 +12,6 @@ use serde::{Deserialize, Serialize};
 
 pub use self::archive::{Chain, Since};
 pub use self::changes::{Change, THROTTLE, changes, is_one_migration};
-use self::patterns::{Pattern, patterns};
 use crate::cutover::{CutoverOptions, Reverse};
 pub use crate::endpoint::Endpoint;
 use crate::fidelity::Acceptance;
@@ -428,39 +428,6 @@ impl JobSpec {
             matcher.is_some_and(|matcher| !names.iter().any(|name| matcher.is_match(name)))
         };
         self.exclude.iter().filter(idle).cloned().collect()
-    }
-
-    /// The job's choice among `tables`, and the include patterns that match none of them.
-    pub fn select<'a>(&self, tables: &[&'a str]) -> (Vec<&'a str>, Vec<String>) {
-        let (include, exclude) = (patterns(&self.include), patterns(&self.exclude));
-        let within = patterns(self.reload.as_ref().map_or(&[], |reload| &reload.within));
-        let fits = |patterns: &[Pattern<'_>], table: &str| {
-            patterns.is_empty() || patterns.iter().any(|pattern| pattern.is_match(table))
-        };
-        let unmatched = include
-            .iter()
-            .zip(&self.include)
-            .filter(|(matcher, _)| !tables.iter().any(|table| matcher.is_match(table)))
-            .map(|(_, glob)| glob.clone())
-            .collect();
-        let wanted = |table: &&str| {
-            fits(&include, table)
-                && fits(&within, table)
-                && !exclude.iter().any(|matcher| matcher.is_match(table))
-        };
-        (tables.iter().copied().filter(wanted).collect(), unmatched)
-    }
-
-    /// Whether [`JobSpec::select`] takes the table of this name.
-    pub fn chooses(&self, table: &str) -> bool {
-        !self.select(&[table]).0.is_empty()
-    }
-
-    /// Whether one of `exclude` matches it.
-    pub fn excludes(&self, table: &str) -> bool {
-        patterns(&self.exclude)
-            .iter()
-            .any(|pattern| pattern.is_match(table))
     }
 }
 

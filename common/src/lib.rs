@@ -39,6 +39,7 @@ pub mod endpoint;
 pub mod engine;
 pub mod epoch;
 pub mod expression;
+pub mod family;
 pub mod fault;
 pub mod fidelity;
 pub mod id;

@@ -278,15 +278,20 @@ pub fn plan_among(
         .map(|(table, (shape, (target, columns)))| {
             let bytes = table.schema.bytes_estimate;
             let n = partitions_of(bytes, spec.partition_bytes, spec.split_bytes_min, writers);
+            let form = if mapped.taken.contains(&target.full_name()) {
+                CellForm::Canonical
+            } else {
+                shape.form
+            };
             TablePlan {
-                binary: shape.form == CellForm::Native
+                binary: form == CellForm::Native
                     && !archived
                     && is_binary(spec.target_mode, &table.schema, &target, to),
                 split: split(table.key, n, seed),
                 source: table.schema,
                 shaped: shape.rule.as_ref().map(|_| shape.schema),
                 target,
-                form: shape.form,
+                form,
                 columns,
                 rule: shape.rule,
             }

@@ -124,7 +124,7 @@ async fn moves(from: Kind, targets: &[Kind]) {
             works(&common(app), &made, &made_title).await;
         }
         let own = migrated(&lab, to, "own").await;
-        let args = [&["--target-mode", "truncate"], needed(from, to)].concat();
+        let args = [&["--target-mode", "truncate"], needed(from)].concat();
         lab.copy(&source, &own, &args).await;
         all_work(&own, &title).await;
     }
@@ -139,16 +139,13 @@ fn casts(from: Kind, to: Kind) -> &'static [&'static str] {
     }
 }
 
-/// Without these a copy into the applications' own tables is refused: JSON is a text in their SQLite files, and
-/// MariaDB and MySQL have other types for JSON and UUIDs.
-fn needed(from: Kind, to: Kind) -> &'static [&'static str] {
-    match (from, to) {
-        (Sqlite, _) => &[
+/// Without these a copy into the applications' own tables is refused: JSON is a text in their SQLite files.
+fn needed(from: Kind) -> &'static [&'static str] {
+    match from {
+        Sqlite => &[
             "--accept=type-cast:shop_order.extra",
             "--accept=type-cast:lv_articles.options",
         ],
-        (Mariadb, Mysql9) => &["--cast=json=json", "--cast=uuid=char(32)"],
-        (Mysql9, Mariadb) => &["--cast=char(32)=uuid", "--accept=type-cast:shop_order.ref"],
         _ => &[],
     }
 }

@@ -5,6 +5,7 @@
 //!     SEED=7      one seed                    PAIR=mariadb-postgres-follow    only such (or a part of it)
 //!     SCRIPT=…    a run that was kept         SHRINK=1                        and make it shorter
 //!     JOBS=4      so many at once             KEEP=…                          where failed runs are kept
+//!     RESTORE=1   every run goes through an archive, when all has happened
 //!     KNOWN=1     meets known faults too (`known/*.storm`)
 
 mod advice;
@@ -26,6 +27,7 @@ mod writes;
 
 use std::collections::BTreeSet;
 use std::io::Write;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::Instant;
@@ -34,12 +36,14 @@ use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
 use run::Verdict;
-use script::Script;
+use script::{Script, Way};
 use servers::Servers;
 use tally::Tally;
 
 /// Seeds that the tests of every change play.
 const USUAL: u64 = 100;
+/// Those that they play through an archive: one for each pair.
+const RESTORED: Range<u64> = 112..128;
 /// Seeds in a row that have each way of each pair once.
 const WAYS: u64 = 48;
 
@@ -149,17 +153,26 @@ async fn storm() {
         Some(_) => Vec::new(),
         None => known::all(),
     };
+    let restored = |seed| Script {
+        way: Way::Restore,
+        ..generate::script(seed, &known)
+    };
+    let script = |seed| match std::env::var_os("RESTORE") {
+        Some(_) => restored(seed),
+        None => generate::script(seed, &known),
+    };
     if let Some(seed) = number("SEED") {
-        return Box::pin(again(generate::script(seed, &known))).await;
+        return Box::pin(again(script(seed))).await;
     }
     let (started, only) = (Instant::now(), std::env::var("PAIR").unwrap_or_default());
-    let seeds: Vec<u64> = match number("SEEDS") {
-        Some(count) => (number("FROM").unwrap_or(1)..)
-            .take(count as usize)
-            .collect(),
-        None => (0..USUAL).map(spread).collect(),
+    let (seeds, archived): (Vec<u64>, _) = match number("SEEDS") {
+        Some(count) => {
+            let seeds = number("FROM").unwrap_or(1)..;
+            (seeds.take(count as usize).collect(), 0..0)
+        }
+        None => ((0..USUAL).map(spread).collect(), RESTORED),
     };
-    let scripts = seeds.into_iter().map(|seed| generate::script(seed, &known));
+    let scripts = seeds.into_iter().map(script).chain(archived.map(restored));
     let scripts = scripts.filter(|script| script.pair().contains(&only));
     let scripts = scripts.map(|script| (format!("seed{}", script.seed), script));
     let mut tally = Tally::default();

@@ -40,6 +40,8 @@ pub enum Verdict {
 struct Run<'a> {
     script: &'a Script,
     source: Database,
+    /// What the job reads: the source, or its archive.
+    url: String,
     target: Database,
     dir: PathBuf,
     /// Options that the job's advice has added.
@@ -61,9 +63,11 @@ pub async fn run(script: &Script, servers: &Servers, dir: &Path, name: &str) -> 
     let lending = async { tokio::join!(servers.lend(script.from), servers.lend(script.to)) };
     let (from, to) = timed("servers", lending).await;
     let (from, to) = (from?, to?);
+    let source = servers::create(&from, name, dir).await;
     let mut run = Run {
         script,
-        source: servers::create(&from, name, dir).await,
+        url: source.url.clone(),
+        source,
         target: servers::create(&to, &format!("{name}_copy"), dir).await,
         dir: dir.to_owned(),
         more: Vec::new(),
@@ -75,7 +79,10 @@ pub async fn run(script: &Script, servers: &Servers, dir: &Path, name: &str) -> 
     };
     let mut player = Player::new(&run.source);
     timed("before", player.all(&script.steps, When::Before)).await;
-    let verdict = run.judged(&mut player).await;
+    let verdict = match script.way {
+        Way::Restore => run.restored(&mut player).await,
+        _ => run.judged(&mut player).await,
+    };
     player.end().await;
     std::fs::write(dir.join("log"), player.told()).expect("writable");
     let giving_back = async {
@@ -92,13 +99,13 @@ impl Run<'_> {
     fn command(&mut self, complete: bool) -> Sterna {
         self.count += 1;
         let state = self.dir.join("state").display().to_string();
-        let urls = [self.source.url.as_str(), self.target.url.as_str()];
+        let urls = [self.url.as_str(), self.target.url.as_str()];
         let mut command = Sterna::new(&self.dir, &["clone", urls[0], urls[1]])
             .args(&["--state-dir", &state, "--progress", "plain"])
             .args(&["--partition-size", "16KiB"])
             .env("NO_COLOR", "1")
             .named(&format!("clone-{}", self.count));
-        if self.script.way != Way::Copy {
+        if self.script.way.follows() {
             command = command.args(&["--follow"]);
         }
         if self.script.way == Way::Apply && !self.more.iter().any(|arg| arg == "--drift") {
@@ -127,7 +134,7 @@ impl Run<'_> {
             player.end().await;
         }
         let last = place::end(&self.source).await;
-        if self.script.way != Way::Copy {
+        if self.script.way.follows() {
             let there = timed("copying", until(&mut job, &["in sync:"], HANGS)).await;
             if there == Seen::Nothing {
                 return hang(job, "never in sync").await;
@@ -138,30 +145,56 @@ impl Run<'_> {
             timed("completing", complete(&job, &self.dir)).await;
         }
         player.end().await;
-        let mut said = match timed("ending", ended(job)).await {
+        let said = match self.see_through(job).await {
             Ok(said) => said,
             Err(verdict) => return verdict,
         };
-        while said.0 != 0 {
-            if let Err(verdict) = self.advised(&said).await {
-                return verdict;
-            }
-            let job = self.command(self.script.way != Way::Copy).spawn();
-            said = match timed("again", ended(job)).await {
-                Ok(said) => said,
-                Err(verdict) => return verdict,
-            };
-        }
         // A plain copy shows one moment, and says which.
-        let shown = said.1.split_once("source as of ");
+        let shown = said.split_once("source as of ");
         let shown = shown.and_then(|(_, rest)| place::read(rest));
         if self.script.way == Way::Copy
             && shown < last
-            && (self.stops.is_empty() || said.1.contains("NOT verified"))
+            && (self.stops.is_empty() || said.contains("NOT verified"))
         {
             return Verdict::Unsure;
         }
-        timed("judging", self.compared(&said.1)).await
+        timed("judging", self.compared(&said)).await
+    }
+
+    async fn restored(&mut self, player: &mut Player) -> Verdict {
+        for when in [When::Copying, When::Following] {
+            timed("live", player.all(&self.script.steps, when)).await;
+        }
+        player.end().await;
+        let archive = format!("file://{}", self.dir.join("archive").display());
+        let state = self.dir.join("backup").display().to_string();
+        let backup = Sterna::new(&self.dir, &["clone", &self.url, &archive]).args(&[
+            "--state-dir",
+            &state,
+            "--partition-size",
+            "16KiB",
+        ]);
+        let made = timed("copying", backup.named("backup").run()).await;
+        if made.code != 0 {
+            return Verdict::Wrong("backup".to_owned(), made.stderr);
+        }
+        self.url = archive;
+        let job = self.command(false).spawn();
+        match self.see_through(job).await {
+            Ok(said) => timed("judging", self.compared(&said)).await,
+            Err(verdict) => verdict,
+        }
+    }
+
+    /// What it says when it has ended well, after whatever it advised on the way.
+    async fn see_through(&mut self, job: Running) -> Result<String, Verdict> {
+        let mut said = timed("ending", ended(job)).await?;
+        while said.0 != 0 {
+            self.advised(&said).await?;
+            let job = self.command(self.script.way.follows()).spawn();
+            said = timed("again", ended(job)).await?;
+        }
+        Ok(said.1)
     }
 
     async fn compared(&mut self, said: &str) -> Verdict {

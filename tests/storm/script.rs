@@ -34,16 +34,24 @@ pub enum Way {
     Follow,
     /// The same with `--drift apply`.
     Apply,
+    /// When all has happened: `clone` into an archive, and from there.
+    Restore,
 }
 
 impl Way {
+    /// Those that go round with the seed.
     pub const ALL: [Way; 3] = [Way::Copy, Way::Follow, Way::Apply];
+
+    pub fn follows(self) -> bool {
+        matches!(self, Way::Follow | Way::Apply)
+    }
 
     pub fn name(self) -> &'static str {
         match self {
             Way::Copy => "copy",
             Way::Follow => "follow",
             Way::Apply => "apply",
+            Way::Restore => "restore",
         }
     }
 }

@@ -7,6 +7,7 @@ mod mysql9;
 mod postgres;
 mod sqlite;
 
+use crate::archived::archive;
 use crate::harness::lab::{Database, Kind, Lab};
 use crate::harness::literal;
 use crate::harness::oracle::values::{self, View};
@@ -83,7 +84,7 @@ async fn fill(database: &Database, columns: &[&Column]) {
     database.exec(&statements).await;
 }
 
-/// Copies the wide table of `from`'s types to `to` and back.
+/// Copies the wide table of `from`'s types to `to`, also through an archive, and back.
 async fn round_trip(from: Kind, to: Kind, before: &[&str], columns: &[&[Column]]) {
     let Some(lab) = Lab::new(&[from, to]).await else {
         return;
@@ -98,6 +99,10 @@ async fn round_trip(from: Kind, to: Kind, before: &[&str], columns: &[&[Column]]
     lab.copy(&source, &target, &[]).await;
     ask::assert_equal(&lab, &source, &target, &[]).await;
     values::assert_same(&source, &target, &[]).await;
+    let (kept, restored) = (archive(&lab, from), lab.database(to, "restored").await);
+    lab.clone(&source, &kept, &[]).ok().await;
+    lab.copy(&kept, &restored, &[]).await;
+    values::assert_same(&source, &restored, &[]).await;
     let back = lab.database(from, "back").await;
     lab.copy(&target, &back, &[]).await;
     let view = if from.same_engine(to) {

@@ -63,6 +63,9 @@ pub async fn run(spec: &JobSpec, secrets: &Secrets) -> Vec<Check> {
             }
         )
     );
+    if let (Ok(source), Ok(_)) = (&source, &at_source) {
+        checks.extend(source.broken_rows(tables.clone()).await);
+    }
     checks.extend(others);
     if let (Ok(target), Ok(from), Ok(to)) = (&target, &at_source, &at_target) {
         let facts = (&from.facts, &to.facts);
@@ -126,16 +129,10 @@ async fn inspect(end: &Opened, role: Role, spec: &JobSpec) -> Result<Inspection>
 fn chosen(spec: &JobSpec, at_source: &Inspection, target: Option<&Inspection>) -> Vec<TableSchema> {
     let from = at_source.facts.engine;
     let to = target.map_or(from, |target| target.facts.engine);
-    let tables = naming::candidates(at_source.tables.clone(), from, to);
-    let names: Vec<String> = tables.iter().map(TableSchema::full_name).collect();
-    let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    let (chosen, _) = spec.select(&names);
-    let is_chosen = |table: &TableSchema| chosen.contains(&table.full_name().as_str());
+    let mut tables = naming::candidates(at_source.tables.clone(), from, to);
+    let chosen = spec.choose(from, &tables);
+    tables.retain(|table| chosen.contains(&table.full_name()));
     tables
-        .iter()
-        .filter(|table| is_chosen(table))
-        .cloned()
-        .collect()
 }
 
 fn request(

@@ -1,6 +1,7 @@
 //! What `sterna plan` asks of both ends, in its own process: the same look as the inspect task takes,
 //! without a job, a lease or a coordinator. Changes nothing.
 
+use common::check::{Check, Grade};
 use common::code::Failure;
 use common::job::JobSpec;
 use common::plan::Plan;
@@ -19,6 +20,8 @@ pub struct Preview {
     pub target_notes: Vec<String>,
     /// What else would stop the job: tables that are at the target already, checks that fail.
     pub problems: Vec<Failure>,
+    /// The checks that warn.
+    pub warnings: Vec<Check>,
 }
 
 /// Looks at both ends. `slots` is how many partitions the job's workers will copy at a time.
@@ -26,14 +29,17 @@ pub async fn preview(spec: &JobSpec, secrets: &Secrets, slots: u32) -> Result<Pr
     let source = connector::open(&spec.source, secrets)?;
     let target = connector::open(&spec.target, secrets)?;
     let mut seen = inspect::look(&*source, &*target, spec).await?;
-    let checks = Box::pin(seen.checks(&*source, &*target, spec)).await;
+    let mut checks = Box::pin(seen.checks(&*source, &*target, spec)).await;
+    checks.extend(seen.broken_rows(&*source).await);
     let failed = checks::in_the_way(&checks).map(|error| error.failure);
     let problems = seen.in_the_way.take().into_iter().chain(failed).collect();
+    checks.retain(|check| check.grade == Grade::Warning);
     let target_notes = seen.target_notes.clone();
     Ok(Preview {
         catalog: seen.catalog(&*source, spec, slots).await?,
         target_notes,
         problems,
+        warnings: checks,
     })
 }
 

@@ -230,6 +230,11 @@ pub trait Dialect: Sync {
         Renamed::Whole
     }
 
+    /// For each table the place of the one that it is a partition of, where partitions are tables.
+    fn parents(&self, tables: &[&TableSchema]) -> Vec<Option<usize>> {
+        vec![None; tables.len()]
+    }
+
     /// Cells of such a column travel between two servers as the types send them.
     fn is_binary(&self, column: &Column) -> bool {
         let _ = column;

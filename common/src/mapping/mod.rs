@@ -17,6 +17,8 @@ mod verdict;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
+
 pub use self::cast::{Origin, cast_of, origin};
 pub use self::verdict::accept_anew;
 use crate::code::{Code, Failure};
@@ -35,6 +37,8 @@ pub struct Mapped {
     pub tables: Vec<(TableSchema, Vec<ColumnVerdict>)>,
     /// What is left out without changing a value.
     pub notes: Vec<String>,
+    /// Full names of the target's tables that are there already, with types of their own.
+    pub taken: BTreeSet<String>,
 }
 
 /// The target's schema of each source table (as the job's rules shaped it, see [`as_read`]). One
@@ -93,12 +97,16 @@ pub fn map_onto(
     };
     let default = naming::default_schema(&spec.target);
     names::refuse(&tables, &ends, default.as_deref(), &mut mapping);
-    let mut verdicts = Vec::new();
+    let (mut verdicts, mut taken) = (Vec::new(), BTreeSet::new());
     let mut wanted = accept::Accepted::new(spec);
     for (from, to) in sources.iter().zip(&mut tables) {
-        // Between two databases of one engine only what a rule has changed is made to fit.
-        let fits = ends.from == ends.to && origin(spec, from).rule.is_none();
+        // Between two databases of one engine only what a rule has changed is made to fit, or what an application
+        // has made otherwise for another flavour of it.
+        let fits = ends.from == ends.to
+            && origin(spec, from).rule.is_none()
+            && !(other_flavour(source, target) && onto::differs(to, there, target));
         let onto = !fits && onto::take(to, there, target, &mut mapping);
+        taken.extend(onto.then(|| to.full_name()));
         let ends = Ends { onto, ..ends };
         let columns = verdict::of_table(&ends, spec, from, to, &mut wanted, &mut mapping);
         take_nulls(to, &columns, &ends, &mut mapping);
@@ -113,7 +121,11 @@ pub fn map_onto(
         // A way back, and forth again, has those of the first copy.
         mapping.spec.extend(wanted.unused());
     }
-    finish(mapping, tables.into_iter().zip(verdicts).collect())
+    Ok(Mapped {
+        notes: finish(mapping)?,
+        tables: tables.into_iter().zip(verdicts).collect(),
+        taken,
+    })
 }
 
 /// The table as rows are read when its form is canonical: to another engine a generated column is
@@ -240,11 +252,8 @@ fn take_nulls(
     }
 }
 
-/// The tables, or everything that is in their way.
-fn finish(
-    mapping: Mapping,
-    tables: Vec<(TableSchema, Vec<ColumnVerdict>)>,
-) -> Result<Mapped, Failure> {
+/// The notes, or everything that is in the tables' way.
+fn finish(mapping: Mapping) -> Result<Vec<String>, Failure> {
     let found = [
         (Code::UnsupportedType, mapping.types),
         (Code::UnsupportedTable, mapping.tables),
@@ -253,8 +262,7 @@ fn finish(
         (Code::RuleInvalid, mapping.spec),
     ];
     let Some(first) = found.iter().find(|(_, problems)| !problems.is_empty()) else {
-        let notes = mapping.notes;
-        return Ok(Mapped { tables, notes });
+        return Ok(mapping.notes);
     };
     let code = first.0;
     let problems: Vec<String> = found.into_iter().flat_map(|(_, found)| found).collect();

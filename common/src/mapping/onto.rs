@@ -1,8 +1,8 @@
 //! Onto tables that the application made itself: their own types are the plan, and values are guarded
 //! against them. So are their keys and indexes, under whatever names.
 
-use crate::engine::{Mapping, Names};
-use crate::schema::{Column, EndpointFacts, TableSchema, There};
+use crate::engine::{Mapping, Names, spelling};
+use crate::schema::{Column, EndpointFacts, Engine, TableSchema, There};
 use crate::transform::uuid::Spelling;
 
 /// The table of `there` that rows of `table` go to.
@@ -31,6 +31,31 @@ fn spell(table: &mut TableSchema, found: &TableSchema, names: &Names) {
     }
 }
 
+/// Whether two columns of one engine are of one type, however each server spells it: `int(11)` and `int`.
+pub fn is_alike(one: &Column, other: &Column, engine: Engine) -> bool {
+    let told = |column: &Column| {
+        let word = column
+            .native_type
+            .chars()
+            .take_while(char::is_ascii_alphabetic);
+        let word = word.collect::<String>().to_ascii_lowercase();
+        (word, spelling::canonical(engine, &column.native_type))
+    };
+    told(one) == told(other) && (one.charset.is_none() || one.charset == other.charset)
+}
+
+/// Whether the table that is there has other types than the planned one of its engine.
+pub fn differs(table: &TableSchema, there: &There, target: &EndpointFacts) -> bool {
+    let Some(found) = find(table, there, target) else {
+        return false;
+    };
+    table.columns.iter().any(|column| {
+        found.column(&column.name).is_some_and(|own| {
+            !is_alike(column, own, target.engine) || column.nullable != own.nullable
+        })
+    })
+}
+
 /// Makes a planned table what is there already. Returns whether there is one.
 pub fn take(
     table: &mut TableSchema,
@@ -52,11 +77,14 @@ pub fn take(
     for column in &mut table.columns {
         let same = |own: &&Column| names.alike(&own.name, &column.name);
         match found.columns.iter().find(same) {
-            Some(own) if own.generated.is_none() => {
+            Some(own) if own.generated.is_some() == column.generated.is_some() => {
                 if column.nullable && !own.nullable && !found.primary_key.contains(&own.name) {
                     strict.push(own.name.clone());
                 }
                 column.clone_from(own);
+            }
+            Some(own) if own.generated.is_none() => {
+                problems.push(format!("{} isn't generated there", own.name));
             }
             Some(own) => problems.push(format!("{} is generated there", own.name)),
             None => problems.push(format!("it has no column {}", column.name)),

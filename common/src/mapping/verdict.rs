@@ -3,6 +3,7 @@
 
 use super::accept::Accepted;
 use super::cast::{Origin, cast_of, origin};
+use super::onto;
 use super::range::{Step, is_coarser, step};
 use crate::engine::spelling;
 use crate::engine::{Ends, Mapping, keys};
@@ -29,7 +30,10 @@ pub fn of_table(
         .map(|(source, target)| {
             let names = names(&origin, &source.name, from, default.as_deref());
             let shown = &names[0];
-            let is_cast = ends.onto || cast_of(spec, &origin, source).is_some();
+            let is_alike = ends.from == ends.to
+                && source.canonical == target.canonical
+                && onto::is_alike(source, target, ends.to);
+            let is_cast = (ends.onto && !is_alike) || cast_of(spec, &origin, source).is_some();
             let mut judged = judge(ends, from, source, to, target, is_cast);
             if judged.impossible {
                 mapping.types.push(format!(
@@ -226,12 +230,12 @@ fn judge(
     judged
 }
 
-/// How values become those of the other type. Within one engine rows travel as they are; to another one they are
-/// looked at on the way.
+/// How values become those of the other type. Within one engine rows travel as they are; to another one, and onto
+/// an application's own types, they are looked at on the way.
 fn way(ends: &Ends<'_>, source: &Column, target: &Column) -> Step {
     let held = ends.from.dialect().held(&source.canonical);
     match Spelling::new(source, target) {
-        _ if ends.from == ends.to => step(&held, &target.canonical),
+        _ if ends.from == ends.to && !ends.onto => step(&held, &target.canonical),
         Some(spelling) => Step::Kept(spelling.losses()),
         None if is_coarser(&held, &target.canonical) => Step::Kept(vec![Loss::NumberRange]),
         None => step(&held, &target.canonical),

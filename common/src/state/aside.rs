@@ -1,7 +1,7 @@
 //! Tables of a job that aren't followed: which are to be copied again, which are gone or have left the job, and what a
 //! job that can't end without them says.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::change::Aside;
 use crate::code::{Code, Failure};
@@ -9,6 +9,7 @@ use crate::id::TableNo;
 use crate::job::{DriftMode, JobSpec, TargetMode, only};
 use crate::naming::as_typed;
 use crate::plan::TablePlan;
+use crate::schema::TableSchema;
 use crate::state::{Job, Phase};
 
 impl Job {
@@ -96,14 +97,10 @@ impl Job {
 
     /// Lets go of the tables that were excluded since they were copied: to the job they are gone.
     pub(super) fn leave_excluded(&mut self) {
-        let tables = self.plan.iter().flat_map(|plan| &plan.tables);
-        for (no, table) in (0u32..).map(TableNo).zip(tables) {
-            let name = table.source.full_name();
-            if self.spec.excludes(&name) {
-                let why = "it was excluded".to_owned();
-                self.apart.aside.insert(no, Aside { why, gone: true });
-                self.to_reload.remove(&only(&name));
-            }
+        for (no, name) in self.excluded() {
+            let why = "it was excluded".to_owned();
+            self.apart.aside.insert(no, Aside { why, gone: true });
+            self.to_reload.remove(&only(&name));
         }
         self.apart
             .newcomers
@@ -112,13 +109,19 @@ impl Job {
             .retain(|name, _| !self.spec.excludes(name));
     }
 
-    /// Whether a table that was copied was excluded since.
-    pub fn has_left(&self, no: TableNo) -> bool {
-        let table = self
-            .plan
-            .as_ref()
-            .and_then(|plan| plan.tables.get(no.0 as usize));
-        table.is_some_and(|table| self.spec.excludes(&table.source.full_name()))
+    /// Tables that were copied and excluded since, themselves or with the one that they are partitions of.
+    pub fn excluded(&self) -> BTreeMap<TableNo, String> {
+        let Some(plan) = self.plan.as_ref().filter(|_| !self.spec.exclude.is_empty()) else {
+            return BTreeMap::new();
+        };
+        let tables = || plan.tables.iter().map(|table| &table.source);
+        let mut rest = self.narrowed(&[]);
+        rest.reload = None;
+        let kept = rest.choose(plan.source.engine, tables());
+        let named = (0u32..)
+            .map(TableNo)
+            .zip(tables().map(TableSchema::full_name));
+        named.filter(|(_, name)| !kept.contains(name)).collect()
     }
 
     /// A failure that names a value the log holds for ever, or a table that became another one while it

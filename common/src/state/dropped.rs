@@ -16,10 +16,11 @@ impl Job {
         if self.spec.dropped == Dropped::Keep || !self.authority.is_source() || is_over {
             return BTreeSet::new();
         }
+        let excluded = self.excluded();
         let gone = self.apart.aside.iter().filter(|(_, aside)| aside.gone);
         gone.map(|(no, _)| *no)
             .filter(|no| {
-                !self.is_replaced(*no) && !self.dropped.contains(no) && !self.has_left(*no)
+                !self.is_replaced(*no) && !self.dropped.contains(no) && !excluded.contains_key(no)
             })
             .collect()
     }

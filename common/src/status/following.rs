@@ -159,7 +159,7 @@ pub(super) fn apart(job: &Job) -> Vec<String> {
     if !job.spec.makes_tables() && tasks.any(|kind| matches!(kind, TaskKind::Join(_))) {
         notes.push("tables that were copied again are of the job's making now: what only the target's own had of columns and indexes is gone".to_owned());
     }
-    let goes = job.to_drop();
+    let (goes, excluded) = (job.to_drop(), job.excluded());
     for (no, aside) in &job.apart.aside {
         let Some(table) = plan.tables.get(no.0 as usize) else {
             continue;
@@ -169,7 +169,7 @@ pub(super) fn apart(job: &Job) -> Vec<String> {
         }
         let table = table.source.full_name();
         let state = match (aside.gone, failed(&table)) {
-            (true, _) if job.has_left(*no) => {
+            (true, _) if excluded.contains_key(no) => {
                 let keys = referring(plan, &plan.table(*no).target);
                 format!("is followed no more: the target's stays as it was, and isn't proven{keys}")
             }

@@ -20,6 +20,8 @@ pub struct Outcome {
     /// be refused.
     pub plan: Option<Plan>,
     pub problems: Vec<Failure>,
+    /// The checks that warn.
+    pub warnings: Vec<Check>,
     /// Of the source, left behind: a line each.
     pub not_carried: Vec<String>,
     /// Acceptances of the job that no column needs: a name may be wrong.
@@ -37,6 +39,7 @@ impl Outcome {
             catalog,
             target_notes,
             mut problems,
+            warnings,
         } = seen;
         let mut left = catalog.notes.clone();
         left.retain(|note| !target_notes.contains(note));
@@ -65,6 +68,7 @@ impl Outcome {
             idle: idle(planned.as_ref(), spec),
             plan: planned,
             problems,
+            warnings,
             not_carried: left,
             ddl: Vec::new(),
         }

@@ -27,6 +27,7 @@ pub fn json(outcome: &Outcome, spec: &JobSpec) -> Value {
         "unplanned": outcome.unplanned,
         "not_carried": outcome.not_carried,
         "notes": outcome.notes(),
+        "warnings": outcome.warnings,
         "way_back": outcome.way_back,
         "ddl": outcome.ddl,
         "estimate": plan.map(|plan| estimate(&Estimate::of(plan))),

@@ -1,6 +1,7 @@
 //! A plan for people: as wide as the terminal, what needs attention in full, the rest in numbers.
 
 use common::change::FollowMode;
+use common::check::Check;
 use common::cut::Cut;
 use common::fidelity::{ColumnVerdict, Loss, Verdict};
 use common::job::{Endpoint, JobSpec};
@@ -45,6 +46,13 @@ pub fn text(outcome: &Outcome, spec: &JobSpec, all_columns: bool) -> String {
     if !notes.is_empty() {
         page.heading("NOTES");
         page.list(notes.iter().map(String::as_str));
+    }
+    if !outcome.warnings.is_empty() {
+        page.heading("WARNINGS: `sterna check` says what they mean, and what to do");
+        let line =
+            |check: &Check| format!("{} ({}): {}", check.name, check.end.word(), check.found);
+        let lines: Vec<String> = outcome.warnings.iter().map(line).collect();
+        page.list(lines.iter().map(String::as_str));
     }
     if let Some(check) = &outcome.way_back {
         page.heading("AFTER A CUTOVER: the way back to the source");

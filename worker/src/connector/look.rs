@@ -88,6 +88,13 @@ pub trait Connector: Send + Sync {
         Vec::new()
     }
 
+    /// Whether rows of a source break the constraints of their `tables`; reads them, for some seconds. None = the
+    /// engine's other checks tell, or nobody answers.
+    async fn broken_rows(&self, tables: Vec<TableSchema>) -> Option<Check> {
+        let _ = tables;
+        None
+    }
+
     /// By what this database is recognized.
     async fn signs(&self) -> Result<Signs>;
 

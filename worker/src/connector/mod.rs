@@ -10,6 +10,7 @@
 
 mod answers;
 pub mod archive;
+mod broken;
 pub mod changes;
 mod days;
 mod end;

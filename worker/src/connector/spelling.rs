@@ -40,8 +40,6 @@ pub struct Style {
 pub struct Archived {
     /// Of a column's cells; the objects are those of its database.
     pub spelling: fn(&Column, &[SchemaObject]) -> Box<dyn Spelling>,
-    /// The places among all tables of those that hold the rows of a partitioned one.
-    pub leaves: fn(&TableSchema, &[TableSchema]) -> Vec<usize>,
     /// Where columns take values of any kind.
     pub dynamic: Option<Dynamic>,
     /// Where a position lies in its source's log, by what the server calls it.

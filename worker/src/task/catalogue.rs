@@ -86,7 +86,7 @@ pub async fn changed(ctx: &TaskContext) -> Result<Vec<SchemaDifference>> {
     let mut seen = source.inspect(Role::Source, spec).await?;
     let (from, to) = (plan.source.engine, plan.target.engine);
     let tables = naming::candidates(std::mem::take(&mut seen.tables), from, to);
-    let mut tables = inspect::chosen_of(spec, tables);
+    let mut tables = inspect::chosen_of(spec, from, tables);
     inspect::cut_dangling_keys(&mut tables, &[]);
     let present: Vec<&TableSchema> = tables.iter().collect();
     let spec = &plan::as_planned(spec, &plan.tables, &present);

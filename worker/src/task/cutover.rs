@@ -248,10 +248,8 @@ async fn left_behind(ctx: &TaskContext, step: &Move, old: &End) -> Vec<Check> {
         .map(TableSchema::full_name)
         .collect();
     let is_known = |name: &str| known.contains(name);
-    let names: Vec<String> = seen.tables.iter().map(TableSchema::full_name).collect();
-    let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    let (chosen, _) = spec.select(&names);
-    let new: Vec<&str> = { chosen.into_iter() }
+    let chosen = spec.choose(seen.facts.engine, &seen.tables);
+    let new: Vec<&str> = { chosen.iter().map(String::as_str) }
         .filter(|name| !is_known(name) && !naming::is_helper(name, is_known))
         .collect();
     if new.is_empty() {

@@ -1,6 +1,7 @@
 //! Looks at both ends and changes nothing: the catalog of the chosen tables with their cuts, the
 //! source's mark, and what stands in the job's way. Serves the task and [`crate::preview`].
 
+mod choice;
 mod cut;
 mod there;
 
@@ -19,6 +20,7 @@ use common::schema::{
 };
 use common::task::TaskResult;
 
+pub(crate) use self::choice::{chosen_of, cut_dangling_keys};
 use self::cut::{sample, with};
 use self::there::{called_there, refuse_absent};
 use crate::checks;
@@ -105,20 +107,22 @@ pub async fn look(source: &dyn Connector, target: &dyn Connector, spec: &JobSpec
     let mut notes = std::mem::take(&mut at_source.notes);
     let (from, to) = (at_source.facts.engine, at_target.facts.engine);
     let tables = naming::candidates(std::mem::take(&mut at_source.tables), from, to);
-    notes.extend(idle_excludes(spec, &tables));
-    let others = others(spec, &tables);
+    notes.extend(choice::idle_excludes(spec, &tables));
+    let others = choice::others(spec, from, &tables);
     let other_flavour = mapping::other_flavour(&at_source.facts, &at_target.facts);
     let carried = if from == to && !other_flavour {
         at_source.objects.len()
     } else {
         0
     };
-    let mut tables = choose(spec, tables, carried)?;
+    choice::refuse_parts(spec, (from, to), &tables, &at_target.tables)?;
+    let mut tables = choice::choose(spec, from, tables, carried)?;
     checks::kin::refuse(source, target, spec, &tables).await?;
     notes.extend(cut_dangling_keys(&mut tables, &others));
     let spec = &called_there(spec, &tables, &at_target.tables, (from, to), &mut notes);
     let places = at_target.tables.iter().map(TableSchema::place).collect();
     let there = match (spec.purpose.is_migration(), only_reads(spec)) {
+        (true, _) if from == to && !other_flavour && !was_changed(spec) => None,
         (true, _) => own_tables(target, spec, &tables, (from, to), at_target.tables).await?,
         (false, true) => Some((at_target.tables, at_target.objects)),
         (false, false) => {
@@ -169,7 +173,12 @@ async fn in_the_way(
     })
 }
 
-/// The tables at the target that rows of another engine go to: their own types count.
+/// Whether the rules of a job had changed its tables before it was led back.
+fn was_changed(spec: &JobSpec) -> bool {
+    spec.reverse.is_some() && !spec.rules.is_empty()
+}
+
+/// The tables at the target that rows of unlike ones go to: their own types count.
 async fn own_tables(
     target: &dyn Connector,
     spec: &JobSpec,
@@ -179,9 +188,7 @@ async fn own_tables(
 ) -> Result<Option<(Vec<TableSchema>, Vec<SchemaObject>)>> {
     let modes = [TargetMode::Append, TargetMode::Truncate];
     let filled = modes.contains(&spec.target_mode) || spec.has_rows();
-    // Of one engine they are alike, but for what the rules of a job had changed before it was led back.
-    let alike = from == to && (spec.reverse.is_none() || spec.rules.is_empty());
-    if !filled || alike || spec.reload.is_some() {
+    if !filled || spec.reload.is_some() {
         return Ok(None);
     }
     let names: BTreeSet<String> = { tables.iter() }
@@ -246,6 +253,11 @@ impl Seen {
         checks::before_job((source, from), (target, to), spec, tables, objects).await
     }
 
+    /// See [`Connector::broken_rows`].
+    pub async fn broken_rows(&self, source: &dyn Connector) -> Option<Check> {
+        source.broken_rows(self.tables.clone()).await
+    }
+
     /// What the plan is made from: the chosen tables with their cuts.
     pub async fn catalog(
         self,
@@ -296,93 +308,6 @@ impl Seen {
     }
 }
 
-fn idle_excludes(spec: &JobSpec, tables: &[TableSchema]) -> Vec<String> {
-    let names: Vec<String> = tables.iter().map(TableSchema::full_name).collect();
-    let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    let idle = spec.idle_excludes(&names).into_iter();
-    idle.map(|glob| format!("nothing is left out by {glob:?}: no table of the source matches it"))
-        .collect()
-}
-
-/// The job's choice among the source's tables. A database may hold nothing but views and the like, of
-/// which so many are `carried`.
-fn choose(spec: &JobSpec, tables: Vec<TableSchema>, carried: usize) -> Result<Vec<TableSchema>> {
-    let all: Vec<String> = tables.iter().map(TableSchema::full_name).collect();
-    let names: Vec<&str> = all.iter().map(String::as_str).collect();
-    let (chosen, unmatched) = spec.select(&names);
-    // A table of several that are copied again may be gone by now.
-    if !unmatched.is_empty() && (spec.reload.is_none() || chosen.is_empty()) {
-        let there = if all.is_empty() {
-            "no tables".to_owned()
-        } else {
-            listed(&all)
-        };
-        let unmatched = unmatched.join(", ");
-        let what = format!("no table of the source matches {unmatched}: it has {there}");
-        return Err(Error::permanent(Code::NoTableMatches, what));
-    }
-    if tables.is_empty() && (carried == 0 || !spec.purpose.is_migration()) {
-        let what = "it holds no tables, nor anything else that can be carried to this target";
-        return Err(Error::permanent(Code::NothingToCopy, what));
-    }
-    if tables.is_empty() && spec.follow == FollowMode::Live {
-        let what = "it holds no tables whose changes could be followed: copy it without --follow";
-        return Err(Error::permanent(Code::NothingToCopy, what));
-    }
-    if chosen.is_empty() && !tables.is_empty() {
-        let what = format!("all {} tables of the source are excluded", tables.len());
-        return Err(Error::permanent(Code::NoTableMatches, what));
-    }
-    Ok(chosen_of(spec, tables))
-}
-
-/// The same where patterns may match nothing any more: the source may have dropped what they chose.
-pub(crate) fn chosen_of(spec: &JobSpec, tables: Vec<TableSchema>) -> Vec<TableSchema> {
-    let names: Vec<String> = tables.iter().map(TableSchema::full_name).collect();
-    let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    let chosen: BTreeSet<&str> = spec.select(&names).0.into_iter().collect();
-    let is_chosen = |table: &TableSchema| chosen.contains(table.full_name().as_str());
-    tables.into_iter().filter(is_chosen).collect()
-}
-
-/// The names of the tables among which one that is copied again stands.
-fn others(spec: &JobSpec, tables: &[TableSchema]) -> Vec<String> {
-    let Some(reload) = &spec.reload else {
-        return Vec::new();
-    };
-    let whole = JobSpec {
-        include: reload.within.clone(),
-        reload: None,
-        ..spec.clone()
-    };
-    let chosen = tables
-        .iter()
-        .filter(|table| !whole.select(&[&table.full_name()]).0.is_empty());
-    chosen.map(|table| table.name.clone()).collect()
-}
-
-/// Removes the foreign keys that point out of the job, and says which. Names are compared without
-/// case, because some engines do and a key kept by mistake is refused by name later.
-pub(crate) fn cut_dangling_keys(tables: &mut [TableSchema], others: &[String]) -> Vec<String> {
-    let names = tables.iter().map(|table| &table.name).chain(others);
-    let names: BTreeSet<String> = names.map(|name| name.to_lowercase()).collect();
-    let mut notes = Vec::new();
-    for table in tables {
-        let name = table.name.clone();
-        table.foreign_keys.retain(|key| {
-            let kept = names.contains(&key.references_table.to_lowercase());
-            if !kept {
-                notes.push(format!(
-                    "the foreign key {} of {name} references {}, which is not copied: it is left out",
-                    key.name, key.references_table
-                ));
-            }
-            kept
-        });
-    }
-    notes
-}
-
 /// A table that is there is in the way even if it is empty: its columns may be others.
 fn refuse_occupied(names: &[String], occupied: &[Occupied]) -> Option<Failure> {
     let there: Vec<(&String, Occupied)> = names
@@ -412,62 +337,7 @@ fn refuse_occupied(names: &[String], occupied: &[Occupied]) -> Option<Failure> {
 
 #[cfg(test)]
 mod tests {
-    use common::job::Endpoint;
-    use common::schema::ForeignKey;
-
     use super::*;
-
-    fn table(name: &str, references: &[&str]) -> TableSchema {
-        let key = |to: &&str| ForeignKey {
-            deferred: false,
-            references_schema: None,
-            native: None,
-            name: format!("{name}_{to}"),
-            columns: vec!["a".to_owned()],
-            references_table: (*to).to_owned(),
-            references_columns: vec!["a".to_owned()],
-            on_delete: "NO ACTION".to_owned(),
-            on_update: "NO ACTION".to_owned(),
-        };
-        TableSchema {
-            name: name.to_owned(),
-            foreign_keys: references.iter().map(key).collect(),
-            ..TableSchema::default()
-        }
-    }
-
-    fn spec(include: &[&str]) -> JobSpec {
-        let mut spec = JobSpec::new("j", Endpoint::new("sqlite:a"), Endpoint::new("sqlite:b"));
-        spec.include = include.iter().map(|glob| (*glob).to_owned()).collect();
-        spec
-    }
-
-    #[test]
-    fn patterns_that_match_nothing_are_named() {
-        let tables = || vec![table("orders", &[]), table("users", &[])];
-        let chosen = choose(&spec(&["ord*"]), tables(), 0).expect("one matches");
-        assert_eq!(chosen.len(), 1);
-        let error = choose(&spec(&["ord*", "nope*"]), tables(), 0).expect_err("one does not");
-        assert_eq!(error.failure.code, Code::NoTableMatches);
-        assert!(error.failure.what.contains("nope*"), "{error}");
-        let error = choose(&spec(&[]), Vec::new(), 0).expect_err("nothing there");
-        assert_eq!(error.failure.code, Code::NothingToCopy);
-        let views = choose(&spec(&[]), Vec::new(), 2).expect("they are carried");
-        assert!(views.is_empty());
-    }
-
-    #[test]
-    fn a_foreign_key_that_points_out_of_the_job_is_left_out_and_said() {
-        let mut tables = vec![
-            table("orders", &["Users", "regions"]),
-            table("users", &["users"]),
-        ];
-        let notes = cut_dangling_keys(&mut tables, &[]);
-        assert_eq!(notes.len(), 1);
-        assert!(notes[0].contains("regions"), "{notes:?}");
-        assert_eq!(tables[0].foreign_keys.len(), 1);
-        assert_eq!(tables[1].foreign_keys.len(), 1);
-    }
 
     #[test]
     fn tables_that_are_there_are_named_up_to_ten() {

@@ -1,5 +1,6 @@
 //! PostgreSQL.
 
+mod family;
 mod schemas;
 mod tables;
 mod types;
@@ -316,6 +317,10 @@ impl Dialect for Postgres {
         moves: &BTreeMap<String, String>,
     ) -> Renamed {
         schemas::of_default(object, moves)
+    }
+
+    fn parents(&self, tables: &[&TableSchema]) -> Vec<Option<usize>> {
+        family::parents(tables)
     }
 
     fn is_binary(&self, column: &Column) -> bool {

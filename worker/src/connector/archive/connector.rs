@@ -10,6 +10,7 @@ use common::check::{Check, End};
 use common::code::Code;
 use common::engine::archive::{self, Until};
 use common::epoch::TxnId;
+use common::family::Family;
 use common::fault::Fault;
 use common::id::JobUid;
 use common::job::{Endpoint, JobSpec};
@@ -207,21 +208,14 @@ impl Archive {
         let table = schema.table(&request.table)?;
         let parted =
             request.form == CellForm::Canonical && table.schema.member == Some(Member::Root);
-        let all: Vec<TableSchema> = if parted {
-            schema
-                .tables
-                .iter()
-                .map(|table| table.schema.clone())
-                .collect()
-        } else {
-            Vec::new()
-        };
         let mut tables: Vec<&Table> = vec![table];
-        tables.extend(
-            (archived(schema.engine).leaves)(&table.schema, &all)
-                .into_iter()
-                .map(|at| &schema.tables[at]),
-        );
+        if parted {
+            let all = || schema.tables.iter().map(|table| &table.schema);
+            let root = all().position(|other| other.place() == table.schema.place());
+            let family = Family::new(schema.engine, all());
+            let leaves = root.into_iter().flat_map(|root| family.partitions(root));
+            tables.extend(leaves.map(|at| &schema.tables[at]));
+        }
         let mut files = Vec::new();
         for table in tables {
             let layout = Layout::new(&table.schema, table.form, schema.engine, &schema.objects)?;

@@ -101,7 +101,6 @@ pub(super) const KIND: Kind = Kind {
     beside: apply::beside,
     archived: Archived {
         spelling: spelling::spelling,
-        leaves: |_, _| Vec::new(),
         dynamic: None,
         order: binlog::position::order_of,
         moments: |version| version.contains("MariaDB").then_some(MOMENTS),
@@ -145,6 +144,10 @@ impl Connector for Mysql {
 
     async fn check(&self, request: CheckRequest) -> Vec<Check> {
         check::run(&self.host, &request).await
+    }
+
+    async fn broken_rows(&self, tables: Vec<TableSchema>) -> Option<Check> {
+        check::rows::broken(&self.host, tables).await
     }
 
     async fn fold(&self, request: ReadRequest) -> Result<Option<Digest>> {

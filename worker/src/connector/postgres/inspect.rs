@@ -1,7 +1,5 @@
 //! Looks at a server in either role: whether it can play it, and what it holds. Changes nothing.
 
-use std::collections::BTreeSet;
-
 use common::code::Code;
 use common::job::JobSpec;
 use common::naming;
@@ -142,14 +140,9 @@ fn refuse_moves(spec: &JobSpec, host: &Host) -> Result<()> {
 
 /// The tables that the job doesn't choose.
 fn left_out(spec: &JobSpec, found: &[Catalogued]) -> Vec<u32> {
-    let names: Vec<String> = found.iter().map(|found| found.table.full_name()).collect();
-    let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    let (chosen, _) = spec.select(&names);
-    let chosen: BTreeSet<&str> = chosen.into_iter().collect();
-    let both = found.iter().zip(&names);
-    both.filter(|(_, name)| !chosen.contains(*name))
-        .map(|(found, _)| found.oid)
-        .collect()
+    let chosen = spec.choose(Engine::Postgres, found.iter().map(|found| &found.table));
+    let left = { found.iter() }.filter(|found| !chosen.contains(&found.table.full_name()));
+    left.map(|found| found.oid).collect()
 }
 
 async fn target(session: &mut Session, host: &Host) -> Result<Inspection> {

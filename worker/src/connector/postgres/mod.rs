@@ -30,7 +30,6 @@ mod ddl;
 mod define;
 mod error;
 mod evidence;
-mod family;
 mod fence;
 mod fold;
 mod follow;
@@ -111,7 +110,6 @@ pub(super) const KIND: Kind = Kind {
     beside: beside::beside,
     archived: Archived {
         spelling: spelling::spelling,
-        leaves: family::leaves,
         dynamic: None,
         order: stream::place::order_of,
         moments: |_| None,
@@ -185,6 +183,10 @@ impl Connector for Postgres {
 
     async fn check(&self, request: CheckRequest) -> Vec<Check> {
         check::run(&self.host, &request).await
+    }
+
+    async fn broken_rows(&self, tables: Vec<TableSchema>) -> Option<Check> {
+        check::rows::broken(&self.host, tables).await
     }
 
     async fn signs(&self) -> Result<Signs> {

@@ -241,7 +241,6 @@ pub(super) const KIND: Kind = Kind {
     beside: apply::beside,
     archived: Archived {
         spelling: spelling::spelling,
-        leaves: |_, _| Vec::new(),
         dynamic: Some(Dynamic {
             survey: archived::survey,
             canonical: archived::canonical,

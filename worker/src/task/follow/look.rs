@@ -17,12 +17,9 @@ pub fn among(
 ) -> Result<BTreeSet<String>> {
     let plan = ctx.plan()?;
     let tables = naming::candidates(tables, plan.source.engine, plan.target.engine);
-    let names: Vec<String> = tables.iter().map(TableSchema::full_name).collect();
-    let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    let (chosen, _) = ctx.job.spec.select(&names);
+    let mut new = ctx.job.spec.choose(plan.source.engine, &tables);
     let known: BTreeSet<String> = plans.iter().map(|table| table.source.full_name()).collect();
     let is_known = |name: &str| known.contains(name);
-    let new =
-        { chosen.into_iter() }.filter(|name| !is_known(name) && !naming::is_helper(name, is_known));
-    Ok(new.map(str::to_owned).collect())
+    new.retain(|name| !is_known(name) && !naming::is_helper(name, is_known));
+    Ok(new)
 }

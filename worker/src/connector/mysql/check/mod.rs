@@ -8,6 +8,7 @@
 //! | `identity` | what the data is, by whatever name it is reached |
 //! | `server` | both ends: version, character set, sessions, prepared and long transactions |
 //! | `source` | reading: rights, keys, storage engines |
+//! | `rows` | rows that break a constraint |
 //! | `log` | following: the binary log, its format, rights, what of the tables isn't in it |
 //! | `target` | writing: rights, XA, LOAD DATA, other writers, durability |
 //! | `triggers` | what would act on written rows |
@@ -17,6 +18,7 @@ mod ask;
 pub mod identity;
 mod log;
 pub mod objects;
+pub mod rows;
 mod server;
 mod source;
 mod target;

@@ -8,6 +8,7 @@
 //! | `identity` | what the data is, by whatever name it is reached |
 //! | `server` | both ends: version, encoding, sessions, prepared transactions |
 //! | `source` | reading: rights, row security, indexes |
+//! | `rows` | rows that break a constraint |
 //! | `log` | following: WAL, slots, replica identity |
 //! | `left` | slots and publications that nobody uses |
 //! | `target` | writing: rights, two-phase commit, other writers, durability |
@@ -19,6 +20,7 @@ pub mod identity;
 mod left;
 mod log;
 mod objects;
+pub mod rows;
 mod server;
 mod source;
 mod target;

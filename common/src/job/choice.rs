@@ -1,0 +1,79 @@
+//! Which of the source's tables are a job's, by its patterns.
+
+use std::collections::BTreeSet;
+
+use super::JobSpec;
+use super::patterns::{Pattern, patterns};
+use crate::family::Family;
+use crate::schema::{Engine, TableSchema};
+
+/// A job's patterns, ready to be compared.
+struct Choice<'a> {
+    include: Vec<Pattern<'a>>,
+    within: Vec<Pattern<'a>>,
+    exclude: Vec<Pattern<'a>>,
+}
+
+fn is_match(patterns: &[Pattern<'_>], names: &[&str]) -> bool {
+    let fits = |pattern: &Pattern<'_>| names.iter().any(|name| pattern.is_match(name));
+    patterns.iter().any(fits)
+}
+
+impl Choice<'_> {
+    /// Of a table that is included by one of the names `own`, and otherwise known by all of `line`.
+    fn takes(&self, own: &[&str], line: &[&str]) -> bool {
+        let fits =
+            |patterns: &[Pattern<'_>], names| patterns.is_empty() || is_match(patterns, names);
+        fits(&self.include, own) && fits(&self.within, line) && !is_match(&self.exclude, line)
+    }
+}
+
+impl JobSpec {
+    fn choice(&self) -> Choice<'_> {
+        Choice {
+            include: patterns(&self.include),
+            within: patterns(self.reload.as_ref().map_or(&[], |reload| &reload.within)),
+            exclude: patterns(&self.exclude),
+        }
+    }
+
+    /// The full names of the job's tables among all of a source. A pattern for a partitioned table means its
+    /// partitions too: they hold its rows.
+    pub fn choose<'a>(
+        &self,
+        engine: Engine,
+        tables: impl IntoIterator<Item = &'a TableSchema> + Clone,
+    ) -> BTreeSet<String> {
+        let (choice, family) = (self.choice(), Family::new(engine, tables.clone()));
+        let names: Vec<String> = tables.into_iter().map(TableSchema::full_name).collect();
+        // These name every table that they mean.
+        let is_listed = self.reload.is_some() || self.reverse.is_some();
+        let is_taken = |at: &usize| {
+            let line: Vec<&str> = family.line(*at).map(|at| names[at].as_str()).collect();
+            choice.takes(if is_listed { &line[..1] } else { &line }, &line)
+        };
+        let taken = (0..names.len()).filter(is_taken);
+        taken.map(|at| names[at].clone()).collect()
+    }
+
+    /// The job's choice by names alone, and the include patterns that match none of them.
+    pub fn select<'a>(&self, tables: &[&'a str]) -> (Vec<&'a str>, Vec<String>) {
+        let choice = self.choice();
+        let unmatched = { choice.include.iter().zip(&self.include) }
+            .filter(|(matcher, _)| !tables.iter().any(|table| matcher.is_match(table)))
+            .map(|(_, glob)| glob.clone())
+            .collect();
+        let wanted = |table: &&str| choice.takes(&[table], &[table]);
+        (tables.iter().copied().filter(wanted).collect(), unmatched)
+    }
+
+    /// Whether [`JobSpec::select`] takes the table of this name.
+    pub fn chooses(&self, table: &str) -> bool {
+        self.choice().takes(&[table], &[table])
+    }
+
+    /// Whether one of `exclude` matches it.
+    pub fn excludes(&self, table: &str) -> bool {
+        is_match(&patterns(&self.exclude), &[table])
+    }
+}

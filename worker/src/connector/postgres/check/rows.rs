@@ -1,0 +1,53 @@
+//! Rows that a foreign key didn't see: it is NOT VALID, or they came in while triggers were off.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use common::check::Check;
+use common::schema::{ForeignKey, TableSchema};
+
+use super::super::quote::{ident, qualified};
+use super::super::session::{Host, Session};
+use super::ask::open;
+use crate::connector::Role;
+use crate::connector::broken::{self, Counter};
+
+/// See [`crate::connector::Connector::broken_rows`].
+pub async fn broken(host: &Host, mut tables: Vec<TableSchema>) -> Option<Check> {
+    let session = open(host, Role::Source).await.ok()?;
+    // One over a period isn't about equal values.
+    let is_plain = |key: &ForeignKey| !key.native.iter().any(|sql| sql.contains(", PERIOD "));
+    for table in &mut tables {
+        // Nothing gets past a CHECK that is valid, and no other one is made before the rows.
+        table.checks.clear();
+        table.foreign_keys.retain(is_plain);
+    }
+    Some(broken::check(&mut At { host, session }, &tables).await)
+}
+
+struct At<'a> {
+    host: &'a Host,
+    session: Session,
+}
+
+#[async_trait]
+impl Counter for At<'_> {
+    fn table(&self, table: &TableSchema) -> String {
+        let name = qualified(self.host.schema_of(table.schema.as_deref()), &table.name);
+        // A foreign key is about the rows of partitions, and not about those of heirs.
+        match table.member {
+            Some(_) => name,
+            None => format!("ONLY {name}"),
+        }
+    }
+
+    fn column(&self, name: &str) -> String {
+        ident(name)
+    }
+
+    async fn count(&mut self, sql: &str, time: Duration) -> Option<u64> {
+        let limit = format!("SET statement_timeout = {}", time.as_millis());
+        self.session.run(&limit).await.ok()?;
+        self.session.cell(sql).await.ok()??.parse().ok()
+    }
+}

@@ -1,0 +1,197 @@
+//! Which of the source's tables are the job's, and what follows for those that hang on others.
+
+use std::collections::BTreeSet;
+
+use common::change::FollowMode;
+use common::code::Code;
+use common::family::Family;
+use common::job::JobSpec;
+use common::naming;
+use common::schema::{Engine, TableSchema};
+
+use crate::connector::{Error, Result, listed};
+
+/// Notes of patterns that leave nothing out.
+pub fn idle_excludes(spec: &JobSpec, tables: &[TableSchema]) -> Vec<String> {
+    let names: Vec<String> = tables.iter().map(TableSchema::full_name).collect();
+    let names: Vec<&str> = names.iter().map(String::as_str).collect();
+    let idle = spec.idle_excludes(&names).into_iter();
+    idle.map(|glob| format!("nothing is left out by {glob:?}: no table of the source matches it"))
+        .collect()
+}
+
+/// The job's choice among the source's tables. A database may hold nothing but views and the like, of
+/// which so many are `carried`.
+pub fn choose(
+    spec: &JobSpec,
+    engine: Engine,
+    tables: Vec<TableSchema>,
+    carried: usize,
+) -> Result<Vec<TableSchema>> {
+    let all: Vec<String> = tables.iter().map(TableSchema::full_name).collect();
+    let names: Vec<&str> = all.iter().map(String::as_str).collect();
+    let (chosen, (_, unmatched)) = (spec.choose(engine, &tables), spec.select(&names));
+    // A table of several that are copied again may be gone by now.
+    if !unmatched.is_empty() && (spec.reload.is_none() || chosen.is_empty()) {
+        let there = if all.is_empty() {
+            "no tables".to_owned()
+        } else {
+            listed(&all)
+        };
+        let unmatched = unmatched.join(", ");
+        let what = format!("no table of the source matches {unmatched}: it has {there}");
+        return Err(Error::permanent(Code::NoTableMatches, what));
+    }
+    if tables.is_empty() && (carried == 0 || !spec.purpose.is_migration()) {
+        let what = "it holds no tables, nor anything else that can be carried to this target";
+        return Err(Error::permanent(Code::NothingToCopy, what));
+    }
+    if tables.is_empty() && spec.follow == FollowMode::Live {
+        let what = "it holds no tables whose changes could be followed: copy it without --follow";
+        return Err(Error::permanent(Code::NothingToCopy, what));
+    }
+    if chosen.is_empty() && !tables.is_empty() {
+        let what = format!("all {} tables of the source are excluded", tables.len());
+        return Err(Error::permanent(Code::NoTableMatches, what));
+    }
+    Ok(chosen_of(spec, engine, tables))
+}
+
+/// The same where patterns may match nothing any more: the source may have dropped what they chose.
+pub fn chosen_of(spec: &JobSpec, engine: Engine, mut tables: Vec<TableSchema>) -> Vec<TableSchema> {
+    let chosen = spec.choose(engine, &tables);
+    tables.retain(|table| chosen.contains(&table.full_name()));
+    tables
+}
+
+/// A partition can't be made without the table that it is a part of. `all` are the source's, `there` the target's.
+pub fn refuse_parts(
+    spec: &JobSpec,
+    (from, to): (Engine, Engine),
+    all: &[TableSchema],
+    there: &[TableSchema],
+) -> Result<()> {
+    let is_first = spec.purpose.is_migration() && spec.reload.is_none() && !spec.has_rows();
+    if !is_first || spec.target.is_archive() {
+        return Ok(());
+    }
+    let (chosen, family) = (spec.choose(from, all), Family::new(from, all));
+    for (at, table) in all.iter().enumerate() {
+        let Some(parent) = family.parent(at).map(|at| &all[at]) else {
+            continue;
+        };
+        let (name, whole) = (table.full_name(), parent.full_name());
+        if !chosen.contains(&name) || chosen.contains(&whole) {
+            continue;
+        }
+        let place = naming::target(spec, parent, from, to);
+        if there.iter().all(|table| table.place() != place) {
+            let what =
+                format!("{name} is a partition of {whole}, which isn't copied, nor at the target");
+            let mut error = Error::permanent(Code::UnsupportedTable, what);
+            let whole = naming::as_typed(&whole);
+            let fix = format!("choose -t {whole}, and leave its other partitions out with -x");
+            error.failure.fixes.push(fix);
+            return Err(error);
+        }
+    }
+    Ok(())
+}
+
+/// The names of the tables among which one that is copied again stands.
+pub fn others(spec: &JobSpec, engine: Engine, tables: &[TableSchema]) -> Vec<String> {
+    let Some(reload) = &spec.reload else {
+        return Vec::new();
+    };
+    let whole = JobSpec {
+        include: reload.within.clone(),
+        reload: None,
+        ..spec.clone()
+    };
+    let chosen = whole.choose(engine, tables);
+    let chosen = { tables.iter() }.filter(|table| chosen.contains(&table.full_name()));
+    chosen.map(|table| table.name.clone()).collect()
+}
+
+/// Removes the foreign keys that point out of the job, and says which. Names are compared without
+/// case, because some engines do and a key kept by mistake is refused by name later.
+pub fn cut_dangling_keys(tables: &mut [TableSchema], others: &[String]) -> Vec<String> {
+    let names = tables.iter().map(|table| &table.name).chain(others);
+    let names: BTreeSet<String> = names.map(|name| name.to_lowercase()).collect();
+    let mut notes = Vec::new();
+    for table in tables {
+        let name = table.name.clone();
+        table.foreign_keys.retain(|key| {
+            let kept = names.contains(&key.references_table.to_lowercase());
+            if !kept {
+                notes.push(format!(
+                    "the foreign key {} of {name} references {}, which is not copied: it is left out",
+                    key.name, key.references_table
+                ));
+            }
+            kept
+        });
+    }
+    notes
+}
+
+#[cfg(test)]
+mod tests {
+    use common::job::Endpoint;
+    use common::schema::ForeignKey;
+
+    use super::*;
+
+    fn table(name: &str, references: &[&str]) -> TableSchema {
+        let key = |to: &&str| ForeignKey {
+            deferred: false,
+            references_schema: None,
+            native: None,
+            name: format!("{name}_{to}"),
+            columns: vec!["a".to_owned()],
+            references_table: (*to).to_owned(),
+            references_columns: vec!["a".to_owned()],
+            on_delete: "NO ACTION".to_owned(),
+            on_update: "NO ACTION".to_owned(),
+        };
+        TableSchema {
+            name: name.to_owned(),
+            foreign_keys: references.iter().map(key).collect(),
+            ..TableSchema::default()
+        }
+    }
+
+    fn spec(include: &[&str]) -> JobSpec {
+        let mut spec = JobSpec::new("j", Endpoint::new("sqlite:a"), Endpoint::new("sqlite:b"));
+        spec.include = include.iter().map(|glob| (*glob).to_owned()).collect();
+        spec
+    }
+
+    #[test]
+    fn patterns_that_match_nothing_are_named() {
+        let tables = || vec![table("orders", &[]), table("users", &[])];
+        let chosen = choose(&spec(&["ord*"]), Engine::Sqlite, tables(), 0).expect("one matches");
+        assert_eq!(chosen.len(), 1);
+        let error = choose(&spec(&["ord*", "nope*"]), Engine::Sqlite, tables(), 0)
+            .expect_err("one does not");
+        assert_eq!(error.failure.code, Code::NoTableMatches);
+        assert!(error.failure.what.contains("nope*"), "{error}");
+        let error = choose(&spec(&[]), Engine::Sqlite, Vec::new(), 0).expect_err("nothing there");
+        assert_eq!(error.failure.code, Code::NothingToCopy);
+        let views = choose(&spec(&[]), Engine::Sqlite, Vec::new(), 2).expect("they are carried");
+        assert!(views.is_empty());
+    }
+
+    #[test]
+    fn a_foreign_key_that_points_out_of_the_job_is_left_out_and_said() {
+        let mut tables = vec![
+            table("orders", &["Users", "regions"]),
+            table("users", &["users"]),
+        ];
+        let notes = cut_dangling_keys(&mut tables, &[]);
+        assert_eq!(notes.len(), 1);
+        assert!(notes[0].contains("regions"), "{notes:?}");
+        assert_eq!(tables[0].foreign_keys.len(), 1);
+        assert_eq!(tables[1].foreign_keys.len(), 1);
+    }
+}
