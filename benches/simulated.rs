@@ -143,6 +143,7 @@ fn result(task: &TaskKind, partitions: u32) -> TaskResult {
         | TaskKind::ForeignKeys { .. }
         | TaskKind::Drop { .. }
         | TaskKind::LargeObjects { .. }
+        | TaskKind::TakeBack
         | TaskKind::Objects => TaskResult::Done,
     }
 }

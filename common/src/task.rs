@@ -61,6 +61,8 @@ pub enum TaskKind {
     Drop { table: TableNo },
     /// What the plan's objects need the data for: views, triggers, sequence values, …
     Objects,
+    /// Remove the triggers and events among them, for a job that follows again: they would act on what is applied.
+    TakeBack,
     /// Copy PostgreSQL's large objects, of which no log tells. `last`: again until a look finds none that differs;
     /// else once, so that little is left for the time in which a cutover's writers stand.
     LargeObjects { last: bool },
@@ -197,6 +199,7 @@ impl TaskKind {
             TaskKind::ForeignKeys { .. } => "foreign_keys",
             TaskKind::Drop { .. } => "drop",
             TaskKind::Objects => "objects",
+            TaskKind::TakeBack => "take_back",
             TaskKind::LargeObjects { .. } => "large_objects",
             TaskKind::Verify {
                 at_source: false, ..
@@ -231,6 +234,7 @@ impl TaskKind {
             | TaskKind::Index { .. }
             | TaskKind::ForeignKeys { .. }
             | TaskKind::Objects
+            | TaskKind::TakeBack
             | TaskKind::Verify { .. }
             | TaskKind::Drain(_)
             | TaskKind::Resolve { .. } => (0, 1),

@@ -22,6 +22,7 @@ mod ids;
 mod itself;
 mod labels;
 pub mod living;
+mod meanwhile;
 mod moment;
 mod pairs;
 mod redefined;

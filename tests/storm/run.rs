@@ -312,6 +312,11 @@ impl Run<'_> {
                 let sql = sql.replace("ALTER TABLE ", "ALTER TABLE IF EXISTS ");
                 self.source.exec(&[sql]).await;
             }
+            Out::AtSource(sql) if self.source.kind.is_mysql() => {
+                if let Err(said) = self.source.says(&sql).await {
+                    assert!(said.contains("doesn't exist"), "{sql}: {said}");
+                }
+            }
             Out::AtSource(sql) => self.source.exec(&[sql]).await,
             Out::AtTarget(sql) => self.target.exec(&[sql]).await,
             Out::Repair(tables) => self.repaired(&tables).await,

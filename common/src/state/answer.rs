@@ -43,7 +43,10 @@ impl Job {
             }
             (TaskKind::Drop { table }, TaskResult::Done) => _ = self.dropped.insert(*table),
             (TaskKind::Create | TaskKind::Key { .. } | TaskKind::Release, TaskResult::Done) => {}
-            (TaskKind::Objects | TaskKind::LargeObjects { .. }, TaskResult::Done) => {}
+            (
+                TaskKind::Objects | TaskKind::TakeBack | TaskKind::LargeObjects { .. },
+                TaskResult::Done,
+            ) => {}
             (TaskKind::Secure, TaskResult::Secured(secured)) => self.take_secured(secured, None),
             (TaskKind::Secure, TaskResult::SecuredAt(secured, at)) => {
                 self.take_secured(secured, at)

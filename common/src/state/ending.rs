@@ -137,6 +137,9 @@ impl State {
             }
             other => other,
         };
+        if phase == Phase::Following {
+            job.add_take_back();
+        }
         self.enter(id, phase);
         self.advance(id);
     }

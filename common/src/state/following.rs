@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use crate::change::{Mark, Secured};
 use crate::code::{Code, Failure};
-use crate::epoch::{Lease, Unit};
+use crate::cutover::definitions;
+use crate::epoch::{Epoch, Lease, Unit};
 use crate::id::{JobId, Millis, TableNo, WorkerId};
 use crate::job::FollowMode;
 use crate::limits::FOLLOW_STEADY_MS;
@@ -158,14 +159,24 @@ impl Job {
         self.tasks.iter().any(|task| task.kind == TaskKind::Secure)
     }
 
-    /// Changes can be applied after the job's objects were made too: triggers may fire on them.
+    /// Before a job follows again that was near its end, where it may have made triggers and events.
+    pub(super) fn add_take_back(&mut self) {
+        let is_begun = |task: &Task| task.kind == TaskKind::Objects && task.epoch > Epoch(0);
+        let acts = |plan: &Plan| definitions::acting(plan).next().is_some();
+        let is_ours = self.authority.is_source() && !self.is_cutting_over() && !self.is_older();
+        if is_ours && self.plan.as_deref().is_some_and(acts) && self.tasks.iter().any(is_begun) {
+            self.add_task(TaskKind::TakeBack);
+        }
+    }
+
+    /// Changes can be applied after the job's objects were made too: an older one doesn't take back its triggers.
     pub(super) fn can_follow_on(&self) -> bool {
         let is_live = |plan: &&Arc<Plan>| plan.follow == FollowMode::Live;
         let plan = self.plan.as_ref().filter(is_live);
         plan.is_some_and(|plan| {
             let mut objects = plan.objects.iter();
             let fire = plan.target.engine.facts().objects.triggers_see_applied;
-            !fire || !objects.any(|object| object.kind == "trigger")
+            plan.surveyed || !fire || !objects.any(|object| object.kind == "trigger")
         })
     }
 

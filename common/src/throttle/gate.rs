@@ -57,6 +57,7 @@ pub fn obeys(kind: &TaskKind) -> Obeys {
         | TaskKind::Index { .. }
         | TaskKind::ForeignKeys { .. }
         | TaskKind::Objects
+        | TaskKind::TakeBack
         | TaskKind::LargeObjects { .. }
         | TaskKind::Verify { .. }
         | TaskKind::Compare { .. }

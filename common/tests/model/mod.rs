@@ -264,6 +264,7 @@ impl Model {
             | TaskKind::ForeignKeys { .. }
             | TaskKind::Drop { .. }
             | TaskKind::LargeObjects { .. }
+            | TaskKind::TakeBack
             | TaskKind::Objects => TaskResult::Done,
         }
     }

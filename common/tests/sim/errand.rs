@@ -185,6 +185,7 @@ impl Errand {
             | TaskKind::Index { .. }
             | TaskKind::ForeignKeys { .. }
             | TaskKind::LargeObjects { .. }
+            | TaskKind::TakeBack
             | TaskKind::Objects => TaskResult::Done,
             kind @ TaskKind::Verify { .. } => read_back(&kind, wire, session, tables)?,
             TaskKind::Resolve {

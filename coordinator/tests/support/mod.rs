@@ -335,6 +335,7 @@ fn outcome(manner: &Manner, directive: &Directive) -> Option<Outcome> {
             | TaskKind::ForeignKeys { .. }
             | TaskKind::Drop { .. }
             | TaskKind::LargeObjects { .. }
+            | TaskKind::TakeBack
             | TaskKind::Objects => TaskResult::Done,
         }),
     })

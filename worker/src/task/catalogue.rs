@@ -8,6 +8,7 @@ use common::change::{Apart, FollowMode, Mark};
 use common::code::ErrorClass;
 use common::id::TableNo;
 use common::job::{JobSpec, TargetMode};
+use common::mapping::other_flavour;
 use common::naming;
 use common::plan::{self, Plan, TablePlan};
 use common::schema::{
@@ -46,7 +47,8 @@ pub fn covered(plan: &Plan) -> BTreeSet<TableNo> {
 /// The same catalogue for a job that fills an application's own tables: their types are no change.
 fn onto_own(plan: &Plan, spec: &JobSpec, catalog: &Catalog) -> Option<Catalog> {
     let fills = [TargetMode::Append, TargetMode::Truncate].contains(&spec.target_mode);
-    let other = plan.source.engine != plan.target.engine;
+    let (from, to) = (&plan.source, &plan.target);
+    let other = from.engine != to.engine || other_flavour(from, to);
     let tables = plan.tables.iter().map(|table| table.target.clone());
     (fills && other).then(|| Catalog {
         there: Some(Box::new(There {
@@ -134,7 +136,7 @@ pub async fn changed(ctx: &TaskContext) -> Result<Vec<SchemaDifference>> {
         tables: there.tables,
         objects: there.objects,
     };
-    let alike = from == to && !common::mapping::other_flavour(&plan.source, &plan.target);
+    let alike = from == to && !other_flavour(&plan.source, &plan.target);
     let mut found = since::lacking(changed, &now, alike, &there);
     for one in since::left(&altered, &now, alike, &there) {
         if !found.contains(&one) {

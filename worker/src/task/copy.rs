@@ -128,7 +128,8 @@ async fn if_changed(ctx: &TaskContext, table: TableNo, error: Error, is_duplicat
 /// Whether both have the same columns. An enum type gets labels without a word in its column's type.
 fn declares_alike(one: &TableSchema, two: &TableSchema) -> bool {
     let same = |(one, two): (&Column, &Column)| {
-        one.name == two.name && one.native_type == two.native_type && one.canonical == two.canonical
+        (&one.name, &one.native_type, &one.canonical, &one.charset)
+            == (&two.name, &two.native_type, &two.canonical, &two.charset)
     };
     one.columns.len() == two.columns.len() && one.columns.iter().zip(&two.columns).all(same)
 }

@@ -155,6 +155,7 @@ async fn dispatch(ctx: &TaskContext, kind: TaskKind) -> Result<TaskResult> {
         TaskKind::ForeignKeys { table } => foreign_keys::run(ctx, table).await,
         TaskKind::Drop { table } => dropped::run(ctx, table).await,
         TaskKind::Objects => objects::run(ctx).boxed().await,
+        TaskKind::TakeBack => objects::take_back(ctx).boxed().await,
         TaskKind::LargeObjects { last } => pieces::run(ctx, last).boxed().await,
         TaskKind::Verify {
             table,
@@ -249,6 +250,7 @@ fn needs_plan(kind: &TaskKind) -> bool {
         | TaskKind::ForeignKeys { .. }
         | TaskKind::Drop { .. }
         | TaskKind::Objects
+        | TaskKind::TakeBack
         | TaskKind::LargeObjects { .. }
         | TaskKind::Verify { .. }
         | TaskKind::Catalogue { .. }
