@@ -1,4 +1,4 @@
-//! A plain copy, whose source gets other definitions at one moment of the job.
+//! A plain copy, whose source is changed at one moment of the job in a way that replaying its log can't follow.
 
 use crate::harness::hold::Hold;
 use crate::harness::lab::{Database, Kind, Lab};
@@ -106,4 +106,22 @@ async fn a_table_is_dropped_before_its_changes_are_kept() {
     copy.job(&["--target-mode", "recreate"]).ok().await;
     let copied = "SELECT count(*) = 1 FROM other";
     assert_eq!(copy.target.says(copied).await, Ok(true));
+}
+
+/// The target gets its unique keys last, and has both rows by then.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_unique_value_is_given_up_past_the_log() {
+    let before = [
+        "CREATE TABLE t (id int PRIMARY KEY, u int UNIQUE)",
+        "INSERT INTO t VALUES (1, 1)",
+    ];
+    let copy = Copy::new(Kind::Mariadb, &before).await;
+    let moves = [
+        "SET sql_log_bin = 0",
+        "DELETE FROM t",
+        "SET sql_log_bin = 1",
+        "INSERT INTO t VALUES (2, 1)",
+    ];
+    let stopped = copy.run("worker-after-prepare", &moves).await;
+    copy.goes_on(&stopped).await;
 }

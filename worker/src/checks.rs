@@ -288,9 +288,13 @@ pub fn in_the_way(checks: &[Check]) -> Option<Error> {
         format!("{} ({end}): {}", check.name, check.found)
     });
     let mut failure = Failure::new(code, said.collect::<Vec<_>>().join("; "));
-    failure.fixes = { failed.iter() }
-        .flat_map(|check| check.fixes.iter().cloned())
-        .collect();
+    for check in &failed {
+        let fixes = check.fixes.iter().cloned();
+        match check.end {
+            End::Target => failure.fixes.extend(fixes.map(connector::at_target)),
+            End::Source | End::Both => failure.fixes.extend(fixes),
+        }
+    }
     // A check that was cut short found nothing out.
     let cut_short = [Code::Unreachable, Code::SourceFailed, Code::TargetRejected];
     let mut codes = failed.iter().filter_map(|check| check.code);

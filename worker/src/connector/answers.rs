@@ -34,3 +34,12 @@ pub fn with_fixes(mut check: Check, fixes: impl IntoIterator<Item = String>) -> 
     check.fixes.extend(fixes);
     check
 }
+
+/// A fix that is for the target, in an error, which has no column for the end: what destroys must say where.
+pub fn at_target(fix: String) -> String {
+    if fix.starts_with("DROP ") {
+        format!("{fix} -- at the target")
+    } else {
+        fix
+    }
+}

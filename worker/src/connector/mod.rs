@@ -41,7 +41,7 @@ use common::job::{Endpoint, Reload};
 use common::plan::{Plan, TablePlan};
 use common::schema::Engine;
 
-pub(crate) use self::answers::listed;
+pub(crate) use self::answers::{at_target, listed};
 pub use self::changes::{
     ApplyWork, ChangeStream, Exchange, FetchRequest, Origin, SecureWork, StreamRequest,
     TargetApplier,

@@ -3,11 +3,12 @@
 //! that isn't in its log.
 
 use common::change::FollowMode;
+use common::code::Code;
 use common::id::TableNo;
 use common::plan::TablePlan;
 use common::task::{TaskKind, TaskResult};
 
-use crate::connector::Result;
+use crate::connector::{Error, Result};
 use crate::meter::Wait;
 use crate::unit::TaskContext;
 
@@ -20,8 +21,26 @@ pub async fn run(ctx: &TaskContext, table: TableNo) -> Result<TaskResult> {
         refresh(ctx, planned).await?;
     }
     let objects = plan.objects.clone();
-    ctx.define_with(TaskKind::Index { table }, tables, objects)
-        .await
+    let made = ctx.define_with(TaskKind::Index { table }, tables, objects);
+    made.await.map_err(|error| advised(ctx, table, error))
+}
+
+/// A unique key that the source has too is broken by rows that the log didn't tell of: to try again mends nothing.
+fn advised(ctx: &TaskContext, table: TableNo, mut error: Error) -> Error {
+    let (spec, code) = (&ctx.job.spec, error.failure.code);
+    let (Ok(plan), Ok(table)) = (ctx.plan(), ctx.table(table)) else {
+        return error;
+    };
+    let can_reload = plan.follow != FollowMode::Off && spec.makes_tables() && spec.reload.is_none();
+    let has_unique = table.target.indexes.iter().any(|index| index.unique);
+    if code == Code::TargetRejected && can_reload && has_unique && error.failure.fixes.is_empty() {
+        let (job, name) = (&spec.name, table.source.full_name());
+        let again = format!(
+            "sterna reload -j {job} -t '{name}': where the source has no such rows, copies this table again, alone"
+        );
+        error.failure = error.failure.fix(code.fix()).fix(again);
+    }
+    error
 }
 
 async fn refresh(ctx: &TaskContext, table: &mut TablePlan) -> Result<()> {

@@ -11,7 +11,7 @@ use super::super::quote::{ident, text};
 use super::super::session::{Host, Session};
 use super::super::variables::grantee;
 use super::ask::{Asker, cell, may};
-use crate::connector::answers::{listed, with_fixes};
+use crate::connector::answers::{at_target, listed, with_fixes};
 use crate::connector::guard::GUARDS;
 use crate::connector::{Error, Result};
 
@@ -67,7 +67,7 @@ pub async fn refuse(session: &mut Session, host: &Host, tables: &[TablePlan]) ->
     let named = listed(&acting.triggers);
     let what = format!("{named} would act on what is written to the target");
     let mut error = Error::permanent(Code::CheckFound, what);
-    error.failure.fixes = acting.fixes;
+    error.failure.fixes = acting.fixes.into_iter().map(at_target).collect();
     Err(error)
 }
 

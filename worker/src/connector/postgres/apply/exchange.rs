@@ -1,6 +1,6 @@
 //! New copies in the place of tables, all in one transaction: the old ones move out of the way, the new
 //! ones move in with what hangs on the old ones (rights, views, triggers, foreign keys of others), the old
-//! ones go. Foreign keys are there at once and checked when the job ends, for until the others are at the
+//! ones go, or wait for [`discard`]. Foreign keys are there at once and checked when the job ends, for until the others are at the
 //! copy's position rows may refer to what comes with the next changes.
 
 use common::code::Code;
@@ -151,6 +151,7 @@ async fn change_places(
         for statement in take_off(at, (&old, &name, &place), copied, then).await? {
             at.change(&statement).await?;
         }
+        let lingers = table.member.is_none() && cut_loose(at, &old, &name).await?;
         let away = format!("{}{AWAY}", new.schema.as_deref().unwrap_or_default());
         let away = ident(&away);
         at.change(&format!("CREATE SCHEMA IF NOT EXISTS {away}"))
@@ -159,7 +160,13 @@ async fn change_places(
             .await?;
         // With its root a partition is gone already.
         let old = format!("{away}.{}", ident(&table.name));
-        then.dropped.push(format!("DROP TABLE IF EXISTS {old}"));
+        let drop = format!("DROP TABLE IF EXISTS {old}");
+        then.dropped.push(if lingers {
+            // Only to learn that nothing else hangs on it: `discard` takes along whatever does.
+            format!("SAVEPOINT tried; {drop}; ROLLBACK TO tried")
+        } else {
+            drop
+        });
     } else if ddl::is_native(&exchange.table) {
         then.hung.extend(owned(&exchange.table));
     }
@@ -169,6 +176,34 @@ async fn change_places(
     ))
     .await?;
     Ok(())
+}
+
+/// Whether the old table may stay until the reload ends: a commit that removes its files takes seconds, for which no
+/// change is applied. Not where its rows would still be seen in a table that it is a part of. Its foreign keys go now.
+async fn cut_loose(at: &mut Target, old: &str, name: &str) -> Result<bool> {
+    let parent =
+        format!("SELECT 'yes' FROM pg_inherits WHERE {old} IN (inhrelid, inhparent) LIMIT 1");
+    if at.session.cell(&parent).await?.is_some() {
+        return Ok(false);
+    }
+    let keys = format!(
+        "SELECT conname::text FROM pg_constraint WHERE conrelid = {old} AND contype = 'f' AND conparentid = 0"
+    );
+    for key in at
+        .session
+        .rows(&keys)
+        .await?
+        .into_iter()
+        .flatten()
+        .flatten()
+    {
+        at.change(&format!(
+            "ALTER TABLE {name} DROP CONSTRAINT {}",
+            ident(&key)
+        ))
+        .await?;
+    }
+    Ok(true)
 }
 
 /// What would be lost, or would change who sees what, stops this by name.

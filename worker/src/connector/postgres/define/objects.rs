@@ -17,7 +17,7 @@ use super::super::objects;
 use super::super::quote::text;
 use super::super::session::Session;
 use super::{Made, Target, create_table};
-use crate::connector::{DefineWork, Error, Result};
+use crate::connector::{DefineWork, Error, Result, at_target};
 use crate::faults;
 
 /// What is made: an object or a table.
@@ -230,7 +230,7 @@ fn state_of(object: &SchemaObject, there: &There, mode: Option<TargetMode>) -> R
                 object.kind, object.name
             );
             let mut error = Error::permanent(Code::TargetDiffers, what);
-            let drop = object.undo.join("; ");
+            let drop = at_target(object.undo.join("; "));
             error.failure.fixes.push(drop);
             Err(error)
         }
