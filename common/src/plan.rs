@@ -278,11 +278,7 @@ pub fn plan_among(
         .map(|(table, (shape, (target, columns)))| {
             let bytes = table.schema.bytes_estimate;
             let n = partitions_of(bytes, spec.partition_bytes, spec.split_bytes_min, writers);
-            let form = if mapped.taken.contains(&target.full_name()) {
-                CellForm::Canonical
-            } else {
-                shape.form
-            };
+            let form = form_of(&shape, &target, &mapped.taken);
             TablePlan {
                 binary: form == CellForm::Native
                     && !archived
@@ -309,6 +305,15 @@ pub fn plan_among(
         schema_differences: Vec::new(),
         surveyed: true,
     })
+}
+
+/// Values are looked at on their way into a table that is `taken` as it is.
+fn form_of(shape: &shape::Shaped, target: &TableSchema, taken: &BTreeSet<String>) -> CellForm {
+    if taken.contains(&target.full_name()) {
+        CellForm::Canonical
+    } else {
+        shape.form
+    }
 }
 
 /// The tables after their rules, with keys to `others` by the names that these have at the target.

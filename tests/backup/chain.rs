@@ -133,9 +133,17 @@ fn by_hand(archive: &Database) {
     };
     let backups = std::fs::read_dir(&archive.name).expect("it was made");
     let names = backups.flatten().map(|entry| entry.file_name());
-    let full = names.min().expect("there is one").display().to_string();
+    let mut names: Vec<String> = names.map(|name| name.display().to_string()).collect();
+    names.sort();
+    let second = |name: &str| name.split_once('Z').map(|(time, _)| time.to_owned());
+    assert_ne!(
+        second(&names[0]),
+        second(&names[1]),
+        "their order is chance"
+    );
+    let full = &names[0];
     let query = documented("**A chain**").replace("ARCHIVE", &archive.name);
-    let query = query.replace("FULL", &full);
+    let query = query.replace("FULL", full);
     let script = "import duckdb, sys; rows = duckdb.sql(sys.argv[1]); \
                   print(*rows.aggregate('count(*), sum(id), count(v)').fetchall()[0])";
     let asked = Command::new(python).args(["-c", script, &query]).output();

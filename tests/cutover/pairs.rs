@@ -127,8 +127,9 @@ impl Pair {
     /// Waits until each side has what was written at the other.
     pub async fn until_same(&self) {
         until("both sides to hold the same", secs(30), || async {
-            let found = Box::pin(values::differences(&self.source, &self.target, &[])).await;
             // Tables of ours come and go while the job is there.
+            let found = values::differences(&self.source, &self.target, &["sterna*"]);
+            let found = Box::pin(found).await;
             let ours = |line: &String| line.starts_with("sterna");
             found.iter().all(ours).then_some(())
         })

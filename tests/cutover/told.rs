@@ -22,7 +22,8 @@ async fn told() {
         .apply("shop", source, target, live)
         .await
         .expect_ok();
-    let in_sync = |status: &Value| status["follow"]["in_sync"] == true;
+    let in_sync =
+        |status: &Value| status["follow"]["in_sync"] == true && status["phase"] == "Following";
     cluster
         .until_status("shop", "a sync", secs(60), in_sync)
         .await;

@@ -79,21 +79,7 @@ pub fn map_onto(
         checks::carry(sources, &mut kept, &ends, &mut mapping);
         kept
     } else {
-        let referring = Referring::new(sources);
-        let mut mapped = sources
-            .iter()
-            .map(|source| new_columns(source, &referring, &ends, spec, &mut mapping))
-            .collect::<Vec<_>>();
-        names::map_schemas(sources, &mut mapped, &ends, spec, &mut mapping);
-        for (source, table) in sources.iter().zip(&mut mapped) {
-            checks::partial_indexes(source, table, &ends, &mut mapping);
-            ends.from.dialect().left_out(source, &mut mapping);
-        }
-        let dialect = ends.to.dialect();
-        dialect.finish(sources, &mut mapped, &ends, &mut mapping);
-        checks::carry(sources, &mut mapped, &ends, &mut mapping);
-        comments::map(&mut mapped, ends.to, &mut mapping);
-        mapped
+        other_engine(sources, &ends, spec, &mut mapping)
     };
     let default = naming::default_schema(&spec.target);
     names::refuse(&tables, &ends, default.as_deref(), &mut mapping);
@@ -175,6 +161,30 @@ fn same_engine(source: &TableSchema, spec: &JobSpec, mapping: &mut Mapping) -> T
         }
     }
     table
+}
+
+/// The tables in the words of another engine.
+fn other_engine(
+    sources: &[&TableSchema],
+    ends: &Ends<'_>,
+    spec: &JobSpec,
+    mapping: &mut Mapping,
+) -> Vec<TableSchema> {
+    let referring = Referring::new(sources);
+    let mut mapped = sources
+        .iter()
+        .map(|source| new_columns(source, &referring, ends, spec, mapping))
+        .collect::<Vec<_>>();
+    names::map_schemas(sources, &mut mapped, ends, spec, mapping);
+    for (source, table) in sources.iter().zip(&mut mapped) {
+        checks::partial_indexes(source, table, ends, mapping);
+        ends.from.dialect().left_out(source, mapping);
+    }
+    let dialect = ends.to.dialect();
+    dialect.finish(sources, &mut mapped, ends, mapping);
+    checks::carry(sources, &mut mapped, ends, mapping);
+    comments::map(&mut mapped, ends.to, mapping);
+    mapped
 }
 
 /// The columns in the target's types; keys, defaults and the like still as at the source.

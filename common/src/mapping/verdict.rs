@@ -30,10 +30,7 @@ pub fn of_table(
         .map(|(source, target)| {
             let names = names(&origin, &source.name, from, default.as_deref());
             let shown = &names[0];
-            let is_alike = ends.from == ends.to
-                && source.canonical == target.canonical
-                && onto::is_alike(source, target, ends.to);
-            let is_cast = (ends.onto && !is_alike) || cast_of(spec, &origin, source).is_some();
+            let is_cast = is_taken(ends, source, target) || cast_of(spec, &origin, source).is_some();
             let mut judged = judge(ends, from, source, to, target, is_cast);
             if judged.impossible {
                 mapping.types.push(format!(
@@ -86,6 +83,14 @@ pub fn of_table(
             }
         })
         .collect()
+}
+
+/// Whether the target's column is one that was there already, and of another type than the source's.
+fn is_taken(ends: &Ends<'_>, source: &Column, target: &Column) -> bool {
+    let is_alike = ends.from == ends.to
+        && source.canonical == target.canonical
+        && onto::is_alike(source, target, ends.to);
+    ends.onto && !is_alike
 }
 
 /// Whether a column's values differ at the two ends since the first copy.

@@ -327,6 +327,7 @@ mod tests {
     #[test]
     fn statements_end_once() {
         let outcome = Outcome {
+            warnings: Vec::new(),
             plan: None,
             problems: Vec::new(),
             not_carried: Vec::new(),

@@ -95,7 +95,11 @@ pub async fn compare(
     let mut copies: BTreeMap<String, Table> =
         copies.into_iter().map(|t| (t.name.clone(), t)).collect();
     for table in tables(source, view).await {
-        if left_out.contains(&table.name.as_str()) {
+        let is_meant = |name: &&str| match name.strip_suffix('*') {
+            Some(start) => table.name.starts_with(start),
+            None => table.name == *name,
+        };
+        if left_out.iter().any(is_meant) {
             continue;
         }
         let Some(copy) = copies.remove(&table.name) else {

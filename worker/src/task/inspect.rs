@@ -57,7 +57,7 @@ pub async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
         .as_mut()
         .filter(|name| name.is_empty())
     {
-        *backup = archive::name_for(&ctx.job.uid);
+        *backup = archive::name_for(&ctx.job.uid, spec).await;
     }
     Ok(TaskResult::Inspected(Box::new(catalog)))
 }

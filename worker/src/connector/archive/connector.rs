@@ -2,9 +2,10 @@
 //! takes whatever tables come.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
-use common::archive::{backup_name, is_backup_name};
+use common::archive::{backup_name, is_backup_name, taken_at};
 use common::change::Mark;
 use common::check::{Check, End};
 use common::code::Code;
@@ -281,8 +282,13 @@ impl Archive {
     }
 }
 
-/// What the backup that a job begins now is called.
-pub fn name_for(job: &JobUid) -> String {
+/// What the backup that a job begins now is called. Names tell whole seconds, and whoever reads a chain by hand goes
+/// by their order: one that goes on from another waits until that one's second is over.
+pub async fn name_for(job: &JobUid, spec: &JobSpec) -> String {
+    let before = spec.since().and_then(|since| taken_at(&since.backup));
+    let left = before.map_or(0, |at| (at.0 + 1_000).saturating_sub(now().0.0));
+    // More than that is another machine's clock.
+    tokio::time::sleep(Duration::from_millis(left.min(1_000))).await;
     backup_name(now().0, job)
 }
 
