@@ -279,7 +279,12 @@ async fn prove(wire: &mut Wire, opts: &Opts, mut sequence: u8) -> io::Result<boo
                 if !known.contains(&plugin) {
                     return Ok(false);
                 }
-                let proof = plugin.gen_data(opts.pass(), switch.plugin_data());
+                let mut nonce = switch.plugin_data().to_vec();
+                if plugin == AuthPlugin::Ed25519 {
+                    // Its 32 bytes are random, and a last one that is zero was taken for their end.
+                    nonce.resize(32, 0);
+                }
+                let proof = plugin.gen_data(opts.pass(), &nonce);
                 send(wire, sequence, proof.as_deref().unwrap_or_default()).await?;
             }
             _ => return Ok(false),

@@ -96,7 +96,7 @@ pub fn is_other_way(host: &Host) -> bool {
 pub async fn connect(host: &Host) -> mysql_async::Result<Conn> {
     let turned = is_other_way(host);
     let (opts, otherwise) = host.ways();
-    let refused = match Conn::new(opts.clone()).await {
+    let refused = match sign_in(opts.clone()).await {
         Err(refused) if wants_the_other_way(&refused) => refused,
         connected => return connected,
     };
@@ -104,7 +104,7 @@ pub async fn connect(host: &Host) -> mysql_async::Result<Conn> {
         return Err(refused);
     };
     // The first refusal says more where the other way is closed too.
-    let conn = Conn::new(otherwise.clone()).await.map_err(|_| refused)?;
+    let conn = sign_in(otherwise.clone()).await.map_err(|_| refused)?;
     let mut other = OTHER.lock().unwrap_or_else(PoisonError::into_inner);
     if turned {
         other.remove(&host.name)
@@ -112,6 +112,17 @@ pub async fn connect(host: &Host) -> mysql_async::Result<Conn> {
         other.insert(host.name.clone())
     };
     Ok(conn)
+}
+
+/// The driver drops a zero at the end of ed25519's random nonce, so that the right password is refused once in 256 times.
+/// One more attempt, no more: servers lock accounts for wrong ones.
+async fn sign_in(opts: mysql_async::Opts) -> mysql_async::Result<Conn> {
+    match Conn::new(opts.clone()).await {
+        Err(Error::Server(refused)) if refused.code == ACCESS_DENIED && opts.pass().is_some() => {
+            Conn::new(opts).await
+        }
+        connected => connected,
+    }
 }
 
 /// A user that must come over TLS is refused as one with a wrong password is.

@@ -1,7 +1,7 @@
 //! New copies in the place of tables, all in one transaction: the old ones move out of the way, the new
 //! ones move in with what hangs on the old ones (rights, views, triggers, foreign keys of others), the old
-//! ones go, or wait for [`discard`]. Foreign keys are there at once and checked when the job ends, for until the others are at the
-//! copy's position rows may refer to what comes with the next changes.
+//! ones go, or wait for [`discard`]. Foreign keys are there at once and checked when the job ends, for until
+//! the others are at the copy's position rows may refer to what comes with the next changes.
 
 use common::code::Code;
 use common::fault::Fault;
