@@ -272,3 +272,21 @@ async fn a_unique_value_that_moves_during_the_copy_costs_its_table_alone() {
         values::assert_same(&source, &target, &[]).await;
     }
 }
+
+/// The old copy is dropped after the exchange, with whatever hangs on it by then.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reload_takes_nothing_of_the_target_s_own_along() {
+    let job = Stopped::new(Kind::Postgres, &[]).await;
+    let own = [
+        "CREATE SCHEMA own; CREATE TABLE own.history (was t)",
+        "INSERT INTO own.history SELECT t FROM t",
+    ];
+    job.target.exec(&own).await;
+    let rewritten = "ALTER TABLE t ALTER v TYPE bigint USING v + 1";
+    job.source.exec(&[rewritten]).await;
+    job.stops(&APPLY, &["other objects depend"]).await;
+    let kept = "SELECT (was).v = 1 FROM own.history";
+    assert_eq!(job.target.says(kept).await, Ok(true));
+    job.target.exec(&["DROP SCHEMA own CASCADE"]).await;
+    job.ends_equal(&APPLY).await;
+}

@@ -104,7 +104,7 @@ pub async fn connect(host: &Host) -> mysql_async::Result<Conn> {
         return Err(refused);
     };
     // The first refusal says more where the other way is closed too.
-    let conn = sign_in(otherwise.clone()).await.map_err(|_| refused)?;
+    let conn = Conn::new(otherwise.clone()).await.map_err(|_| refused)?;
     let mut other = OTHER.lock().unwrap_or_else(PoisonError::into_inner);
     if turned {
         other.remove(&host.name)
