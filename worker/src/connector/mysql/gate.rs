@@ -238,6 +238,9 @@ async fn arm(host: &Host, work: &GuardWork, closed: bool) -> Result<()> {
     let there = guards(&mut session, host, work, Some(&tables)).await?;
     let make = missing(host, work, &tables, &there);
     if !make.is_empty() {
+        if !closed {
+            writing::outlast_snapshots(&mut session).await?;
+        }
         patiently(host, work, "making guards", make).await?;
         let there = guards(&mut session, host, work, Some(&tables)).await?;
         if !missing(host, work, &tables, &there).is_empty() {
@@ -300,7 +303,7 @@ async fn close(host: &Host, work: &GuardWork) -> Result<()> {
     match work.stop {
         Stop::Triggers => shut(&mut session, host, work).await?,
         Stop::ReadOnly => read_only::begin(&mut session, host, work).await?,
-        Stop::ByHand | Stop::Hook(_) => read_only::writers_have_ended(&mut session, work).await?,
+        Stop::ByHand | Stop::Hook(_) => writing::writers_have_ended(&mut session, work).await?,
     }
     prepared_have_ended(&mut session, work).await
 }

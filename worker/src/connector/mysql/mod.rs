@@ -48,6 +48,7 @@ mod service;
 mod session;
 mod spelling;
 mod target;
+mod transactions;
 mod types;
 mod variables;
 mod waits;

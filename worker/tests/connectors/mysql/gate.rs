@@ -67,8 +67,8 @@ async fn write(port: u16, database: String, writer: Arc<Writer>) {
             };
             match said.code {
                 READ_ONLY => assert!(said.message.contains("job shop"), "{said}"),
-                // It waited for a moment, or two waited for each other.
-                1205 | 1213 => continue,
+                // It waited for a moment, or two waited for each other, or it stood still for longer than guards wait.
+                1205 | 1213 | 1412 => continue,
                 _ => panic!("{error}"),
             }
         }

@@ -9,6 +9,7 @@ mod follow_open;
 mod follow_refused;
 mod follow_server;
 mod gate;
+mod gate_waits;
 mod gauge;
 pub mod ground;
 mod keys;

@@ -18,6 +18,7 @@ use super::log::{self, replica_id};
 use super::position::{Place, Point};
 use super::source::Source;
 use crate::connector::mysql::session::{Duty, Host, Session};
+use crate::connector::mysql::transactions::{self, Transaction};
 use crate::connector::mysql::variables::global;
 use crate::connector::{Error, Result, Role, SecureWork};
 
@@ -26,9 +27,6 @@ use crate::connector::{Error, Result, Role, SecureWork};
 const READS: u64 = 1 << 48;
 
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
-
-/// InnoDB's `CACHE_MIN_IDLE_TIME` of its tables about transactions, and a little.
-const LIST_IS_KEPT: Duration = Duration::from_millis(120);
 
 /// See [`crate::connector::Followable::secure`].
 pub async fn secure(host: &Host, _work: SecureWork) -> Result<Secured> {
@@ -41,7 +39,7 @@ pub async fn secure(host: &Host, _work: SecureWork) -> Result<Secured> {
     };
     let mut open = prepared(&mut session).await?;
     if !session.facts.mariadb {
-        open.extend(transactions(&mut session).await?);
+        open.extend(writing(transactions::open(&mut session).await?));
     }
     wait_for(&mut session, open).await?;
     Ok(Secured {
@@ -95,46 +93,10 @@ async fn prepared(session: &mut Session) -> Result<BTreeSet<Open>> {
     Ok(rows.into_iter().map(name).collect())
 }
 
-/// The server renews its list of transactions only when nobody has read it for 0.1 s, so it is
-/// asked until it has one that we began after P0, and ever more seldom: who asks more often than
-/// that, or together with others, keeps it from being renewed.
-async fn transactions(session: &mut Session) -> Result<BTreeSet<Open>> {
-    session
-        .run("SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ")
-        .await?;
-    session
-        .run("START TRANSACTION WITH CONSISTENT SNAPSHOT")
-        .await?;
-    let ours = session.facts.connection;
-    let deadline = Instant::now() + Duration::from_millis(limits::STATEMENT_DEADLINE_MS);
-    let mut wait = LIST_IS_KEPT;
-    loop {
-        let mut found = listed(session).await?;
-        let count = found.len();
-        found.retain(|open| !matches!(open, Open::Transaction(_, thread) if *thread == ours));
-        if found.len() < count {
-            session.run("COMMIT").await?;
-            found.retain(|open| !matches!(open, Open::Transaction(number, _) if *number >= READS));
-            return Ok(found);
-        }
-        if Instant::now() > deadline {
-            let what = "information_schema.innodb_trx doesn't show the session's own transaction";
-            return Err(Error::transient(Code::OpenTransaction, what));
-        }
-        // Sessions that began to wait together don't ask together again.
-        tokio::time::sleep(wait + wait * (ours % 16) as u32 / 16).await;
-        wait = (wait * 2).min(Duration::from_secs(2));
-    }
-}
-
-async fn listed(session: &mut Session) -> Result<BTreeSet<Open>> {
-    let sql = "SELECT trx_id, trx_mysql_thread_id FROM information_schema.innodb_trx";
-    let rows = session.rows(sql).await?;
-    let open = |row: Vec<Option<String>>| {
-        let cell = |at: usize| row.get(at)?.as_ref()?.parse().ok();
-        Open::Transaction(cell(0).unwrap_or(0), cell(1).unwrap_or(0))
-    };
-    Ok(rows.into_iter().map(open).collect())
+/// Those that may have rows in the log.
+fn writing(all: Vec<Transaction>) -> impl Iterator<Item = Open> {
+    let writing = all.into_iter().filter(|open| open.number < READS);
+    writing.map(|open| Open::Transaction(open.number, open.session))
 }
 
 async fn wait_for(session: &mut Session, mut open: BTreeSet<Open>) -> Result<()> {
@@ -146,7 +108,7 @@ async fn wait_for(session: &mut Session, mut open: BTreeSet<Open>) -> Result<()>
             .iter()
             .any(|open| matches!(open, Open::Transaction(..)))
         {
-            now.extend(listed(session).await?);
+            now.extend(writing(transactions::listed(session).await?));
         }
         open.retain(|open| now.contains(open));
         let Some(first) = open.first() else { break };

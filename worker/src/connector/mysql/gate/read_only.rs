@@ -8,20 +8,16 @@
 //! It is one for the whole server, so one job at a time has it: of two, the one that ended first would let
 //! writers go on whose rows the other one loses.
 
-use std::time::Duration;
-
 use common::check::Check;
 use common::code::Code;
 use common::fault::Fault;
-use common::limits;
-use tokio::time::{Instant, sleep};
 
 use super::super::error::NO_SUCH_TABLE;
 use super::super::inspect::may_write_read_only;
 use super::super::quote::{ident, text};
 use super::super::session::{Host, Session};
 use super::super::variables::{global, grantee};
-use super::{GATE_PAUSE, GATES, OPEN, flush, gates, move_to, stand, writing};
+use super::{GATES, OPEN, flush, gates, move_to, stand};
 use crate::connector::answers::{listed, with_fixes};
 use crate::connector::{Error, GuardWork, Result};
 use crate::faults;
@@ -31,9 +27,6 @@ const READ_ONLY: u8 = 3;
 const OPENING: u8 = 4;
 /// The server is to be read-only, if nobody else has it. Nothing was set.
 const CLAIMED: u8 = 5;
-
-/// The server tells of open transactions as they were up to a tenth of a second ago.
-const TOLD_LATE: Duration = Duration::from_millis(150);
 
 pub async fn begin(session: &mut Session, host: &Host, work: &GuardWork) -> Result<()> {
     let (_, stands) = gate(session, host, work).await?;
@@ -154,31 +147,6 @@ async fn set(session: &mut Session, host: &Host, work: &GuardWork) -> Result<()>
     } else {
         Err(work.passed(&stands.0.to_string()))
     }
-}
-
-/// Waits for everybody who has written by now.
-pub async fn writers_have_ended(session: &mut Session, work: &GuardWork) -> Result<()> {
-    sleep(TOLD_LATE).await;
-    let deadline = Instant::now() + Duration::from_millis(limits::GATE_WAIT_MS);
-    let mut left = written(session).await?;
-    while !left.is_empty() {
-        if Instant::now() >= deadline {
-            let who = writing::writers(session, 0).await?;
-            return Err(work.in_the_way("stopping writers", &who));
-        }
-        sleep(GATE_PAUSE).await;
-        let now = written(session).await?;
-        left.retain(|writer| now.contains(writer));
-    }
-    Ok(())
-}
-
-/// The numbers of transactions that have written. Without a session they are prepared, and not waited for here.
-async fn written(session: &mut Session) -> Result<Vec<String>> {
-    let sql = "SELECT trx_id FROM information_schema.innodb_trx WHERE trx_rows_modified > 0 AND \
-               trx_mysql_thread_id NOT IN (0, CONNECTION_ID())";
-    let rows = session.rows(sql).await?;
-    Ok(rows.into_iter().flatten().flatten().collect())
 }
 
 /// The rights to do it and to write all the same, and whoever else has the second.

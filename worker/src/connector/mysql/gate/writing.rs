@@ -1,7 +1,15 @@
-//! Who is writing at this server now, in words for people.
+//! Who is writing at this server now, in words for people, and waiting for them.
+
+use std::time::Duration;
+
+use common::limits;
 
 use super::super::session::Session;
-use crate::connector::Result;
+use super::super::transactions;
+use crate::connector::{GuardWork, Result};
+
+/// An application's transactions are shorter; a report or a dump isn't waited for beyond it.
+const SNAPSHOTS_WAIT: Duration = Duration::from_secs(5);
 
 /// As many are named as anybody reads.
 const NAMED_MAX: u32 = 5;
@@ -20,4 +28,26 @@ pub async fn writers(session: &mut Session, older_than_s: u32) -> Result<Vec<Str
     let rows = session.rows(&sql).await;
     session.run("SET time_zone = '+00:00'").await?;
     Ok(rows?.into_iter().flatten().flatten().collect())
+}
+
+/// Waits for everybody who has written by now.
+pub async fn writers_have_ended(session: &mut Session, work: &GuardWork) -> Result<()> {
+    let mut open = transactions::open(session).await?;
+    // Without a session they are prepared, and not waited for here.
+    open.retain(|open| open.has_written && open.session != 0);
+    let patience = Duration::from_millis(limits::GATE_WAIT_MS);
+    if transactions::have_ended(session, open, patience).await? {
+        return Ok(());
+    }
+    let who = writers(session, 0).await?;
+    Err(work.in_the_way("stopping writers", &who))
+}
+
+/// Waits a while for the transactions that are open now. One whose snapshot is older than the table of gates can't
+/// read it, and a guard would answer its first write with error 1412.
+pub async fn outlast_snapshots(session: &mut Session) -> Result<()> {
+    let mut open = transactions::open(session).await?;
+    open.retain(|open| open.session != 0);
+    transactions::have_ended(session, open, SNAPSHOTS_WAIT).await?;
+    Ok(())
 }

@@ -1,0 +1,73 @@
+//! Transactions that are open when guards are made or writers are stopped: they are waited for, and no longer.
+
+use std::time::Instant;
+
+use common::cutover::Stop;
+use mysql_async::prelude::Queryable;
+use worker::connector::Guardable;
+
+use crate::harness::wait::{secs, until};
+use crate::mysql::follow::Followed;
+use crate::mysql::server::{ask_at, connect_at, private, run_at};
+use crate::writers::guard_work;
+
+const TABLES: [(&str, &str); 1] = [("t", "CREATE TABLE t (id INT PRIMARY KEY)")];
+const LOG_ON: [&str; 2] = [
+    "SET GLOBAL log_output = 'TABLE'",
+    "SET GLOBAL general_log = 1",
+];
+
+/// Until Sterna has asked twice who is at work, or has made its guards without asking.
+async fn it_waits(port: u16) {
+    let sql = "SELECT SUM(argument LIKE 'SELECT trx_id%') > 1 OR (SELECT COUNT(*) FROM \
+               information_schema.triggers WHERE trigger_name LIKE 'sterna%') = 3 FROM mysql.general_log";
+    until("Sterna to wait", secs(60), || async {
+        (ask_at(port, "", sql).await == "1").then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_that_is_older_than_the_gate_still_writes() {
+    let server = private("").await;
+    let (followed, _) = Followed::begin(server.port, "older", &TABLES).await;
+    let work = guard_work(&followed.job, 1, &[followed.tables[0].source.clone()]);
+    let mut app = connect_at(server.port, &followed.database).await;
+    let begun = app.query_drop("START TRANSACTION WITH CONSISTENT SNAPSHOT");
+    begun.await.expect("begun");
+    run_at(server.port, "", &LOG_ON).await;
+    let started = Instant::now();
+    let writing = async {
+        it_waits(server.port).await;
+        let written = app.query_drop("INSERT INTO t VALUES (1)").await;
+        let took = started.elapsed();
+        app.query_drop("COMMIT").await.expect("committed");
+        // Longer than that nobody is waited for.
+        assert!(written.is_ok() || took > secs(5), "{written:?}");
+    };
+    let (armed, ()) = tokio::join!(followed.source.arm(&work, false), writing);
+    armed.expect("armed");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_writer_s_end_is_noticed_where_others_stop_the_writers() {
+    let server = private("").await;
+    let (followed, _) = Followed::begin(server.port, "ending", &TABLES).await;
+    let mut work = guard_work(&followed.job, 1, &[followed.tables[0].source.clone()]);
+    work.stop = Stop::ByHand;
+    let mut app = connect_at(server.port, &followed.database).await;
+    for sql in ["BEGIN", "INSERT INTO t VALUES (1)"] {
+        app.query_drop(sql).await.expect(sql);
+    }
+    run_at(server.port, "", &LOG_ON).await;
+    let closing = async {
+        followed.source.close(&work).await.expect("it has ended");
+        ask_at(server.port, &followed.database, "SELECT COUNT(*) FROM t").await
+    };
+    let ending = async {
+        it_waits(server.port).await;
+        app.query_drop("COMMIT").await.expect("committed");
+    };
+    let (rows, ()) = tokio::join!(closing, ending);
+    assert_eq!(rows, "1", "closed before the writer had ended");
+}
