@@ -104,7 +104,7 @@ async fn lend_mysql9() -> Option<LentMysql9> {
 /// The server all tests share, each in databases of its own.
 pub fn shared_postgres() -> &'static postgres::Server {
     static SHARED: OnceLock<postgres::Server> = OnceLock::new();
-    SHARED.get_or_init(|| postgres::Server::start(&[]))
+    SHARED.get_or_init(|| postgres::Server::start_shared(&[]))
 }
 
 impl Lab {

@@ -124,7 +124,13 @@ impl Server {
         Server::start_in(std::env::temp_dir().join(dir), settings)
     }
 
-    /// The same in a directory that is empty or not there, and the server's from now on.
+    /// One for many tests, each of which leaves its databases there: autovacuum would begin a process for each of
+    /// them every minute.
+    pub fn start_shared(settings: &[&str]) -> Server {
+        Server::start(&[&["autovacuum_naptime=1h"], settings].concat())
+    }
+
+    /// As [`Server::start`], in a directory that is empty or not there, and the server's from now on.
     pub fn start_in(dir: PathBuf, settings: &[&str]) -> Server {
         static INSTALLED: OnceLock<Template> = OnceLock::new();
         template::copy(&INSTALLED, |dir| shell(INIT, dir, &[]), &dir);

@@ -23,13 +23,13 @@ use super::error::Failed;
 use super::inspect_rows::ColumnRow;
 use super::inspect_tables;
 use super::quote::{ident, qualified, text};
-use super::session::{Duty, Host, Session};
-use crate::connector::{Current, DefineWork, Error, Occupied, Result, Role};
+use super::session::{Host, Session};
+use crate::connector::{Current, DefineWork, Error, Occupied, Result};
 use crate::faults;
 
 /// See [`crate::connector::Writable::define`].
 pub async fn run(host: &Host, work: DefineWork) -> Result<()> {
-    let mut session = host.open(Role::Target, Duty::Define).await?;
+    let mut session = host.open_for(&work.job).await?;
     fence::register(&mut session, host, &work).await?;
     // Bodies may be about what is made later; their order of creation isn't kept anywhere.
     session

@@ -9,6 +9,7 @@ use super::quote::text;
 use crate::connector::{Error, Role};
 
 pub const LOCK_NOT_AVAILABLE: &str = "55P03";
+pub const TOO_MANY_CONNECTIONS: &str = "53300";
 pub const UNIQUE_VIOLATION: &str = "23505";
 pub const FOREIGN_KEY_VIOLATION: &str = "23503";
 pub const UNDEFINED_TABLE: &str = "42P01";
@@ -233,7 +234,7 @@ fn of_sqlstate(sqlstate: &str, message: &str, role: Role) -> (ErrorClass, Code) 
         "57P04" | "3D000" => (Permanent, Code::NoSuchDatabase),
         // Connection lost, shutdown, crash, starting up, idle or busy too long, too many
         // connections.
-        "57P01" | "57P02" | "57P03" | "57P05" | "53300" | "25P03" | "25P04" => {
+        "57P01" | "57P02" | "57P03" | "57P05" | TOO_MANY_CONNECTIONS | "25P03" | "25P04" => {
             (Transient, Code::Unreachable)
         }
         // Rolled back, serialization, deadlock, lock wait, cancelled, in use, out of memory or of

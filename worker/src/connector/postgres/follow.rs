@@ -8,7 +8,6 @@ use common::schema::{SchemaObject, TableSchema};
 use common::shape;
 
 use super::quote::{qualified, text};
-use super::session::resting;
 use super::session::{Duty, Host};
 use super::stream::{self, catalog, facts, place, slot};
 use super::{inspect_tables, objects};
@@ -38,13 +37,12 @@ pub async fn release(host: &Host, job: &JobUid) -> Result<()> {
 }
 
 pub async fn machine(host: &Host) -> Result<Machine> {
-    let mut session = resting::open(host).await?;
+    let mut session = host.open(Role::Source, Duty::Read).await?;
     // The directory is a secret to most users.
     let sql = "SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::bigint::text, CASE WHEN \
                pg_has_role('pg_read_all_settings', 'MEMBER') THEN current_setting('data_directory') \
                END";
     let mut cells = session.row(sql).await?.unwrap_or_default().into_iter();
-    resting::rest(host, session);
     let clock = cells.next().flatten();
     Ok(Machine {
         clock_us: clock.and_then(|text| text.parse().ok()),

@@ -57,7 +57,7 @@ struct Guarded {
 
 /// See [`crate::connector::Followable::identify`].
 pub async fn identify(host: &Host, tables: &[TableSchema]) -> Result<()> {
-    let mut session = host.open(Role::Source, Duty::Define).await?;
+    let mut session = host.open_new(Role::Source, Duty::Define).await?;
     for table in tables.iter().filter(|table| table.primary_key.is_empty()) {
         let name = qualified(host.schema_of(table.schema.as_deref()), &table.name);
         let sql = format!("ALTER TABLE {name} REPLICA IDENTITY FULL");
@@ -71,7 +71,7 @@ async fn open(host: &Host, work: &GuardWork) -> Result<Session> {
         End::Target => Role::Target,
         End::Source | End::Both => Role::Source,
     };
-    Ok(host.open(role, Duty::Define).await?)
+    Ok(host.open_new(role, Duty::Define).await?)
 }
 
 /// The function's name, whatever schema it is in.

@@ -9,7 +9,6 @@ use super::evidence;
 use super::inspect_tables::{self, Catalogued};
 use super::objects;
 use super::quote::{ident, text};
-use super::session::resting;
 use super::session::{Duty, Host, Session};
 use super::wanting::{self, Wanting};
 use crate::connector::{Error, Inspection, Result, Role};
@@ -23,10 +22,7 @@ const SPARE: u32 = 5;
 
 /// See [`crate::connector::Connector::inspect`].
 pub async fn inspect(host: &Host, role: Role, spec: &JobSpec) -> Result<Inspection> {
-    let mut session = match role {
-        Role::Source => resting::open(host).await?,
-        Role::Target => host.open(role, Duty::Read).await?,
-    };
+    let mut session = host.open(role, Duty::Read).await?;
     session.search_path(&[&host.schema]).await?;
     if session.facts.version_num < VERSION_MIN {
         let what = format!(
@@ -36,11 +32,7 @@ pub async fn inspect(host: &Host, role: Role, spec: &JobSpec) -> Result<Inspecti
         return Err(Error::permanent(Code::NotBuilt, what));
     }
     match role {
-        Role::Source => {
-            let found = source(&mut session, host, spec).await?;
-            resting::rest(host, session);
-            Ok(found)
-        }
+        Role::Source => source(&mut session, host, spec).await,
         Role::Target => target(&mut session, host).await,
     }
 }

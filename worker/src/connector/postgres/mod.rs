@@ -2,7 +2,7 @@
 //!
 //! | file | what |
 //! |---|---|
-//! | `session`, `settings`, `resting` | connections, pinned settings, deadlines; sessions kept for the next question |
+//! | `session`, `settings` | connections, pinned settings, deadlines; sessions kept for the next question |
 //! | `tls`, `pooler` | encryption; whether a session is ours |
 //! | `types`, `copytext`, `copybinary`, `quote` | selecting and storing cells; both formats of COPY; names and values as SQL |
 //! | `inspect*`, `objects*`, `sample` | catalogue, what isn't a table, key bounds |
@@ -64,7 +64,6 @@ mod waits;
 mod wanting;
 mod writer;
 
-use self::session::resting;
 use crate::connector::spelling::Archived;
 use crate::connector::{
     ApplyWork, ChangeStream, Kept, Machine, Origin, SecureWork, StreamRequest, TargetApplier,
@@ -129,10 +128,8 @@ impl Connector for Postgres {
     }
 
     async fn mark(&self) -> Result<Option<SourceMark>> {
-        let mut session = resting::open(&self.host).await?;
-        let mark = evidence::mark(&mut session).await?;
-        resting::rest(&self.host, session);
-        Ok(mark)
+        let mut session = self.host.open(Role::Source, Duty::Read).await?;
+        Ok(evidence::mark(&mut session).await?)
     }
 
     async fn count(&self, table: &TableRef, most: u64) -> Result<u64> {

@@ -68,6 +68,7 @@ impl Server for Session {
     }
 
     async fn id(&mut self) -> Result<SessionId, recovery::Failed> {
+        self.be_named();
         Ok(SessionId {
             number: self.facts.pid,
             started: self.facts.started,

@@ -1,31 +1,28 @@
 //! A connection with every setting pinned that could change what a statement means or how a value
-//! is printed, and a deadline on every answer. Never pooled: one that stopped in the middle of
-//! anything is closed hard.
+//! is printed, and a deadline on every answer. One that stopped in the middle of anything is closed
+//! hard; one whose work went well [rests](resting) when it is dropped.
 
+mod host;
 pub mod pooler;
-pub mod resting;
+mod resting;
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use common::code::Code;
-use common::job::Endpoint;
 use common::limits;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
-use secrecy::{ExposeSecret, SecretString};
-use sqlx::postgres::{PgConnectOptions, PgConnection, PgRow};
-use sqlx::{AssertSqlSafe, ConnectOptions, Row, ValueRef};
+use sqlx::postgres::{PgConnection, PgRow};
+use sqlx::{AssertSqlSafe, Row, ValueRef};
 use tokio::time::timeout;
-use url::Url;
 
+pub use self::host::{Host, Link};
+use self::resting::Ticket;
 use super::error::{Failed, Interrupted, classify};
 use super::quote::{ident, text};
 pub use super::settings::Duty;
 use super::settings::{OWN_PATH, PASS, SQL_FUNCTIONS, pinned, pinned_of};
-use super::tls::Tls;
 use crate::connector::own;
-use crate::connector::percent::decode;
 use crate::connector::within::within;
 use crate::connector::{Error, Role};
 
@@ -35,30 +32,6 @@ pub type TextRow = Vec<Option<String>>;
 /// The schemas that extensions are in.
 const EXTENSIONS: &str = "SELECT DISTINCT n.nspname::text FROM pg_catalog.pg_extension x JOIN \
     pg_catalog.pg_namespace n ON n.oid = x.extnamespace WHERE n.nspname <> 'pg_catalog' ORDER BY 1";
-
-/// Where to connect. Holds the password, so it has no Debug.
-#[derive(Clone)]
-pub struct Host {
-    options: PgConnectOptions,
-    pub link: Link,
-    pub database: String,
-    /// The default schema: `?schema=` of the URL, else `public`.
-    pub schema: String,
-    /// `user@host:port/database`, for messages.
-    pub name: String,
-    /// See [`resting::whose`].
-    pub whose: u128,
-}
-
-/// What a connection by another driver needs. Holds the password, so it has no Debug.
-#[derive(Clone)]
-pub struct Link {
-    pub host: String,
-    pub port: u16,
-    pub user: String,
-    pub password: SecretString,
-    pub tls: Tls,
-}
 
 /// What the server says about itself.
 #[derive(Clone, Debug, Default)]
@@ -87,112 +60,50 @@ pub struct Session {
     /// A statement is under way, or was cut off: nothing else can be sent.
     busy: bool,
     in_transaction: bool,
+    /// None = it is closed after this use.
+    ticket: Option<Ticket>,
     pub facts: ServerFacts,
 }
 
-impl Host {
-    /// Reads `postgres://user@host:port/database?schema=…&sslmode=…&sslrootcert=…&host=/socket/dir`.
-    pub fn new(endpoint: &Endpoint, password: Option<&SecretString>) -> Result<Host, Error> {
-        let usage = |what: &str| {
-            let what = format!("the URL of the PostgreSQL endpoint: {what}");
-            Error::permanent(Code::Usage, what)
-        };
-        let url = Url::parse(&endpoint.url).map_err(|error| usage(&error.to_string()))?;
-        let text = |part: &str| decode(part).ok_or_else(|| usage("a part of it is not UTF-8"));
-        let user = match url.username() {
-            "" => return Err(usage("the user is missing")),
-            user => text(user)?,
-        };
-        let mut host = match url.host() {
-            None => "localhost".to_owned(),
-            Some(url::Host::Ipv6(address)) => address.to_string(),
-            Some(host) => text(&host.to_string())?,
-        };
-        let port = url.port().unwrap_or(5432);
-        let database = text(url.path().trim_start_matches('/'))?;
-        if database.is_empty() {
-            return Err(usage("the database is missing"));
+impl Drop for Session {
+    fn drop(&mut self) {
+        if let (Some(conn), Some(ticket)) = (self.conn.take(), self.ticket.take())
+            && !self.busy
+            && !self.in_transaction
+        {
+            let name = std::mem::take(&mut self.name);
+            resting::give(conn, ticket, name, self.facts.version_num);
         }
-        // The driver would fill what is left out from PGPASSWORD and the like: everything that
-        // matters is said.
-        let options = PgConnectOptions::new_without_pgpass()
-            .port(port)
-            .username(&user)
-            .password(password.map_or("", |password| password.expose_secret()))
-            .database(&database)
-            .application_name("sterna")
-            .statement_cache_capacity(0)
-            // A pooler may know no setting at the start; they are made by statements.
-            .extra_float_digits(None)
-            .disable_statement_logging();
-        let mut schema = "public".to_owned();
-        let mut tls = Tls::default();
-        for (key, value) in url.query_pairs() {
-            match (key.as_ref(), value.as_ref()) {
-                ("schema", "") => return Err(usage("the schema is empty")),
-                ("schema", name) => schema = name.to_owned(),
-                ("host", directory) if directory.starts_with('/') => host = directory.to_owned(),
-                ("sslrootcert", path) => tls.roots = Some(path.into()),
-                ("sslmode", mode) => tls.set(mode).map_err(usage)?,
-                (other, _) => return Err(usage(&format!("{other:?} is no option of it"))),
-            }
-        }
-        let name = format!("{user}@{host}:{port}/{database}");
-        Ok(Host {
-            options: tls.applied(options.host(&host)),
-            link: Link {
-                host,
-                port,
-                user,
-                password: password.cloned().unwrap_or_else(|| "".into()),
-                tls,
-            },
-            database,
-            schema,
-            name,
-            whose: resting::whose(endpoint, password),
-        })
-    }
-
-    /// The schema a table is in; None = the default one.
-    pub fn schema_of<'a>(&'a self, schema: Option<&'a str>) -> &'a str {
-        schema.unwrap_or(&self.schema)
-    }
-
-    /// A session on which nothing was set.
-    pub async fn connect(&self) -> sqlx::Result<PgConnection> {
-        // The server begins each session with a transaction.
-        own::count(&self.name);
-        self.options.connect().await
-    }
-
-    /// Connects and pins the session.
-    pub async fn open(&self, role: Role, purpose: Duty) -> Result<Session, Failed> {
-        let deadline = Duration::from_millis(limits::CONNECT_DEADLINE_MS);
-        let mut conn = match timeout(deadline, self.connect()).await {
-            Err(_) => return Err(Failed::late(&self.name, "the connection attempt")),
-            Ok(Err(error)) => {
-                let failed = classify(&error, &self.name, role);
-                let error = failed.error.or_make(role, &ident(&self.database));
-                return Err(Failed { error, ..failed });
-            }
-            Ok(Ok(conn)) => conn,
-        };
-        pooler::check(self, &mut conn).await?;
-        let mut session = Session {
-            conn: Some(conn),
-            name: self.name.clone(),
-            role,
-            busy: false,
-            in_transaction: false,
-            facts: ServerFacts::default(),
-        };
-        session.pin(purpose, &self.schema).await?;
-        Ok(session)
     }
 }
 
 impl Session {
+    async fn pinned(
+        host: &Host,
+        conn: PgConnection,
+        ticket: Option<Ticket>,
+        role: Role,
+        purpose: Duty,
+    ) -> Result<Session, Failed> {
+        let mut session = Session {
+            conn: Some(conn),
+            name: host.name.clone(),
+            role,
+            busy: false,
+            in_transaction: false,
+            ticket: None,
+            facts: ServerFacts::default(),
+        };
+        session.pin(purpose, &host.schema).await?;
+        session.ticket = ticket;
+        Ok(session)
+    }
+
+    /// A fence is about to name it, and whoever comes next there ends it: it does no other job's work from now on.
+    pub fn be_named(&mut self) {
+        self.ticket.take_if(|ticket| ticket.job.is_none());
+    }
+
     async fn pin(&mut self, purpose: Duty, schema: &str) -> Result<(), Failed> {
         self.run(&pinned(purpose, self.role)).await?;
         self.ask_facts().await?;
@@ -224,7 +135,7 @@ impl Session {
         Ok(())
     }
 
-    pub async fn ask_facts(&mut self) -> Result<(), Failed> {
+    async fn ask_facts(&mut self) -> Result<(), Failed> {
         // The view pg_stat_activity would cost each new session more than all the rest.
         let asked = format!(
             "SELECT current_setting('server_version'), \
@@ -336,6 +247,7 @@ impl Session {
             Err(Interrupted::Cell(error)) => return Err(error),
             Err(Interrupted::Driver(error)) => classify(&error, &self.name, self.role),
         };
+        self.ticket = None;
         if !failed.is_fatal() {
             self.conn = Some(conn);
         }
@@ -419,6 +331,7 @@ impl Session {
                 Failed::late(&self.name, &what)
             }
         };
+        self.ticket = None;
         if failed.is_fatal() {
             self.close()
         } else {
@@ -484,5 +397,31 @@ fn texts(row: &PgRow) -> TextRow {
 }
 
 #[cfg(test)]
-#[path = "session_tests.rs"]
-mod tests;
+mod tests {
+    use super::*;
+
+    #[test]
+    fn statements_of_one_transaction_count_once() {
+        let mut open = false;
+        let mut begun = |sql: &str| {
+            let begins = !open;
+            open = leaves_open(sql, open);
+            begins
+        };
+        let set = [
+            ("SELECT 1", true),
+            ("BEGIN; SAVEPOINT sterna_set; DELETE FROM t", true),
+            ("ROLLBACK TO SAVEPOINT sterna_set", false),
+            ("COMMIT", false),
+            ("BEGIN", true),
+            ("INSERT INTO t VALUES ('COMMIT')", false),
+            ("PREPARE TRANSACTION 'x'", false),
+            ("COMMIT PREPARED 'x'", true),
+            ("SELECT 1", true),
+        ];
+        for (sql, begins) in set {
+            assert_eq!(begun(sql), begins, "{sql}");
+        }
+        assert!(sets_savepoint(set[1].0) && !sets_savepoint(set[2].0));
+    }
+}

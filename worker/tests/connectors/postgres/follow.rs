@@ -28,7 +28,7 @@ pub type Sides = BTreeMap<String, (Vec<Row>, Vec<Row>)>;
 /// A server of its own: a slot waits for every transaction that is open anywhere on its server.
 pub fn server() -> &'static Server {
     static SERVER: OnceLock<Server> = OnceLock::new();
-    SERVER.get_or_init(|| Server::start(&[]))
+    SERVER.get_or_init(|| Server::start_shared(&[]))
 }
 
 pub const PATIENCE: Duration = Duration::from_secs(240);

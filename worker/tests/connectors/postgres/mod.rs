@@ -15,6 +15,7 @@ mod looks;
 mod packed;
 mod read_only;
 mod recovery;
+mod resting;
 mod roundtrip;
 mod sampling;
 mod statements;

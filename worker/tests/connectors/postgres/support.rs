@@ -21,13 +21,13 @@ use crate::harness::postgres::Server;
 /// With prepared transactions.
 pub fn server() -> &'static Server {
     static SERVER: OnceLock<Server> = OnceLock::new();
-    SERVER.get_or_init(|| Server::start(&[]))
+    SERVER.get_or_init(|| Server::start_shared(&[]))
 }
 
 /// Without.
 pub fn held_server() -> &'static Server {
     static SERVER: OnceLock<Server> = OnceLock::new();
-    SERVER.get_or_init(|| Server::start(&["max_prepared_transactions=0"]))
+    SERVER.get_or_init(|| Server::start_shared(&["max_prepared_transactions=0"]))
 }
 
 /// An empty database and the connector to it.

@@ -35,7 +35,7 @@ pub async fn open(host: &Host, role: Role) -> Result<Session> {
         Role::Source => Duty::Read,
         Role::Target => Duty::Define,
     };
-    let mut session = host.open(role, purpose).await?;
+    let mut session = host.open_new(role, purpose).await?;
     session.search_path(&[&host.schema]).await?;
     Ok(session)
 }

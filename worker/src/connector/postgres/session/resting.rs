@@ -1,38 +1,80 @@
-//! Sessions that have only looked at a source, kept for a moment for whoever looks next: a new one costs the server a
-//! process, which learns its catalogue anew with the first questions (measured: 8 ms, and 0.1 s for a whole look).
+//! Connections whose work is done, kept for a moment for the next: a new one costs the server a process, which
+//! learns its catalogue anew with the first questions (measured: 35 ms, and a job of three tables asks for 60).
 //!
-//! Each is held by a task that lets go of it after a while, or with its runtime.
+//! Only one that was idle, in no transaction and never refused comes to rest, and with nothing of its work left:
+//! no lock, no setting, no count that the server hasn't been told. Each is held by a task that lets go of it after
+//! a while, or with its runtime.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use common::digest::RowHasher;
+use common::id::JobUid;
 use common::job::Endpoint;
 use secrecy::{ExposeSecret, SecretString};
+use sqlx::PgConnection;
 use tokio::runtime::{Handle, Id};
+use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::super::error::Failed;
-use super::{Duty, Host, Session};
-use crate::connector::Role;
+use super::{Host, texts, vouched};
+use crate::connector::own;
 
-/// A small job's first look and its last are no further apart.
+/// The steps of a job are no further apart.
 const KEPT: Duration = Duration::from_secs(2);
+/// What is altered of a role or a database holds for new sessions only: none is used again that is older.
+const AGE_MAX: Duration = Duration::from_secs(10);
+/// Of one endpoint; fewer than the connections that a job leaves to others.
+const RESTING_MAX: usize = 4;
+/// One that takes longer to answer is no better than a new one.
+pub const ANSWER_WAIT: Duration = Duration::from_secs(2);
 
 static RESTING: Mutex<Vec<Resting>> = Mutex::new(Vec::new());
 
-type Place = Mutex<Option<Session>>;
-
-struct Resting {
+/// Who may use a connection again.
+#[derive(Clone)]
+pub struct Ticket {
     whose: u128,
     /// Its connection lives by this one.
     runtime: Id,
+    opened: Instant,
+    /// Whose fence names the session: that job ends it when it sees fit, so it is no use to others.
+    pub job: Option<JobUid>,
+}
+
+impl Ticket {
+    /// Of a connection that was opened just now.
+    pub fn new(host: &Host) -> Ticket {
+        Ticket {
+            whose: host.whose,
+            runtime: Handle::current().id(),
+            opened: Instant::now(),
+            job: None,
+        }
+    }
+
+    fn is_beside(&self, other: &Ticket) -> bool {
+        (self.whose, self.runtime) == (other.whose, other.runtime)
+    }
+}
+
+type Place = Mutex<Option<PgConnection>>;
+
+struct Resting {
+    ticket: Ticket,
     place: Weak<Place>,
     _holder: AbortOnDropHandle<()>,
 }
 
 fn locked<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
     of.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Those that are still there, the longest resting first.
+fn resting() -> MutexGuard<'static, Vec<Resting>> {
+    let mut resting = locked(&RESTING);
+    resting.retain(|one| one.place.strong_count() > 0 && one.ticket.opened.elapsed() < AGE_MAX);
+    resting
 }
 
 /// What only those have in common who may use each other's sessions.
@@ -46,44 +88,78 @@ pub fn whose(endpoint: &Endpoint, password: Option<&SecretString>) -> u128 {
     hasher.finish()
 }
 
-/// A session that looks at the source: one that rests, or a new one.
-pub async fn open(host: &Host) -> Result<Session, Failed> {
-    if let Some(mut session) = take(host)
-        && session.ask_facts().await.is_ok()
-    {
-        return Ok(session);
-    }
-    host.open(Role::Source, Duty::Read).await
-}
-
-fn take(host: &Host) -> Option<Session> {
-    let here = Handle::try_current().ok()?.id();
-    let mut resting = locked(&RESTING);
-    resting.retain(|one| one.place.strong_count() > 0);
-    let ours = |one: &Resting| one.whose == host.whose && one.runtime == here;
-    let at = resting.iter().position(ours)?;
+/// One that is `job`'s, else one that is nobody's. It may have been ended meanwhile.
+pub fn take(host: &Host, job: Option<&JobUid>) -> Option<(PgConnection, Ticket)> {
+    let wanted = Ticket::new(host);
+    let mut resting = resting();
+    let of = |job: Option<&JobUid>| {
+        let fits = |one: &Resting| one.ticket.is_beside(&wanted) && one.ticket.job.as_ref() == job;
+        resting.iter().rposition(fits)
+    };
+    let at = of(job).or_else(|| of(None))?;
     let place = resting[at].place.upgrade();
-    resting.swap_remove(at);
-    locked(&*place?).take()
+    let ticket = resting.remove(at).ticket;
+    let conn = locked(&*place?).take()?;
+    Some((conn, ticket))
 }
 
-/// For a session of [`open`] that is in no transaction, and whose settings say nothing to whoever takes it.
-pub fn rest(host: &Host, session: Session) {
-    let Ok(runtime) = Handle::try_current() else {
+/// Closes all of an endpoint; whether there were any.
+pub fn close(host: &Host) -> bool {
+    let mut resting = resting();
+    let count = resting.len();
+    resting.retain(|one| one.ticket.whose != host.whose);
+    resting.len() < count
+}
+
+/// Clears a connection to the server `name` of that version, and lets it rest; or closes it.
+pub fn give(mut conn: PgConnection, ticket: Ticket, name: String, version_num: u32) {
+    let runtime = Handle::try_current().ok();
+    let Some(runtime) = runtime.filter(|runtime| runtime.id() == ticket.runtime) else {
         return;
     };
-    if !session.is_alive() {
+    if ticket.opened.elapsed() >= AGE_MAX {
         return;
     }
-    let place = Arc::new(Mutex::new(Some(session)));
+    runtime.spawn(async move {
+        if let Ok(Ok(true)) = timeout(ANSWER_WAIT, clear(&mut conn, &name, version_num)).await {
+            keep(conn, ticket);
+        }
+    });
+}
+
+/// Whether it is as good as new.
+async fn clear(conn: &mut PgConnection, name: &str, version_num: u32) -> sqlx::Result<bool> {
+    own::count(name);
+    // Refused in a transaction.
+    vouched("DISCARD ALL").execute(&mut *conn).await?;
+    // Who else has written to a target is told by the server's counts: ours are in them as if the session had ended.
+    let counts = match version_num {
+        150_000.. => ", pg_catalog.pg_stat_force_next_flush()",
+        _ => "",
+    };
+    // One that began in a read-only database stays so when the database doesn't.
+    let sql = format!("SELECT pg_catalog.current_setting('default_transaction_read_only'){counts}");
+    own::count(name);
+    let row = vouched(&sql).fetch_one(conn).await?;
+    Ok(texts(&row).into_iter().next().flatten().as_deref() == Some("off"))
+}
+
+fn keep(conn: PgConnection, ticket: Ticket) {
+    let place = Arc::new(Mutex::new(Some(conn)));
     let known = Arc::downgrade(&place);
-    let holder = runtime.spawn(async move {
-        tokio::time::sleep(KEPT).await;
+    let holder = tokio::spawn(async move {
+        sleep(KEPT).await;
         drop(place);
     });
-    locked(&RESTING).push(Resting {
-        whose: host.whose,
-        runtime: runtime.id(),
+    let mut resting = resting();
+    let beside = |one: &Resting| one.ticket.is_beside(&ticket);
+    if resting.iter().filter(|one| beside(one)).count() >= RESTING_MAX
+        && let Some(longest) = resting.iter().position(beside)
+    {
+        resting.remove(longest);
+    }
+    resting.push(Resting {
+        ticket,
         place: known,
         _holder: AbortOnDropHandle::new(holder),
     });

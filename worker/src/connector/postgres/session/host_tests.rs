@@ -29,28 +29,3 @@ fn a_wrong_url_says_what_is_wrong() {
         assert_eq!(error.failure.code, Code::Usage, "{url}");
     }
 }
-
-#[test]
-fn statements_of_one_transaction_count_once() {
-    let mut open = false;
-    let mut begun = |sql: &str| {
-        let begins = !open;
-        open = leaves_open(sql, open);
-        begins
-    };
-    let set = [
-        ("SELECT 1", true),
-        ("BEGIN; SAVEPOINT sterna_set; DELETE FROM t", true),
-        ("ROLLBACK TO SAVEPOINT sterna_set", false),
-        ("COMMIT", false),
-        ("BEGIN", true),
-        ("INSERT INTO t VALUES ('COMMIT')", false),
-        ("PREPARE TRANSACTION 'x'", false),
-        ("COMMIT PREPARED 'x'", true),
-        ("SELECT 1", true),
-    ];
-    for (sql, begins) in set {
-        assert_eq!(begun(sql), begins, "{sql}");
-    }
-    assert!(sets_savepoint(set[1].0) && !sets_savepoint(set[2].0));
-}
