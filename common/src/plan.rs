@@ -1,5 +1,6 @@
 //! From a catalog to a plan: which tables, mapped how, cut into which partitions.
 
+mod keyless;
 mod others;
 
 use std::collections::BTreeSet;
@@ -295,7 +296,7 @@ pub fn plan_among(
         .collect();
     let copied = tables.iter_mut().zip(&generated);
     copied.for_each(|(table, generated)| table.note_generated(generated));
-    bounded(Plan {
+    bounded(keyless::whole(Plan {
         source: catalog.source,
         target: catalog.target,
         tables,
@@ -304,7 +305,7 @@ pub fn plan_among(
         follow,
         schema_differences: Vec::new(),
         surveyed: true,
-    })
+    }))
 }
 
 /// Values are looked at on their way into a table that is `taken` as it is.

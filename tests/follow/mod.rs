@@ -20,6 +20,7 @@ pub mod ends;
 mod held;
 mod ids;
 mod itself;
+mod keyless;
 mod labels;
 pub mod living;
 mod meanwhile;

@@ -1,0 +1,40 @@
+//! A table without a key that is written to while it is copied: each change arrives once.
+
+use crate::harness::lab::{Kind, Lab};
+use crate::harness::oracle::values;
+use crate::harness::process::soon;
+use crate::harness::wait::until;
+
+/// Its rowid would cut it into parts, each of another moment.
+#[tokio::test(flavor = "multi_thread")]
+async fn one_of_sqlite_that_is_large_enough_to_be_cut() {
+    let lab = Lab::new(&[Kind::Sqlite]).await.expect("never off");
+    let source = lab.database(Kind::Sqlite, "keyless").await;
+    let target = lab.database(Kind::Sqlite, "keyless_copy").await;
+    source.exec(&["PRAGMA journal_mode = WAL"]).await;
+    source
+        .exec(&[
+            "CREATE TABLE t (n int, v int, filling text)",
+            "WITH RECURSIVE s(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM s WHERE n < 5000) \
+             INSERT INTO t SELECT n, 0, hex(randomblob(50)) FROM s",
+        ])
+        .await;
+    let small = ["--partition-size", "16KiB"];
+    let mut job = lab.follow(&source, &target, &small).spawn();
+    until("the copy to be followed", soon(), || {
+        let is_over = job.err().contains("Following") || !job.is_running();
+        let source = &source;
+        async move {
+            let everywhere = "UPDATE t SET v = v + 1 WHERE n % 100 = 0";
+            source.exec(&[everywhere]).await;
+            is_over.then_some(())
+        }
+    })
+    .await;
+    job.says("in sync", soon()).await;
+    job.signal("INT");
+    job.finish(soon()).await;
+    let again = lab.follow(&source, &target, &small);
+    again.args(&["--complete"]).ok().await;
+    values::assert_same(&source, &target, &[]).await;
+}
