@@ -56,7 +56,7 @@ impl Rows {
     /// Connects and pins the session as for [`Duty::Read`]; None = the driver must.
     pub async fn open(host: &Host, role: Role) -> Option<Rows> {
         // Nothing is set on a session that may be somebody else's next: the driver looks first.
-        if !pooler::is_known(host) {
+        if !pooler::is_known(&host.name) {
             return None;
         }
         let deadline = Duration::from_millis(limits::CONNECT_DEADLINE_MS);

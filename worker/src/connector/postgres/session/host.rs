@@ -33,7 +33,7 @@ pub struct Host {
     /// `user@host:port/database`, for messages.
     pub name: String,
     /// See [`resting::whose`].
-    pub whose: u128,
+    whose: u128,
 }
 
 /// What a connection by another driver needs. Holds the password, so it has no Debug.
@@ -143,20 +143,20 @@ impl Host {
     }
 
     async fn wake(&self, role: Role, purpose: Duty, job: Option<&JobUid>) -> Option<Session> {
-        let (conn, ticket) = resting::take(self, job)?;
+        let (conn, ticket) = resting::take(self.whose, job)?;
         let pinned = Session::pinned(self, conn, Some(ticket), role, purpose);
         let session = timeout(resting::ANSWER_WAIT, pinned).await;
         let session = session.ok().and_then(Result::ok);
         if session.is_none() {
             // What has ended one has likely ended all.
-            resting::close(self);
+            resting::close(self.whose);
         }
         session
     }
 
     /// A session that has what the role and the database are given as of now, with none resting beside it.
     pub async fn open_new(&self, role: Role, purpose: Duty) -> Result<Session, Failed> {
-        self.begin(role, purpose, resting::close(self)).await
+        self.begin(role, purpose, resting::close(self.whose)).await
     }
 
     /// Connects and pins the session. `made_room`: the server may still count some that were closed just now.
@@ -174,7 +174,7 @@ impl Host {
                 Ok(Err(error)) => classify(&error, &self.name, role),
                 Ok(Ok(conn)) => break conn,
             };
-            made_room |= resting::close(self);
+            made_room |= resting::close(self.whose);
             let is_full = failed.sqlstate == TOO_MANY_CONNECTIONS;
             if !(is_full && made_room && started.elapsed() < resting::ANSWER_WAIT) {
                 let error = failed.error.or_make(role, &ident(&self.database));
@@ -182,8 +182,8 @@ impl Host {
             }
             sleep(TRY_AGAIN).await;
         };
-        pooler::check(self, &mut conn).await?;
-        let ticket = pooler::is_known(self).then(|| Ticket::new(self));
+        pooler::check(&self.name, &mut conn, self.connect()).await?;
+        let ticket = pooler::is_known(&self.name).then(|| Ticket::new(self.whose));
         Session::pinned(self, conn, ticket, role, purpose).await
     }
 }

@@ -12,7 +12,6 @@ use sqlx::{Connection, PgConnection};
 use tokio::time::timeout;
 
 use super::super::error::Failed;
-use super::Host;
 use crate::connector::Error;
 
 /// Others that use the pool too may make two looks alike by chance.
@@ -21,32 +20,36 @@ const LOOKS: usize = 3;
 /// Endpoints that were found to give sessions of their own.
 static OWN: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
-/// Whether that was looked at.
-pub fn is_known(host: &Host) -> bool {
+/// Whether that was looked at, of the endpoint `name`.
+pub fn is_known(name: &str) -> bool {
     let own = OWN.lock().unwrap_or_else(PoisonError::into_inner);
-    own.contains(&host.name)
+    own.contains(name)
 }
 
-/// An error if `conn`, on which nothing was set yet, has a session that others get as well.
-pub async fn check(host: &Host, conn: &mut PgConnection) -> Result<(), Failed> {
-    if is_known(host) {
+/// An error if `conn`, on which nothing was set yet, has a session that others get as well. `other` makes a
+/// second connection.
+pub async fn check(
+    name: &str,
+    conn: &mut PgConnection,
+    other: impl Future<Output = sqlx::Result<PgConnection>>,
+) -> Result<(), Failed> {
+    if is_known(name) {
         return Ok(());
     }
     let deadline = Duration::from_millis(limits::CONNECT_DEADLINE_MS);
     // Where no second connection is to be had, or one is lost, the job will say so itself.
-    match timeout(deadline, is_shared(host, conn)).await {
-        Ok(Ok(true)) => Err(refusal(host)),
+    match timeout(deadline, async { is_shared(conn, other.await?).await }).await {
+        Ok(Ok(true)) => Err(refusal(name)),
         Ok(Ok(false)) => {
             let mut own = OWN.lock().unwrap_or_else(PoisonError::into_inner);
-            own.insert(host.name.clone());
+            own.insert(name.to_owned());
             Ok(())
         }
         _ => Ok(()),
     }
 }
 
-async fn is_shared(host: &Host, conn: &mut PgConnection) -> sqlx::Result<bool> {
-    let mut other = host.connect().await?;
+async fn is_shared(conn: &mut PgConnection, mut other: PgConnection) -> sqlx::Result<bool> {
     let own = session(conn).await?;
     let mut shared = false;
     for _ in 0..LOOKS {
@@ -61,11 +64,10 @@ async fn session(conn: &mut PgConnection) -> sqlx::Result<i32> {
     asked.persistent(false).fetch_one(conn).await
 }
 
-fn refusal(host: &Host) -> Failed {
+fn refusal(name: &str) -> Failed {
     let what = format!(
-        "{}: a pooler is in front, which hands one session of the server to many clients (as PgBouncer \
-         with pool_mode = transaction): what a job sets would stay for the others",
-        host.name
+        "{name}: a pooler is in front, which hands one session of the server to many clients (as PgBouncer \
+         with pool_mode = transaction): what a job sets would stay for the others"
     );
     let mut error = Error::permanent(Code::CheckFound, what);
     error.failure.fixes = vec![

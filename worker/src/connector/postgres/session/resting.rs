@@ -17,7 +17,7 @@ use tokio::runtime::{Handle, Id};
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{Host, texts, vouched};
+use super::{texts, vouched};
 use crate::connector::own;
 
 /// The steps of a job are no further apart.
@@ -43,10 +43,10 @@ pub struct Ticket {
 }
 
 impl Ticket {
-    /// Of a connection that was opened just now.
-    pub fn new(host: &Host) -> Ticket {
+    /// Of a connection that was opened just now; see [`whose`].
+    pub fn new(whose: u128) -> Ticket {
         Ticket {
-            whose: host.whose,
+            whose,
             runtime: Handle::current().id(),
             opened: Instant::now(),
             job: None,
@@ -89,8 +89,8 @@ pub fn whose(endpoint: &Endpoint, password: Option<&SecretString>) -> u128 {
 }
 
 /// One that is `job`'s, else one that is nobody's. It may have been ended meanwhile.
-pub fn take(host: &Host, job: Option<&JobUid>) -> Option<(PgConnection, Ticket)> {
-    let wanted = Ticket::new(host);
+pub fn take(whose: u128, job: Option<&JobUid>) -> Option<(PgConnection, Ticket)> {
+    let wanted = Ticket::new(whose);
     let mut resting = resting();
     let of = |job: Option<&JobUid>| {
         let fits = |one: &Resting| one.ticket.is_beside(&wanted) && one.ticket.job.as_ref() == job;
@@ -104,10 +104,10 @@ pub fn take(host: &Host, job: Option<&JobUid>) -> Option<(PgConnection, Ticket)>
 }
 
 /// Closes all of an endpoint; whether there were any.
-pub fn close(host: &Host) -> bool {
+pub fn close(whose: u128) -> bool {
     let mut resting = resting();
     let count = resting.len();
-    resting.retain(|one| one.ticket.whose != host.whose);
+    resting.retain(|one| one.ticket.whose != whose);
     resting.len() < count
 }
 
