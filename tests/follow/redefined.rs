@@ -120,3 +120,25 @@ async fn constraints_come_with_a_new_copy() {
     ];
     works(&steps, &target, "constraints").await;
 }
+
+/// A comment is no reason to copy a table again, and isn't lost in silence where something else of the table is carried.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_comment_that_is_not_carried_is_named() {
+    for (kind, comment) in [
+        (Kind::Mariadb, "ALTER TABLE t COMMENT = 'of today'"),
+        (Kind::Postgres, "COMMENT ON TABLE t IS 'of today'"),
+    ] {
+        let lab = Lab::new(&[kind]).await.expect("never off");
+        let source = lab.database(kind, "commented").await;
+        let target = lab.database(kind, "commented_copy").await;
+        source
+            .exec(&["CREATE TABLE t (id int PRIMARY KEY, n int)"])
+            .await;
+        lab.follow_a_while(&source, &target, &APPLY).await;
+        source.exec(&[comment, "CREATE INDEX t_n ON t (n)"]).await;
+        let ended = lab.follow(&source, &target, &APPLY).args(&["--complete"]);
+        let ended = ended.ok().await;
+        let is_named = |line: &str| line.contains("of today") && line.contains("not carried");
+        assert!(ended.stdout.lines().any(is_named), "{ended}");
+    }
+}

@@ -92,8 +92,9 @@ pub fn lacking(
     changed.into_iter().filter(is_one).collect()
 }
 
-/// Indexes, defaults, keys and checks that the target kept, or doesn't have, of tables that were followed on beyond a
-/// change of them. But for foreign keys, only one engine spells them alike.
+/// Indexes, defaults, keys, checks, comments and options that the target kept, or doesn't have, of tables that were
+/// followed on beyond a change of them: their plans are the source's by now, whatever the target was given. But for
+/// foreign keys, only one engine spells them alike.
 pub fn left(
     altered: &BTreeMap<TableNo, TablePlan>,
     now: &Plan,
@@ -108,7 +109,14 @@ pub fn left(
         .collect();
     // Among all tables: a key that is left over may refer to one that wasn't altered.
     let mut found = schema::differences(&now.target, alike, &now.tables, &[], there);
-    let kinds = ["foreign_key", "index", "default", "check"];
+    let kinds = [
+        "foreign_key",
+        "index",
+        "default",
+        "check",
+        "definition",
+        "options",
+    ];
     let kinds = if alike { &kinds[..] } else { &kinds[..1] };
     found.retain(|one| kinds.contains(&one.kind.as_str()) && names.contains(&one.object));
     found
