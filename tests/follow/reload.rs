@@ -5,7 +5,8 @@
 use super::living::{DONE, JOB, Living, Set};
 use crate::faults::hands::texts;
 use crate::faults::pool::Engine;
-use crate::harness::lab::Kind;
+use crate::harness::lab::{Kind, Lab};
+use crate::harness::oracle::values;
 use crate::harness::wait;
 
 impl Living {
@@ -146,6 +147,47 @@ async fn partitions_of_postgres() {
     let all = "SELECT count(*)::text FROM visit";
     assert_eq!(texts(&living.target, all).await, ["4"]);
     living.complete().await;
+}
+
+/// A copy has the foreign keys that the source has by now, also one to a table that the job doesn't know of yet. Whether
+/// that table is copied afterwards or left out, the job ends.
+#[tokio::test(flavor = "multi_thread")]
+async fn with_a_key_to_a_table_that_is_not_there_yet() {
+    let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
+    for (name, way_on) in [("brought", "--reload"), ("left", "-x")] {
+        let source = lab.database(Kind::Postgres, name).await;
+        let target = lab.database(Kind::Postgres, &format!("{name}_copy")).await;
+        source
+            .exec(&["CREATE TABLE bill (id int PRIMARY KEY)"])
+            .await;
+        lab.follow_a_while(&source, &target, &[]).await;
+        source
+            .exec(&[
+                "CREATE TABLE payer (id int PRIMARY KEY)",
+                "INSERT INTO payer VALUES (7)",
+                "ALTER TABLE bill ADD payer int CONSTRAINT paid_by REFERENCES payer",
+                "INSERT INTO bill VALUES (1, 7)",
+            ])
+            .await;
+        let complete = |more: &[&str]| lab.follow(&source, &target, more).args(&["--complete"]);
+        let stopped = complete(&[]).run().await;
+        assert!(stopped.stderr.contains("--reload 'bill'"), "{stopped}");
+        let stopped = complete(&["--reload", "bill"]).run().await;
+        assert!(stopped.stderr.contains("--reload 'payer'"), "{stopped}");
+        let ended = complete(&[way_on, "payer"]).ok().await;
+        let keys =
+            "SELECT count(*) = 1 FROM pg_constraint WHERE conname = 'paid_by' AND convalidated";
+        let is_left = way_on == "-x";
+        assert_eq!(target.says(keys).await, Ok(!is_left));
+        assert_eq!(
+            ended.stdout.contains("paid_by of bill references payer"),
+            is_left,
+            "{ended}"
+        );
+        if !is_left {
+            values::assert_same(&source, &target, &[]).await;
+        }
+    }
 }
 
 pairs! {

@@ -13,6 +13,8 @@ pub const TOO_MANY_CONNECTIONS: &str = "53300";
 pub const UNIQUE_VIOLATION: &str = "23505";
 pub const FOREIGN_KEY_VIOLATION: &str = "23503";
 pub const UNDEFINED_TABLE: &str = "42P01";
+/// A foreign key finds no table, column or unique key to refer to, or a column of another type.
+pub const NOTHING_TO_REFER_TO: [&str; 4] = [UNDEFINED_TABLE, "42703", "42830", "42804"];
 /// COMMIT PREPARED: no such transaction.
 pub const UNDEFINED_OBJECT: &str = "42704";
 /// COMMIT PREPARED: another session is at it.

@@ -1,7 +1,8 @@
 //! New copies in the place of tables, all in one transaction: the old ones move out of the way, the new
 //! ones move in with what hangs on the old ones (rights, views, triggers, foreign keys of others), the old
 //! ones go, or wait for [`discard`]. Foreign keys are there at once and checked when the job ends, for until
-//! the others are at the copy's position rows may refer to what comes with the next changes.
+//! the others are at the copy's position rows may refer to what comes with the next changes. A key of a copy whose
+//! other end the target doesn't have yet is made when the job ends, too.
 
 use common::code::Code;
 use common::fault::Fault;
@@ -10,6 +11,7 @@ use common::schema::Member;
 use crate::connector::postgres::beside::{BOUNDS, attachment, owned};
 use crate::connector::postgres::ddl;
 use crate::connector::postgres::define::Target;
+use crate::connector::postgres::error::NOTHING_TO_REFER_TO;
 use crate::connector::postgres::quote::{ident, text};
 use crate::connector::postgres::session::Session;
 use crate::connector::{Error, Exchange, Result};
@@ -26,7 +28,7 @@ struct Then {
     dropped: Vec<String>,
     /// A partition takes its place when the old one is gone.
     attached: Vec<String>,
-    /// Foreign keys hold on to every partition of the table they refer to.
+    /// Foreign keys of others hold on to every partition of the table they refer to.
     keys: Vec<String>,
 }
 
@@ -44,7 +46,7 @@ pub async fn run(at: &mut Target, tables: &[Exchange]) -> Result<()> {
         return Ok(());
     }
     at.change("BEGIN").await?;
-    let mut then = Then::default();
+    let (mut then, mut own_keys) = (Then::default(), Vec::new());
     let copied: Vec<String> = { left.iter() }
         .map(|exchange| text(&exchange.table.target.name))
         .collect();
@@ -63,7 +65,7 @@ pub async fn run(at: &mut Target, tables: &[Exchange]) -> Result<()> {
         }
         let is_root = exchange.table.target.member == Some(Member::Root);
         for (_, key) in ddl::foreign_keys(&exchange.table, at.same_engine, &at.schema) {
-            then.keys.push(unchecked(&key, is_root));
+            own_keys.push(unchecked(&key, is_root));
         }
     }
     let Then {
@@ -76,8 +78,26 @@ pub async fn run(at: &mut Target, tables: &[Exchange]) -> Result<()> {
         let changed = at.change(statement).await;
         changed.map_err(|failed| failed.about("what hangs on a table that was copied again"))?;
     }
+    for key in &own_keys {
+        add_if_it_can_be(at, key).await?;
+    }
     at.change("COMMIT").await?;
     Ok(())
+}
+
+/// A copy has the keys that the source has by now. What they refer to may have come to the source, or got its name
+/// there, after it was copied.
+async fn add_if_it_can_be(at: &mut Target, key: &str) -> Result<()> {
+    let tried = format!("SAVEPOINT tried; {key}; RELEASE tried");
+    let Err(failed) = at.change(&tried).await else {
+        return Ok(());
+    };
+    if !NOTHING_TO_REFER_TO.contains(&failed.sqlstate.as_str()) {
+        return Err(failed
+            .about("a foreign key of a table that was copied again")
+            .into());
+    }
+    Ok(at.change("ROLLBACK TO tried; RELEASE tried").await?)
 }
 
 /// Rows that are there aren't looked at, but for a partitioned table's, which knows no such keys (before

@@ -2,11 +2,11 @@
 
 use common::fault::Fault;
 use common::plan::TablePlan;
-use common::schema::{CellForm, Member};
+use common::schema::{CellForm, ForeignKey, Member};
 
 use super::super::ddl;
 use super::super::error::FOREIGN_KEY_VIOLATION;
-use super::super::quote::{ident, text};
+use super::super::quote::{ident, qualified, text};
 use super::super::session::{Duty, Host, Session};
 use super::{Target, first_cells};
 use crate::connector::{Result, Role};
@@ -24,9 +24,13 @@ pub async fn foreign_keys(at: &mut Target, plan: &TablePlan) -> Result<()> {
     let (there, unchecked) = keys(&mut at.session, &name).await?;
     // A partitioned table can't have a key that is checked later (before PostgreSQL 18).
     let apart = plan.target.member != Some(Member::Root);
-    for (key, sql) in ddl::foreign_keys(plan, at.same_engine, &at.schema) {
+    let statements = ddl::foreign_keys(plan, at.same_engine, &at.schema);
+    for ((key, sql), planned) in statements.into_iter().zip(&plan.target.foreign_keys) {
         let stays_unchecked = stays_unchecked(&sql);
         let missing = !there.contains(&key);
+        if missing && is_dangling(&mut at.session, planned, &at.schema).await? {
+            continue;
+        }
         match apart && !stays_unchecked {
             true if missing => at.change(&format!("{sql}{NOT_VALID}")).await?,
             false if missing => match at.change(&sql).await {
@@ -47,6 +51,17 @@ pub async fn foreign_keys(at: &mut Target, plan: &TablePlan) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Whether the target lacks the table that a key refers to: one that came to the source while it was followed, and
+/// that nobody has had copied.
+async fn is_dangling(session: &mut Session, key: &ForeignKey, home: &str) -> Result<bool> {
+    let schema = key.references_schema.as_deref().unwrap_or(home);
+    let table = text(&qualified(schema, &key.references_table));
+    let found = session
+        .cell(&format!("SELECT to_regclass({table})::text"))
+        .await?;
+    Ok(found.is_none())
 }
 
 fn stays_unchecked(sql: &str) -> bool {
@@ -79,10 +94,16 @@ pub async fn broken(host: &Host, plan: &TablePlan) -> Result<Vec<String>> {
     let (there, unchecked) = keys(&mut session, &name).await?;
     let table = plan.target.full_name();
     let mut broken = Vec::new();
-    for (key, sql) in ddl::foreign_keys(plan, plan.form == CellForm::Native, &host.schema) {
+    let statements = ddl::foreign_keys(plan, plan.form == CellForm::Native, &host.schema);
+    for ((key, sql), planned) in statements.into_iter().zip(&plan.target.foreign_keys) {
         let what =
             format!("the foreign key {key} of {table} is broken by rows that the source has");
-        if !there.contains(&key) {
+        if !there.contains(&key) && is_dangling(&mut session, planned, &host.schema).await? {
+            broken.push(format!(
+                "the foreign key {key} of {table} references {}, which is not copied: it is left out",
+                planned.references_table
+            ));
+        } else if !there.contains(&key) {
             broken.push(format!(
                 "{what}: it is left out. After they are mended: {sql}"
             ));
