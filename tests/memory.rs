@@ -87,6 +87,35 @@ async fn large_rows_go_through_an_archive_in_256_mib() {
     assert_eq!(target.says(whole).await, Ok(true));
 }
 
+/// Bytes that nothing makes smaller, and a text, which would otherwise go into a dictionary.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_row_of_64_mib_goes_through_an_archive_in_256_mib() {
+    let lab = Lab::new(&[Kind::Sqlite]).await.expect("always there");
+    for (kind, value) in [
+        ("BLOB", "randomblob(67108864)"),
+        ("TEXT", "hex(randomblob(33554432))"),
+    ] {
+        let source = lab.database(Kind::Sqlite, &format!("src_{kind}")).await;
+        let target = lab.database(Kind::Sqlite, &format!("tgt_{kind}")).await;
+        let archive = format!("file://{}", lab.dir.file(kind));
+        source
+            .exec(&[
+                format!("CREATE TABLE huge (id INTEGER PRIMARY KEY, is_long BOOLEAN, v {kind})"),
+                format!("INSERT INTO huge VALUES (1, 0, NULL), (2, 1, {value}), (3, 0, NULL)"),
+            ])
+            .await;
+        let peak = peak_of_jobs(&[&source.url, &archive, &target.url], "").await;
+        assert!(peak < PEAK_MAX, "{kind}: {} MiB", peak >> 20);
+        target
+            .exec(&[
+                &format!("ATTACH '{}' AS source", source.name),
+                "CREATE TABLE same AS SELECT id FROM huge one JOIN source.huge two USING (id) WHERE one.v IS two.v",
+            ])
+            .await;
+        assert_eq!(target.says("SELECT count(*) = 3 FROM same").await, Ok(true));
+    }
+}
+
 /// Of a transaction that MySQL has compressed, no more is unpacked at a time than a row, also where it
 /// comes encrypted.
 #[tokio::test(flavor = "multi_thread")]

@@ -13,7 +13,7 @@ use parquet::file::reader::{FileReader, SerializedFileReader};
 
 use super::exact::Exact;
 use super::layout::{Kept, Layout};
-use super::typed::Value;
+use super::typed::{Shape, Value};
 use crate::connector::{Error, Result};
 
 /// Rows that are read to learn how long they are, and the most that are read at a time.
@@ -77,7 +77,12 @@ fn read(
 ) -> std::result::Result<u64, Broken> {
     let file = SerializedFileReader::new(data)?;
     let (mut rows, mut chunk) = (0, ROWS_FIRST);
+    // A group's last batch may be one huge row: it is handed on when its pages are gone, and after the last the file.
+    let mut last = None;
     for group in 0..file.num_row_groups() {
+        if last.take().is_some_and(|batch| !take(batch)) {
+            return Ok(rows);
+        }
         let group = file.get_row_group(group)?;
         if group.num_columns() != layout.columns.len() + 1 {
             let what = "it has other columns than its table";
@@ -94,6 +99,7 @@ fn read(
         let columns: Parquet<Vec<Column>> = wanted.columns.iter().map(open).collect();
         let mut columns = columns?;
         let mut exact = Column::new(group.get_column_reader(layout.columns.len())?);
+        let end = rows + count.unsigned_abs();
         loop {
             let found = exact.fill(chunk)?;
             for column in &mut columns {
@@ -109,10 +115,18 @@ fn read(
             rows += found as u64;
             let each = (batch.bytes() / found).max(1);
             chunk = (BATCH_BYTES / each).clamp(1, ROWS_MAX);
+            if rows >= end {
+                last = Some(batch);
+                break;
+            }
             if !take(batch) {
                 return Ok(rows);
             }
         }
+    }
+    drop(file);
+    if let Some(batch) = last {
+        take(batch);
     }
     Ok(rows)
 }
@@ -169,6 +183,11 @@ fn typed(
 ) -> std::result::Result<(), String> {
     if kept.is_plain || form == CellForm::Canonical {
         return kept.shape.print(kept.style, value, cell);
+    }
+    if let (Shape::Text | Shape::Json | Shape::Bytes, Value::Bytes(as_it_is)) =
+        (&kept.shape, &value)
+    {
+        return kept.spelling.native(as_it_is, cell);
     }
     canonical.clear();
     kept.shape.print(kept.style, value, canonical)?;

@@ -14,7 +14,7 @@ use parquet::errors::{ParquetError, Result as Parquet};
 use parquet::file::writer::{SerializedFileWriter, SerializedPageWriter, TrackedWrite};
 
 use super::exact::Exact;
-use super::layout::{Kept, Layout};
+use super::layout::{self, Kept, Layout};
 use super::threads;
 use super::typed::{Shape, Value};
 use crate::connector::{Error, Result};
@@ -27,6 +27,8 @@ const FILE_BYTES: usize = 16 << 20;
 /// groups and files are smaller by this factor.
 const LONG_ROW_BYTES: usize = 32 << 10;
 const LONG_ROWS_SHARE: usize = 4;
+/// A batch that is longer holds a row of which every further copy counts.
+const HUGE_BYTES: usize = 8 << 20;
 /// What stands behind the groups, of most tables.
 const FOOTER_BYTES: usize = 64 << 10;
 /// Of a value whose length is fixed.
@@ -109,18 +111,19 @@ impl Open {
     /// Adds a row group.
     fn add(mut self, layout: &Layout, batches: Vec<RowBatch>) -> Parquet<Open> {
         let columns = layout.schema.num_columns();
+        let properties = if batches.iter().any(|batch| batch.bytes() > HUGE_BYTES) {
+            layout::frugal()?
+        } else {
+            layout.properties.clone()
+        };
         let mut sinks: Vec<TrackedWrite<Vec<u8>>> = (0..columns)
             .map(|_| TrackedWrite::new(Vec::new()))
             .collect();
         let mut writers: Vec<ColumnWriter<'_>> = Vec::with_capacity(columns);
         for (at, sink) in sinks.iter_mut().enumerate() {
             let pages = Box::new(SerializedPageWriter::new(sink));
-            let properties = layout.properties.clone();
-            writers.push(get_column_writer(
-                layout.schema.column(at),
-                properties,
-                pages,
-            ));
+            let column = layout.schema.column(at);
+            writers.push(get_column_writer(column, properties.clone(), pages));
         }
         let mut filling = Filling::new(layout);
         for batch in batches {
@@ -265,6 +268,9 @@ impl Buffer {
         back.clear();
         if spelling.native(canonical, back).is_err() || back.as_slice() != cell {
             return false;
+        }
+        if back.len() > HUGE_BYTES {
+            *back = Vec::new();
         }
         match column.shape.read(style, canonical, text) {
             Some(value) => self.push(value),

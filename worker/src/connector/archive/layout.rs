@@ -15,7 +15,9 @@ use parquet::basic::{
     Compression, Encoding, LogicalType, Repetition, TimeUnit, Type as Physical, ZstdLevel,
 };
 use parquet::errors::Result as Parquet;
-use parquet::file::properties::{EnabledStatistics, WriterProperties, WriterPropertiesPtr};
+use parquet::file::properties::{
+    EnabledStatistics, WriterProperties, WriterPropertiesBuilder, WriterPropertiesPtr,
+};
 use parquet::schema::types::{ColumnPath, SchemaDescPtr, SchemaDescriptor, Type, TypePtr};
 
 use super::typed::Shape;
@@ -180,16 +182,31 @@ impl Spelling for AsIs {
     }
 }
 
+/// What all columns have in common.
+fn compressed() -> Parquet<WriterPropertiesBuilder> {
+    Ok(WriterProperties::builder()
+        .set_compression(Compression::ZSTD(ZstdLevel::try_new(1)?))
+        .set_created_by(concat!("sterna ", env!("CARGO_PKG_VERSION")).to_owned())
+        .set_offset_index_disabled(true))
+}
+
+/// For a group with a huge row, of which three copies may be held at a time. A dictionary and statistics would each be
+/// one more, and so would a page that is made before the column is closed, while its values are still there.
+pub fn frugal() -> Parquet<WriterPropertiesPtr> {
+    let properties = compressed()?
+        .set_encoding(Encoding::PLAIN)
+        .set_dictionary_enabled(false)
+        .set_statistics_enabled(EnabledStatistics::None)
+        .set_data_page_size_limit(usize::MAX);
+    Ok(Arc::new(properties.build()))
+}
+
 fn described(columns: &[Kept]) -> Parquet<(TypePtr, SchemaDescPtr, WriterPropertiesPtr)> {
     let mut exact = EXACT.to_owned();
     while columns.iter().any(|column| column.name == exact) {
         exact.push('_');
     }
-    let mut properties = WriterProperties::builder()
-        .set_compression(Compression::ZSTD(ZstdLevel::try_new(1)?))
-        .set_created_by(concat!("sterna ", env!("CARGO_PKG_VERSION")).to_owned())
-        .set_statistics_enabled(EnabledStatistics::Chunk)
-        .set_offset_index_disabled(true);
+    let mut properties = compressed()?.set_statistics_enabled(EnabledStatistics::Chunk);
     let mut fields = Vec::with_capacity(columns.len() + 1);
     for column in columns {
         let field = field(&column.name, &column.shape)?;
