@@ -12,6 +12,7 @@ mod backup;
 mod badinput;
 mod beside;
 mod bulk;
+mod certificates;
 mod checked;
 mod cli;
 mod clone;

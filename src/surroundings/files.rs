@@ -84,14 +84,21 @@ pub fn client(text: &str) -> Settings {
     settings
 }
 
+/// Of a setting that needs no value; None = nothing is said.
+fn is_on(client: &Settings, key: &str) -> Option<bool> {
+    let said = client.get(key)?.to_ascii_lowercase();
+    Some(["", "1", "on", "true"].contains(&said.as_str()))
+}
+
+/// Whether [`client`] takes back what it says of certificates.
+pub fn is_tls_off(client: &Settings) -> bool {
+    is_on(client, "ssl") == Some(false) || is_on(client, "skip-ssl") == Some(true)
+}
+
 /// What [`client`] says of TLS, as options of a URL. MariaDB's client has other words for it than MySQL's.
 pub fn tls(client: &Settings) -> Vec<(&'static str, String)> {
-    let is_on = |key: &str| {
-        let said = client.get(key)?.to_ascii_lowercase();
-        Some(["", "1", "on", "true"].contains(&said.as_str()))
-    };
-    let is_off = is_on("ssl") == Some(false) || is_on("skip-ssl") == Some(true);
-    let verifies = is_on("ssl-verify-server-cert") == Some(true) && !is_off;
+    let is_off = is_tls_off(client);
+    let verifies = is_on(client, "ssl-verify-server-cert") == Some(true) && !is_off;
     let mode = client.get("ssl-mode").cloned();
     let mode = mode.or_else(|| verifies.then(|| "VERIFY_IDENTITY".to_owned()));
     let roots = client.get("ssl-ca").filter(|_| !is_off).cloned();

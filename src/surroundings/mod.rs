@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use common::engine::url::encoded;
 use url::Url;
+use worker::connector::ClientCertificate;
 
 use self::files::Settings;
 use crate::endpoint::decode;
@@ -32,6 +33,8 @@ const VARIABLES: &[&str] = &[
     "PGSYSCONFDIR",
     "PGSSLMODE",
     "PGSSLROOTCERT",
+    "PGSSLCERT",
+    "PGSSLKEY",
     "MYSQL_HOST",
     "MYSQL_TCP_PORT",
     "MYSQL_UNIX_PORT",
@@ -150,6 +153,12 @@ impl Surroundings {
             let value = value.filter(|_| !typed.has(option) && !typed.has("host"));
             known.options.extend(value.map(|value| (option, value)));
         }
+        if !typed.has("host") {
+            let files = [find("sslcert", "PGSSLCERT"), find("sslkey", "PGSSLKEY")];
+            known
+                .options
+                .extend(own_certificate(typed, ["sslcert", "sslkey"], files));
+        }
         known.port = find("port", "PGPORT");
         // Who names a server means nothing that was said of another one.
         if !is_placeless && service.is_none() {
@@ -220,6 +229,14 @@ impl Surroundings {
             known
                 .options
                 .extend(said.filter(|(option, _)| !typed.has(option)));
+            let options = ["ssl-cert", "ssl-key"];
+            let files = options.map(|key| {
+                client
+                    .get(key)
+                    .cloned()
+                    .filter(|_| !files::is_tls_off(&client))
+            });
+            known.options.extend(own_certificate(typed, options, files));
         }
         known
     }
@@ -433,6 +450,30 @@ impl Typed {
         };
         format!("{}{at}{}/{}{query}", self.info, self.host, self.database)
     }
+}
+
+/// The `options` for the `files` of a client's certificate and its key, unless the URL has its own. Files that are of
+/// no use are no reason to stay away from a server that may ask for none.
+fn own_certificate(
+    typed: &Typed,
+    options: [&'static str; 2],
+    files: [Option<String>; 2],
+) -> Vec<(&'static str, String)> {
+    if options.iter().any(|option| typed.has(option)) {
+        return Vec::new();
+    }
+    let [certificate, key] = files.clone().map(|file| file.map(PathBuf::from));
+    if let Err(why) = ClientCertificate::of(certificate, key) {
+        output::note(
+            false,
+            &format!("no certificate is shown to the server: {why}"),
+        );
+        return Vec::new();
+    }
+    let named = options.into_iter().zip(files);
+    named
+        .filter_map(|(option, file)| Some((option, file?)))
+        .collect()
 }
 
 #[cfg(test)]

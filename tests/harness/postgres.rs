@@ -80,6 +80,17 @@ $AS "$BIN/pg_ctl" -D . reload
 timeout 120 sh -c 'until "$BIN/psql" -XAtqU postgres -h 127.0.0.1 -p "$PORT" -c "SHOW ssl" | grep -q on; do :; done'
 "#;
 
+/// One user is known by a certificate, which `$AUTHORITY` has signed.
+const ONLY_CERTIFICATES: &str = r#"
+set -e
+cd "$DIR/data"
+install -m 644 "$AUTHORITY" clients.crt
+printf 'hostssl all %s 127.0.0.1/32 %s\n' known cert all trust >pg_hba.conf
+echo "ssl_ca_file = 'clients.crt'" >>postgresql.conf
+$AS "$BIN/pg_ctl" -D . reload
+timeout 120 sh -c 'until "$BIN/psql" -XAtqU postgres -h 127.0.0.1 -p "$PORT" -c "SHOW ssl_ca_file" | grep -q crt; do :; done'
+"#;
+
 const POOL: &str = r#"
 set -e
 cat >"$DIR/$MODE.ini" <<END
@@ -205,6 +216,17 @@ impl Server {
     pub fn take_only_tls(&self) {
         let port = self.port.to_string();
         shell(ONLY_TLS, &self.dir, &[("PORT", &port)]);
+    }
+
+    /// From now on the user `known` needs a certificate that this one has signed.
+    pub fn take_only_certificates(&self, authority: &str) {
+        self.take_only_tls();
+        let port = self.port.to_string();
+        shell(
+            ONLY_CERTIFICATES,
+            &self.dir,
+            &[("PORT", &port), ("AUTHORITY", authority)],
+        );
     }
 
     /// The port of a PgBouncer in front, with that `pool_mode`.

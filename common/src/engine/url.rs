@@ -37,7 +37,16 @@ pub fn encoded(text: &str) -> String {
 /// Whether two URLs lead to the same place, however the way there is encrypted.
 pub fn is_same_place(one: &str, two: &str) -> bool {
     fn parts(url: &str) -> impl Iterator<Item = &str> {
-        const TLS: [&str; 4] = ["sslmode=", "sslrootcert=", "ssl-mode=", "ssl-ca="];
+        const TLS: [&str; 8] = [
+            "sslmode=",
+            "sslrootcert=",
+            "sslcert=",
+            "sslkey=",
+            "ssl-mode=",
+            "ssl-ca=",
+            "ssl-cert=",
+            "ssl-key=",
+        ];
         let parts = url.split(['?', '&']);
         parts.filter(|part| !TLS.iter().any(|option| part.starts_with(option)))
     }

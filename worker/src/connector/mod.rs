@@ -57,6 +57,7 @@ pub use self::others::Others;
 pub use self::read::{Portion, ReadRequest, SourceReader};
 use self::spelling::Archived;
 pub use self::sqlite::demo;
+pub use self::tls::ClientCertificate;
 pub use self::write::{DefineWork, Occupied, Recovered, ResolveWork, TargetWriter, Writable};
 pub use crate::fresh::Current;
 use crate::secret::Secrets;

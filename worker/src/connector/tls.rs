@@ -1,5 +1,5 @@
-//! TLS on a socket of ours, where a driver speaks none or isn't asked: whose certificate will do.
-//! Knows no protocol: how a server is asked for TLS is its connector's business.
+//! TLS on a socket of ours, where a driver speaks none or isn't asked: whose certificate will do, and
+//! which is ours. Knows no protocol: how a server is asked for TLS is its connector's business.
 
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
@@ -15,10 +15,15 @@ use tokio_rustls::rustls::client::danger::{
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio_rustls::rustls::sign::SingleCertAndKey;
 use tokio_rustls::rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error as TlsError, RootCertStore,
     SignatureScheme,
 };
+
+mod certificate;
+
+pub use self::certificate::{ClientCertificate, refusal};
 
 /// Whose certificate will do.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -36,6 +41,8 @@ pub enum Trust {
 pub struct Trusted {
     pub trust: Trust,
     pub roots: Vec<PathBuf>,
+    /// What is shown to a server that asks who we are.
+    pub own: Option<ClientCertificate>,
 }
 
 impl Trusted {
@@ -60,19 +67,27 @@ impl Trusted {
                 roots.add(certificate?)?;
             }
         }
-        let chain = match self.trust {
-            Trust::Name => return Ok(builder.with_root_certificates(roots).with_no_client_auth()),
-            Trust::Chain => {
-                let (roots, provider) = (Arc::new(roots), Arc::clone(&provider));
-                Some(WebPkiServerVerifier::builder_with_provider(roots, provider).build()?)
+        let builder = match self.trust {
+            Trust::Name => builder.with_root_certificates(roots),
+            lenient => {
+                let chain = (lenient == Trust::Chain).then(|| {
+                    let (roots, provider) = (Arc::new(roots), Arc::clone(&provider));
+                    WebPkiServerVerifier::builder_with_provider(roots, provider).build()
+                });
+                let chain = chain.transpose()?;
+                let lenient = Arc::new(Lenient { chain, provider });
+                builder
+                    .dangerous()
+                    .with_custom_certificate_verifier(lenient)
             }
-            Trust::Anybody => None,
         };
-        let lenient = Arc::new(Lenient { chain, provider });
-        let builder = builder
-            .dangerous()
-            .with_custom_certificate_verifier(lenient);
-        Ok(builder.with_no_client_auth())
+        Ok(match &self.own {
+            Some(own) => {
+                let own = SingleCertAndKey::from(own.read()?);
+                builder.with_client_cert_resolver(Arc::new(own))
+            }
+            None => builder.with_no_client_auth(),
+        })
     }
 }
 

@@ -15,6 +15,8 @@ pub fn option(option: &Theirs<'_>) -> Said {
     match option.key.as_str() {
         "unixsocket" | "socketpath" | "socket" => Said::As(format!("socket={value}")),
         "sslca" => Said::As(format!("ssl-ca={value}")),
+        "sslcert" => Said::As(format!("ssl-cert={value}")),
+        "sslkey" => Said::As(format!("ssl-key={value}")),
         "sslmode" => {
             let mode = match lower.as_str() {
                 "disable" => "DISABLED".to_owned(),

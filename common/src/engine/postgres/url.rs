@@ -6,7 +6,9 @@ use crate::engine::url::{decoded, encoded};
 pub fn option(option: &Theirs<'_>) -> Said {
     match (option.key.as_str(), option.value) {
         ("sslmode", "no-verify") => Said::As("sslmode=require".to_owned()),
-        ("schema" | "service" | "host" | "sslmode" | "sslrootcert", _) => Said::Ours,
+        ("schema" | "service" | "host" | "sslmode" | "sslrootcert" | "sslcert" | "sslkey", _) => {
+            Said::Ours
+        }
         // Either proves that nobody stands between.
         ("channelbinding", "require") | ("sslaccept", "strict") => {
             Said::As("sslmode=verify-full".to_owned())

@@ -4,7 +4,7 @@
 use common::code::{Code, ErrorClass, Failure};
 use mysql_async::{DriverError, Error as Driver, IoError};
 
-use crate::connector::{Error, Role};
+use crate::connector::{Error, Role, tls};
 
 /// XA: no such transaction, or (MariaDB) its owner is still connected.
 pub const XAER_NOTA: u16 = 1397;
@@ -18,6 +18,9 @@ pub const NO_SUCH_THREAD: u16 = 1094;
 /// Among others: a list of sessions or transactions, see `Session::rows_within`.
 pub const CANNOT_CONVERT_STRING: u16 = 3854;
 pub const NO_SUCH_TABLE: u16 = 1146;
+/// A foreign key finds no index, column or unique key to refer to, or a column of another type. MariaDB's RENAME
+/// has the first number for all of it.
+pub const NOTHING_TO_REFER_TO: [u16; 5] = [1025, 1822, 3734, 3780, 6125];
 /// KILL of another user's session.
 pub const NOT_OWNER: u16 = 1095;
 /// Of an account without a password, for whoever doesn't come by the server's socket.
@@ -67,6 +70,9 @@ pub fn classify(error: &Driver, endpoint: &str, role: Role) -> Failed {
             (server.code, class, code, words)
         }
         Driver::Io(IoError::Io(io)) => {
+            if let Some(error) = tls::refusal(io, endpoint) {
+                return Failed { number: 0, error };
+            }
             (0, ErrorClass::Transient, Code::Unreachable, io.to_string())
         }
         Driver::Io(IoError::Tls(tls)) => (

@@ -6,7 +6,7 @@ use sqlx::Error as Driver;
 use sqlx::postgres::PgDatabaseError;
 
 use super::quote::text;
-use crate::connector::{Error, Role};
+use crate::connector::{Error, Role, tls};
 
 pub const LOCK_NOT_AVAILABLE: &str = "55P03";
 pub const TOO_MANY_CONNECTIONS: &str = "53300";
@@ -103,6 +103,10 @@ pub fn classify(error: &Driver, endpoint: &str, role: Role) -> Failed {
             (String::new(), ErrorClass::Permanent, Code::Usage, words)
         }
         Driver::Io(io) => {
+            if let Some(error) = tls::refusal(io, endpoint) {
+                let sqlstate = String::new();
+                return Failed { sqlstate, error };
+            }
             let class = ErrorClass::Transient;
             (String::new(), class, Code::Unreachable, io.to_string())
         }

@@ -1,11 +1,11 @@
-//! Whether a connection is encrypted, and whose certificate will do: `sslmode` and `sslrootcert` of the
-//! URL, as libpq understands them.
+//! Whether a connection is encrypted, whose certificate will do and which is ours: `sslmode`, `sslrootcert`,
+//! `sslcert` and `sslkey` of the URL, as libpq understands them.
 
 use std::path::PathBuf;
 
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 
-use crate::connector::tls::{Trust, Trusted};
+use crate::connector::tls::{ClientCertificate, Trust, Trusted};
 
 /// What the URL says.
 #[derive(Clone, Debug, Default)]
@@ -14,6 +14,7 @@ pub struct Tls {
     trust: Trust,
     /// Certificates that are trusted beside the well-known ones.
     pub roots: Option<PathBuf>,
+    pub own: Option<ClientCertificate>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -54,6 +55,7 @@ impl Tls {
         Trusted {
             trust: self.trust(),
             roots: self.roots.iter().cloned().collect(),
+            own: self.own.clone(),
         }
     }
 
@@ -66,7 +68,10 @@ impl Tls {
             (Wanted::Always, Trust::Chain) => PgSslMode::VerifyCa,
             (Wanted::Always, Trust::Name) => PgSslMode::VerifyFull,
         };
-        let options = options.ssl_mode(mode);
+        let mut options = options.ssl_mode(mode);
+        if let Some(ClientCertificate { certificate, key }) = &self.own {
+            options = options.ssl_client_cert(certificate).ssl_client_key(key);
+        }
         match &self.roots {
             Some(path) => options.ssl_root_cert(path),
             None => options,

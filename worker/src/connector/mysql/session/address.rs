@@ -13,6 +13,7 @@ use super::Host;
 use super::tls::Mode;
 use crate::connector::Error;
 use crate::connector::percent::decode;
+use crate::connector::tls::ClientCertificate;
 
 /// What holds for every connection.
 fn ours() -> OptsBuilder {
@@ -62,32 +63,27 @@ impl Host {
         let (mut no_infile, mut place) = (false, format!("{host}:{port}"));
         let mut by_socket = false;
         let (mut mode, mut roots) = (Mode::Unsaid, Vec::new());
+        let (mut certificate, mut secret) = (None, None);
         for (key, value) in url.query_pairs() {
-            builder = match (key.as_ref(), value.as_ref()) {
+            match (key.as_ref(), value.as_ref()) {
                 ("socket", path) => {
                     path.clone_into(&mut place);
                     by_socket = true;
-                    builder.socket(Some(path.to_owned()))
+                    builder = builder.socket(Some(path.to_owned()));
                 }
-                ("local-infile", "off") => {
-                    no_infile = true;
-                    builder
-                }
-                ("local-infile", "on") => builder,
-                ("ssl-mode", text) => {
-                    mode = Mode::parse(text).map_err(usage)?;
-                    builder
-                }
-                ("ssl-ca", path) => {
-                    roots.push(PathBuf::from(path));
-                    builder
-                }
+                ("local-infile", "off") => no_infile = true,
+                ("local-infile", "on") => {}
+                ("ssl-mode", text) => mode = Mode::parse(text).map_err(usage)?,
+                ("ssl-ca", path) => roots.push(PathBuf::from(path)),
+                ("ssl-cert", path) => certificate = Some(PathBuf::from(path)),
+                ("ssl-key", path) => secret = Some(PathBuf::from(path)),
                 (other, _) => return Err(usage(&format!("{other:?} is no option of it"))),
-            };
+            }
         }
         let name = format!("{user}@{place}/{database}");
-        let mode = mode.with(&roots, by_socket);
-        let trusted = mode.trusted(roots);
+        let own = ClientCertificate::of(certificate, secret).map_err(|why| usage(&why))?;
+        let mode = mode.with(&roots, own.as_ref(), by_socket);
+        let trusted = mode.trusted(roots, own);
         let (opts, otherwise) = mode.ways(builder, &trusted);
         Ok(Host {
             opts,

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 
-use mysql_async::{Conn, DriverError, Error, Opts, OptsBuilder, SslOpts};
+use mysql_async::{ClientIdentity, Conn, DriverError, Error, Opts, OptsBuilder, SslOpts};
 
 use super::Host;
-use crate::connector::tls::{Trust, Trusted};
+use crate::connector::tls::{ClientCertificate, Trust, Trusted};
 
 /// ER_ACCESS_DENIED_ERROR
 const ACCESS_DENIED: u16 = 1045;
@@ -49,29 +49,33 @@ impl Mode {
         })
     }
 
-    /// Whoever names certificates to trust wants them looked at, as with the servers' own clients. A socket's file is
-    /// as safe, and the driver asks for TLS there without speaking it.
-    pub fn with(self, roots: &[PathBuf], by_socket: bool) -> Mode {
+    /// Whoever names certificates to trust wants them looked at, and who names his own wants it shown, as with the
+    /// servers' own clients. A socket's file is as safe, and the driver asks for TLS there without speaking it.
+    pub fn with(self, roots: &[PathBuf], own: Option<&ClientCertificate>, by_socket: bool) -> Mode {
         match self {
             _ if by_socket => Mode::Disabled,
             Mode::Unsaid if !roots.is_empty() => Mode::VerifyCa,
+            Mode::Unsaid if own.is_some() => Mode::Preferred,
             said => said,
         }
     }
 
-    pub fn trusted(self, roots: Vec<PathBuf>) -> Trusted {
+    pub fn trusted(self, roots: Vec<PathBuf>, own: Option<ClientCertificate>) -> Trusted {
         let trust = match self {
             Mode::VerifyCa => Trust::Chain,
             Mode::VerifyIdentity => Trust::Name,
             _ => Trust::Anybody,
         };
-        Trusted { trust, roots }
+        Trusted { trust, roots, own }
     }
 
     /// How to connect, and how if that is refused.
     pub fn ways(self, builder: OptsBuilder, trusted: &Trusted) -> (Opts, Option<Opts>) {
         let roots = trusted.roots.iter().cloned().map(Into::into);
+        let own =
+            |own: ClientCertificate| ClientIdentity::new(own.certificate.into(), own.key.into());
         let ssl = SslOpts::default()
+            .with_client_identity(trusted.own.clone().map(own))
             .with_root_certs(roots.collect())
             .with_danger_accept_invalid_certs(trusted.trust == Trust::Anybody)
             .with_danger_skip_domain_validation(trusted.trust != Trust::Name);

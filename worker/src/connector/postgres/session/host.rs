@@ -18,6 +18,7 @@ use super::super::tls::Tls;
 use super::resting::{self, Ticket};
 use super::{Duty, Session, pooler};
 use crate::connector::percent::decode;
+use crate::connector::tls::ClientCertificate;
 use crate::connector::{Error, Role, own};
 
 const TRY_AGAIN: Duration = Duration::from_millis(50);
@@ -82,17 +83,20 @@ impl Host {
             .extra_float_digits(None)
             .disable_statement_logging();
         let mut schema = "public".to_owned();
-        let mut tls = Tls::default();
+        let (mut tls, mut certificate, mut secret) = (Tls::default(), None, None);
         for (key, value) in url.query_pairs() {
             match (key.as_ref(), value.as_ref()) {
                 ("schema", "") => return Err(usage("the schema is empty")),
                 ("schema", name) => schema = name.to_owned(),
                 ("host", directory) if directory.starts_with('/') => host = directory.to_owned(),
                 ("sslrootcert", path) => tls.roots = Some(path.into()),
+                ("sslcert", path) => certificate = Some(path.into()),
+                ("sslkey", path) => secret = Some(path.into()),
                 ("sslmode", mode) => tls.set(mode).map_err(usage)?,
                 (other, _) => return Err(usage(&format!("{other:?} is no option of it"))),
             }
         }
+        tls.own = ClientCertificate::of(certificate, secret).map_err(|why| usage(&why))?;
         let name = format!("{user}@{host}:{port}/{database}");
         Ok(Host {
             options: tls.applied(options.host(&host)),
