@@ -2,7 +2,7 @@
 
 use async_trait::async_trait;
 use common::change::{LogFacts, LogOrder, LogState, Position, Secured};
-use common::id::JobUid;
+use common::id::{JobUid, TableNo};
 use common::plan::TablePlan;
 use common::schema::TableSchema;
 use common::value::RowBatch;
@@ -32,9 +32,14 @@ pub trait Followable: Send + Sync {
     }
 
     /// The same where the log knows tables by their numbers: `tables` are all of the job's, without
-    /// those that are left out. Changes that come after it are logged.
-    async fn watch(&self, job: &JobUid, tables: &[Option<TablePlan>]) -> Result<()> {
-        let _ = (job, tables);
+    /// those that are left out. Of those that were `copied` again, changes that come after it are logged.
+    async fn watch(
+        &self,
+        job: &JobUid,
+        tables: &[Option<TablePlan>],
+        copied: &[TableNo],
+    ) -> Result<()> {
+        let _ = (job, tables, copied);
         Ok(())
     }
 

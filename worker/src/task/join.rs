@@ -36,9 +36,10 @@ pub async fn run(ctx: &TaskContext, join: Join) -> Result<TaskResult> {
         None => {
             let tables = placed(&set.plans(), planned(&job)?);
             let watched = watched(&set, &tables);
+            let copied: Vec<TableNo> = tables.keys().copied().collect();
             ctx.source()?
                 .followable()?
-                .watch(&ctx.job.uid, &watched)
+                .watch(&ctx.job.uid, &watched, &copied)
                 .await?;
             let at = replay(ctx, &join, &job).await?;
             drop(set);

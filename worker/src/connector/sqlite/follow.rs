@@ -19,7 +19,7 @@ use std::path::Path;
 
 use common::change::{LogFacts, LogOrder, LogState, Position, Secured};
 use common::code::{Code, Failure};
-use common::id::JobUid;
+use common::id::{JobUid, TableNo};
 use common::limits;
 use common::plan::TablePlan;
 use common::schema::{SchemaObject, TableSchema};
@@ -133,7 +133,7 @@ async fn secure_within(session: &mut Session, work: &SecureWork) -> Result<Secur
     }
     let (no, identity) = register(session, &work.job).await?;
     // Made by an earlier try, after which nothing was copied.
-    drop_triggers(session, &work.job).await?;
+    drop_triggers(session, &work.job, &[]).await?;
     for (table, watch) in (0u32..).zip(&watches) {
         for sql in watch.triggers(session, &work.job.0, no, table).await? {
             current.still_ours().await?;
@@ -173,9 +173,14 @@ fn watch_of(plan: &TablePlan) -> Result<Watch> {
     })
 }
 
-/// See [`crate::connector::Followable::watch`]: all triggers are made anew in one transaction, in which
-/// nobody else writes.
-pub async fn watch(path: &Path, job: &JobUid, tables: &[Option<TablePlan>]) -> Result<()> {
+/// See [`crate::connector::Followable::watch`]: triggers are made in one transaction, in which nobody else
+/// writes.
+pub async fn watch(
+    path: &Path,
+    job: &JobUid,
+    tables: &[Option<TablePlan>],
+    copied: &[TableNo],
+) -> Result<()> {
     let watches = tables
         .iter()
         .map(|table| table.as_ref().map(watch_of).transpose());
@@ -187,7 +192,7 @@ pub async fn watch(path: &Path, job: &JobUid, tables: &[Option<TablePlan>]) -> R
             return Err(lost(path, "its change table is gone"));
         }
         let (no, _) = register(&mut session, job).await?;
-        look::make_triggers(&mut session, &watches, job, no).await?;
+        look::make_triggers(&mut session, &watches, (job, no), copied).await?;
         session.commit().await
     };
     let made = made.await;
@@ -236,14 +241,19 @@ async fn register(session: &mut Session, job: &JobUid) -> Result<(i64, String)> 
     }
 }
 
-async fn drop_triggers(session: &mut Session, job: &JobUid) -> Result<()> {
+/// All of the job's, but those of the tables that are `kept`.
+async fn drop_triggers(session: &mut Session, job: &JobUid, kept: &[u32]) -> Result<()> {
     let prefix = trigger_prefix(&job.0);
+    let kept: Vec<String> = kept.iter().map(|no| format!("{prefix}{no}_")).collect();
     let sql = format!(
         "SELECT name FROM sqlite_master WHERE type = 'trigger' AND substr(name, 1, {}) = ?",
         prefix.len()
     );
     for row in session.rows(&sql, args([&prefix])).await? {
         let name: String = cell(&row, 0)?;
+        if kept.iter().any(|begins| name.starts_with(begins)) {
+            continue;
+        }
         let sql = format!("DROP TRIGGER {}", quote(&name));
         session.quick(&sql, args([])).await?;
     }
@@ -277,7 +287,7 @@ pub async fn release(path: &Path, job: &JobUid) -> Result<()> {
     let released = async {
         session.begin_write(limits::BEGIN_DEADLINE_MS).await?;
         if is_logged(&mut session).await? {
-            drop_triggers(&mut session, job).await?;
+            drop_triggers(&mut session, job, &[]).await?;
             let own = format!("(SELECT no FROM {LOG} WHERE job = {})", literal(&job.0));
             let sql = format!(
                 "DELETE FROM {CHANGES} WHERE job = {own} AND id < (SELECT max(id) FROM {CHANGES})"

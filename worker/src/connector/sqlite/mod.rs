@@ -43,7 +43,7 @@ use common::check::Check;
 use common::code::Code;
 use common::epoch::TxnId;
 use common::fault::Fault;
-use common::id::JobUid;
+use common::id::{JobUid, TableNo};
 use common::job::{Endpoint, JobSpec};
 use common::plan::{Plan, TablePlan};
 use common::schema::SchemaObject;
@@ -411,8 +411,13 @@ impl Followable for Sqlite {
         follow::secure(&self.path, work).await
     }
 
-    async fn watch(&self, job: &JobUid, tables: &[Option<TablePlan>]) -> Result<()> {
-        follow::watch(&self.path, job, tables).await
+    async fn watch(
+        &self,
+        job: &JobUid,
+        tables: &[Option<TablePlan>],
+        copied: &[TableNo],
+    ) -> Result<()> {
+        follow::watch(&self.path, job, tables, copied).await
     }
 
     async fn release(&self, job: &JobUid) -> Result<()> {

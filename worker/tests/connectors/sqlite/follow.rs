@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use common::code::Code;
-use common::id::JobUid;
+use common::id::{JobUid, TableNo};
 use worker::connector::{Connector, Current, SecureWork};
 
 use crate::conformance::case::Case;
@@ -251,6 +251,28 @@ async fn what_no_trigger_sees_is_named_with_its_table() {
         assert_eq!(error.failure.code, Code::SchemaDrift, "{sql}: {error}");
         assert!(error.failure.what.starts_with(told), "{sql}: {error}");
     }
+}
+
+/// A table is made anew while another one's new copy is taken in.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reload_does_not_hide_that_another_table_was_made_anew() {
+    let (_keep, from, to) = files();
+    script(&from, TABLES).await;
+    let pair = copied(&from, &to, async |_| ()).await;
+    pair.catch_up(1, false).await.expect("replayed");
+    let anew = "DROP TABLE swap; CREATE TABLE swap (id INTEGER PRIMARY KEY, u INT UNIQUE)";
+    script(&from, anew).await;
+    script(&from, "INSERT INTO word VALUES ('later', 1)").await;
+    let tables: Vec<_> = pair.case.plan.tables.iter().cloned().map(Some).collect();
+    let source = connector(&from);
+    let log = source.followable().expect("it is followed");
+    let watching = log.watch(&pair.case.job, &tables, &[TableNo(0)]);
+    watching.await.expect("watched");
+    let error = pair.catch_up(2, true).await.expect_err("it is another one");
+    assert!(
+        error.failure.what.starts_with("swap: it was made anew"),
+        "{error}"
+    );
 }
 
 /// What changes no row is no reason to stop.

@@ -195,18 +195,25 @@ pub async fn renew(
             return Err(Error::permanent(Code::SchemaDrift, what));
         }
     }
-    make_triggers(session, watches, uid, job).await?;
+    let mut logged = Vec::new();
+    for (no, watch) in numbered(watches) {
+        if is_logged(session, watch, &uid.0, no).await? {
+            logged.push(TableNo(no));
+        }
+    }
+    make_triggers(session, watches, (uid, job), &logged).await?;
     let cookie = cookie(session).await?;
     session.commit().await?;
     Ok(cookie)
 }
 
-/// Inside the open transaction.
+/// Of these `tables`, inside the open transaction. The others keep what they have: that one has lost its triggers is all
+/// that tells of its having been made anew.
 pub async fn make_triggers(
     session: &mut Session,
     watches: &[Option<Watch>],
-    uid: &common::id::JobUid,
-    job: i64,
+    (uid, job): (&common::id::JobUid, i64),
+    tables: &[TableNo],
 ) -> Result<()> {
     let cells = numbered(watches)
         .map(|(_, watch)| watch.logged().len())
@@ -217,8 +224,11 @@ pub async fn make_triggers(
         let sql = format!("ALTER TABLE {CHANGES} ADD COLUMN c{n}");
         session.quick(&sql, args([])).await?;
     }
-    drop_triggers(session, uid).await?;
-    for (no, watch) in numbered(watches) {
+    let (made, kept): (Vec<_>, Vec<_>) =
+        numbered(watches).partition(|(no, _)| tables.contains(&TableNo(*no)));
+    let kept: Vec<u32> = kept.into_iter().map(|(no, _)| no).collect();
+    drop_triggers(session, uid, &kept).await?;
+    for (no, watch) in made {
         for sql in watch.triggers(session, &uid.0, job, no).await? {
             session.run(&sql, args([])).await?;
         }
