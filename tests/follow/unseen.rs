@@ -163,3 +163,77 @@ async fn the_last_proof_reads_the_log_once_for_all_tables() {
     let told = ended.stdout.matches("written since").count();
     assert!(told + 1 >= TABLES, "{ended}");
 }
+
+/// A statement in place of its rows, after the last change that was applied: that rows differ says nothing of the copy.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_statement_beyond_the_position_is_named_by_the_last_proof() {
+    let lab = Lab::new(&[Kind::Mariadb]).await.expect("never off");
+    let source = lab.database(Kind::Mariadb, "late").await;
+    let target = lab.database(Kind::Mariadb, "late_copy").await;
+    let tables = ["a", "b"].map(|name| format!("CREATE TABLE {name} (id INT PRIMARY KEY)"));
+    source.exec(&tables).await;
+    lab.follow_a_while(&source, &target, &[]).await;
+    source
+        .exec(&["INSERT INTO a VALUES (1)", "INSERT INTO b VALUES (1)"])
+        .await;
+    let hold = Hold::new();
+    // The first table is read by then, the second isn't.
+    let last = lab.follow(
+        &source,
+        &target,
+        &["--complete", "--slots", "1", "--workers", "1"],
+    );
+    let mut last = last
+        .env("STERNA_LOG", "warn")
+        .env("STERNA_FAULT", &hold.at("verify-midway"))
+        .spawn();
+    last.says("fault point stalls", soon()).await;
+    source
+        .exec(&[
+            "SET binlog_format = STATEMENT",
+            "INSERT INTO a VALUES (2)",
+            "INSERT INTO b VALUES (2)",
+        ])
+        .await;
+    hold.let_go();
+    let stopped = last.finish(soon()).await;
+    assert!(
+        stopped.stderr.contains("can't be proven") && stopped.stderr.contains("VALUES (2)"),
+        "{stopped}"
+    );
+    lab.follow(&source, &target, &["--complete", "--reload", "a,b"])
+        .ok()
+        .await;
+    values::assert_same(&source, &target, &[]).await;
+}
+
+/// MySQL logs the rows that a cascade changes, unless it logs the statement.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_statement_reaches_as_far_as_its_cascades() {
+    let Some(lab) = Lab::new(&[Kind::Mysql9]).await else {
+        return;
+    };
+    let source = lab.database(Kind::Mysql9, "cascaded").await;
+    let target = lab.database(Kind::Mysql9, "cascaded_copy").await;
+    source
+        .exec(&[
+            "CREATE TABLE bill (id INT PRIMARY KEY)",
+            "CREATE TABLE item (id INT PRIMARY KEY, bill INT, FOREIGN KEY (bill) REFERENCES bill (id) ON DELETE CASCADE)",
+            "CREATE TABLE note (id INT PRIMARY KEY, item INT, FOREIGN KEY (item) REFERENCES item (id) ON DELETE SET NULL)",
+            "INSERT INTO bill VALUES (1), (2)",
+            "INSERT INTO item VALUES (1, 1), (2, 2)",
+            "INSERT INTO note VALUES (1, 1), (2, 2)",
+        ])
+        .await;
+    lab.follow_a_while(&source, &target, &[]).await;
+    source
+        .exec(&[
+            "SET binlog_format = STATEMENT",
+            "DELETE FROM bill WHERE id = 1",
+        ])
+        .await;
+    lab.follow(&source, &target, &["--complete", "--drift", "apply"])
+        .ok()
+        .await;
+    values::assert_same(&source, &target, &[]).await;
+}

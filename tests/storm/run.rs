@@ -357,7 +357,8 @@ fn told_by_now(said: &str, applies: bool) -> Vec<String> {
     let mut names = Vec::new();
     // Like notes of many tables are one line.
     let notes = said.lines().filter_map(|line| line.strip_prefix("note "));
-    for line in notes.flat_map(|line| line.split("the target; ")) {
+    let notes = notes.flat_map(|line| line.split("the target; "));
+    for line in notes.flat_map(|line| line.split("); ")) {
         let words: Vec<&str> = ["note"]
             .into_iter()
             .chain(line.split_whitespace())

@@ -47,6 +47,8 @@ struct Beyond {
     /// Tables whose changes can't be read any more, and those that are none of the job's.
     passed: BTreeMap<TableNo, LogOrder>,
     strangers: BTreeSet<String>,
+    /// The statement from which on a table's changes can't be read, and why.
+    unread: BTreeMap<TableNo, String>,
 }
 
 /// Rows of a table that were written to.
@@ -65,7 +67,8 @@ struct Question {
     open: BTreeSet<u128>,
 }
 
-/// Says of each row that was written to since that it is in flight.
+/// Says of each row that was written to since that it is in flight. Fails where others are left, and the log has a
+/// statement in place of what became of them: nobody knows whether they differed before it.
 pub async fn explain(
     ctx: &TaskContext,
     stand: &Stand<'_>,
@@ -98,15 +101,34 @@ pub async fn explain(
         }
     };
     let emptied = beyond.has_emptied(no);
+    let unread = beyond.unread.get(&no).cloned();
     *log = Some(beyond);
     read?;
-    for one in suspects {
+    for one in &mut *suspects {
         let went = emptied && one.class == Class::Extra;
         if one.class != Class::Representation && (went || !question.open.contains(&one.key)) {
             one.class = Class::InFlight;
         }
     }
-    Ok(())
+    let is_open = |one: &Suspect| !matches!(one.class, Class::Representation | Class::InFlight);
+    match (unread, stand.tables.get(no.0 as usize)) {
+        (Some(statement), Some(table)) if suspects.iter().any(is_open) => {
+            Err(unproven(ctx, table, &statement))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn unproven(ctx: &TaskContext, table: &TablePlan, statement: &str) -> Error {
+    let (job, name) = (&ctx.job.spec.name, table.source.full_name());
+    let what = format!(
+        "{name} can't be proven, it was changed at the source after the target's position: {statement}"
+    );
+    let mut error = Error::permanent(Code::SchemaDrift, what);
+    let fix =
+        format!("sterna reload -j {job} -t '{name}': copies it again, alone, and the job goes on");
+    error.failure.fixes.push(fix);
+    error
 }
 
 impl Beyond {
@@ -119,6 +141,7 @@ impl Beyond {
             touched: BTreeMap::new(),
             passed: stand.gone.clone(),
             strangers: BTreeSet::new(),
+            unread: BTreeMap::new(),
         }
     }
 
@@ -206,6 +229,8 @@ impl Beyond {
         if drift.effect != Effect::Beside {
             for no in &drift.tables {
                 is_new |= self.passed.insert(*no, ALWAYS) != Some(ALWAYS);
+                let statement = || format!("{}; {}", drift.statement, drift.why);
+                self.unread.entry(*no).or_insert_with(statement);
             }
         }
         if drift.tables.is_empty() {

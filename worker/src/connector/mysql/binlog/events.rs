@@ -224,6 +224,8 @@ impl Stream {
                 Ok(())
             }
             Meaning::Touched(touched) => {
+                // A foreign key may have come, or a table got another name.
+                self.programs = None;
                 self.notice(Notice::new(touched, sql, true), seconds).await
             }
             Meaning::Written(written) => self.written(&written, sql, seconds).await,

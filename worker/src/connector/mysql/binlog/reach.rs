@@ -1,4 +1,4 @@
-//! What runs with a statement: triggers and functions, and the tables that they may write to. A log of
+//! What runs with a statement: triggers, functions and cascades, and the tables that they may write to. A log of
 //! rows has their rows as well; one of statements has only the statement.
 //!
 //! Every table and function that a body names counts as one that it uses.
@@ -10,7 +10,7 @@ use common::id::TableNo;
 use super::ddl::{Names, Written};
 use super::facts::unusable;
 use super::words::{Dialect, Words};
-use crate::connector::mysql::session::{Duty, Host};
+use crate::connector::mysql::session::{Duty, Host, Session};
 use crate::connector::mysql::variables::grantee;
 use crate::connector::{Result, Role};
 
@@ -58,6 +58,10 @@ impl Programs {
                 of: folded(&whole(0), &whole(1)),
                 uses: cell(3).map(|body| used(&body, &whole(2), dialect)),
             });
+        }
+        // No table of MariaDB is followed that a cascade changes.
+        if !mariadb {
+            programs.extend(cascades(&mut session).await?);
         }
         let grants = session.rows("SHOW GRANTS").await?;
         let mut grants = grants.into_iter().flatten().flatten();
@@ -108,6 +112,21 @@ impl Programs {
             _ => Ok(tables.into_iter().collect()),
         }
     }
+}
+
+/// Foreign keys that change rows by themselves, as if they were triggers of the tables that they refer to.
+async fn cascades(session: &mut Session) -> Result<Vec<Program>> {
+    let sql = "SELECT unique_constraint_schema, referenced_table_name, constraint_schema, table_name FROM \
+               information_schema.referential_constraints WHERE update_rule NOT IN ('RESTRICT', 'NO ACTION') OR \
+               delete_rule NOT IN ('RESTRICT', 'NO ACTION')";
+    let program = |row: Vec<Option<String>>| {
+        let cell = |at: usize| row.get(at).cloned().flatten().unwrap_or_default();
+        Program {
+            of: folded(&cell(0), &cell(1)),
+            uses: Some([folded(&cell(2), &cell(3))].into()),
+        }
+    };
+    Ok(session.rows(sql).await?.into_iter().map(program).collect())
 }
 
 /// Whether nothing runs with a statement, seen or not. Amazon's servers note every few minutes that they live, by
