@@ -400,11 +400,7 @@ impl Engine for Sets {
         before: Option<&TablePlan>,
         table: &TablePlan,
     ) -> Result<Session> {
-        let mut at = Target {
-            session,
-            current: self.work.current.clone(),
-            again: true,
-        };
+        let mut at = Target::of_loader(session, self.work.current.clone()).await?;
         alter::run(&mut at, &self.host.database, before, table).await?;
         let name = before.unwrap_or(table).target.full_name();
         let known = |plan: &TablePlan| plan.target.full_name() == name;
@@ -417,12 +413,8 @@ impl Engine for Sets {
     }
 
     async fn exchange(&mut self, session: Session, tables: &[Exchange]) -> Result<Session> {
-        let mut at = Target {
-            session,
-            current: self.work.current.clone(),
-            again: true,
-        };
-        exchange::run(&mut at, &self.host.database, tables).await?;
+        let mut at = Target::of_loader(session, self.work.current.clone()).await?;
+        exchange::run(&mut at, &self.host.database, tables, &self.work.tables).await?;
         Ok(at.session)
     }
 }

@@ -4,6 +4,7 @@
 mod address;
 pub mod member;
 mod tls;
+mod tried;
 
 use std::time::{Duration, Instant};
 
@@ -171,16 +172,7 @@ impl Session {
         if member::may_be(&version) {
             self.facts.galera = member::join(self).await?;
         }
-        if !self.facts.mariadb {
-            // One that a server doesn't have, or a user may not set, stays as it is.
-            for setting in tried(purpose) {
-                match self.run(&format!("SET SESSION {setting}")).await {
-                    Err(failed) if failed.number == 0 => return Err(failed),
-                    _ => {}
-                }
-            }
-        }
-        Ok(())
+        self.try_settings(purpose).await
     }
 
     async fn logs_statements(&mut self) -> Result<bool, Failed> {
@@ -420,22 +412,6 @@ impl Drop for Session {
         if self.streaming {
             self.close();
         }
-    }
-}
-
-/// What MySQL 8 and newer may do to tables by themselves, and hide of them. Some of it asks for a right
-/// (SESSION_VARIABLES_ADMIN); `sterna check` says where that matters.
-fn tried(purpose: Duty) -> &'static [&'static str] {
-    match purpose {
-        // A key that the log has and the catalogue hides would look like an altered table.
-        Duty::Read => &["show_gipk_in_create_table_and_information_schema = 1"],
-        Duty::Load => &[],
-        Duty::Define => &[
-            "show_gipk_in_create_table_and_information_schema = 1",
-            "sql_generate_invisible_primary_key = 0",
-            "sql_require_primary_key = 0",
-            "restrict_fk_on_non_standard_key = 0",
-        ],
     }
 }
 

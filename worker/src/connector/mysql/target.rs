@@ -3,7 +3,7 @@
 use common::limits;
 
 use super::error::Failed;
-use super::session::Session;
+use super::session::{Duty, Session};
 use crate::connector::Current;
 
 /// Where definitions are run.
@@ -15,6 +15,16 @@ pub struct Target {
 }
 
 impl Target {
+    /// Of a session that was opened to write rows, whose task may have had owners before.
+    pub async fn of_loader(mut session: Session, current: Current) -> Result<Target, Failed> {
+        session.try_settings(Duty::Define).await?;
+        Ok(Target {
+            session,
+            current,
+            again: true,
+        })
+    }
+
     /// Runs a statement that makes or destroys something, if the task is still this worker's.
     pub async fn change(&mut self, sql: &str) -> std::result::Result<(), Failed> {
         let ours = self.current.still_ours().await;

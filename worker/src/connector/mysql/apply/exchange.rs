@@ -5,7 +5,9 @@ use common::code::ErrorClass;
 use common::fault::Fault;
 use common::job::Reload;
 use common::plan::TablePlan;
+use common::schema::TableSchema;
 
+use crate::connector::mysql::error::NOTHING_TO_REFER_TO;
 use crate::connector::mysql::quote::{database_of, ident, table_name, text};
 use crate::connector::mysql::session::Session;
 use crate::connector::mysql::target::Target;
@@ -22,8 +24,13 @@ pub fn beside(plan: &mut TablePlan, reload: &Reload) {
     plan.target.schema = Some(reload.schema(plan.target.schema.as_deref()));
 }
 
-/// See [`crate::connector::TargetApplier::exchange`].
-pub async fn run(at: &mut Target, database: &str, tables: &[Exchange]) -> Result<()> {
+/// See [`crate::connector::TargetApplier::exchange`]. `own` are all tables of the job.
+pub async fn run(
+    at: &mut Target,
+    database: &str,
+    tables: &[Exchange],
+    own: &[TablePlan],
+) -> Result<()> {
     let mut moves = Vec::new();
     for (place, exchange) in tables.iter().enumerate() {
         let make = ddl::create_database(&away(database, exchange));
@@ -49,11 +56,13 @@ pub async fn run(at: &mut Target, database: &str, tables: &[Exchange]) -> Result
             .await?;
     }
     faults::point(Fault::JoinMidway).await?;
-    tidy(at, database, tables).await.map_err(|error| Error {
-        // The new tables are in their places: only whoever repeats this ends it.
-        class: ErrorClass::Transient,
-        ..error
-    })
+    tidy(at, database, tables, own)
+        .await
+        .map_err(|error| Error {
+            // The new tables are in their places: only whoever repeats this ends it.
+            class: ErrorClass::Transient,
+            ..error
+        })
 }
 
 /// What the job has left behind there gives up constraints that are called like those of the new table.
@@ -94,17 +103,88 @@ async fn make_room(at: &mut Target, database: &str, exchange: &Exchange) -> Resu
 }
 
 /// Drops the old tables.
-async fn tidy(at: &mut Target, database: &str, tables: &[Exchange]) -> Result<()> {
+async fn tidy(
+    at: &mut Target,
+    database: &str,
+    tables: &[Exchange],
+    own: &[TablePlan],
+) -> Result<()> {
     for (place, exchange) in tables.iter().enumerate() {
         let old = old(database, place, exchange);
         at.change(&format!("DROP TABLE IF EXISTS {old}")).await?;
         // Foreign keys went along with the old table, by its name. Whoever takes that name and gives
         // it back, in one statement, gets them.
         let table = table_name(database, &exchange.table.target);
-        at.change(&format!("RENAME TABLE {table} TO {old}, {old} TO {table}"))
-            .await?;
+        let adopt = format!("RENAME TABLE {table} TO {old}, {old} TO {table}");
+        while let Err(failed) = at.change(&adopt).await {
+            let mut drops = Vec::new();
+            if NOTHING_TO_REFER_TO.contains(&failed.number) {
+                drops = outdated_keys(&mut at.session, database, (place, tables), own).await?;
+            }
+            if drops.is_empty() {
+                return Err(failed.into());
+            }
+            for drop in drops {
+                at.change(&drop).await?;
+            }
+        }
     }
     Ok(())
+}
+
+/// What drops the foreign keys to the old table at `place` that the source needn't have: those of tables that aren't
+/// followed, which are gone or come anew, and of those that refer to it no more. Only for a new table that some key
+/// doesn't fit, as when its own has another type; MariaDB doesn't say which.
+async fn outdated_keys(
+    session: &mut Session,
+    database: &str,
+    (place, tables): (usize, &[Exchange]),
+    own: &[TablePlan],
+) -> Result<Vec<String>> {
+    let exchange = &tables[place];
+    let is_new = |table: &&TableSchema| {
+        tables
+            .iter()
+            .any(|new| new.table.target.place() == table.place())
+    };
+    let is_loose = |table: &&TableSchema| {
+        let mut keys = table.foreign_keys.iter();
+        keys.all(|key| {
+            !key.references_table
+                .eq_ignore_ascii_case(&exchange.table.target.name)
+        })
+    };
+    let loose = own.iter().map(|plan| &plan.target).filter(is_loose);
+    let outdated: Vec<&TableSchema> = { exchange.left.iter().chain(loose) }
+        .filter(|table| !is_new(table))
+        .collect();
+    let sql = format!(
+        "SELECT constraint_schema, table_name, constraint_name FROM information_schema.referential_constraints \
+         WHERE unique_constraint_schema = {} AND referenced_table_name = {}",
+        text(&away(database, exchange)),
+        text(&old_name(place))
+    );
+    let drop = |row: Vec<Option<String>>| {
+        let [Some(schema), Some(name), Some(key)] = row.as_slice() else {
+            return None;
+        };
+        // The server may keep names in lower case.
+        let table = outdated.iter().find(|table| {
+            database_of(database, table).eq_ignore_ascii_case(schema)
+                && table.name.eq_ignore_ascii_case(name)
+        })?;
+        Some(format!(
+            "ALTER TABLE {} DROP FOREIGN KEY {}",
+            table_name(database, table),
+            ident(key)
+        ))
+    };
+    Ok(session
+        .rows(&sql)
+        .await?
+        .into_iter()
+        .filter_map(drop)
+        .collect())
 }
 
 fn away(database: &str, exchange: &Exchange) -> String {
@@ -114,7 +194,11 @@ fn away(database: &str, exchange: &Exchange) -> String {
 /// Where the old table goes.
 fn old(database: &str, place: usize, exchange: &Exchange) -> String {
     let away = away(database, exchange);
-    format!("{}.{}", ident(&away), ident(&format!("sterna_old_{place}")))
+    format!("{}.{}", ident(&away), ident(&old_name(place)))
+}
+
+fn old_name(place: usize) -> String {
+    format!("sterna_old_{place}")
 }
 
 async fn is_there(session: &mut Session, database: &str, plan: &TablePlan) -> Result<bool> {

@@ -6,7 +6,7 @@
 
 use common::code::Code;
 use common::fault::Fault;
-use common::schema::Member;
+use common::schema::{Member, TableSchema};
 
 use crate::connector::postgres::beside::{BOUNDS, attachment, owned};
 use crate::connector::postgres::ddl;
@@ -30,6 +30,8 @@ struct Then {
     attached: Vec<String>,
     /// Foreign keys of others hold on to every partition of the table they refer to.
     keys: Vec<String>,
+    /// Those of the copies, and of tables that aren't followed: see [`add_if_it_can_be`].
+    tried: Vec<String>,
 }
 
 /// See [`crate::connector::TargetApplier::exchange`].
@@ -46,7 +48,7 @@ pub async fn run(at: &mut Target, tables: &[Exchange]) -> Result<()> {
         return Ok(());
     }
     at.change("BEGIN").await?;
-    let (mut then, mut own_keys) = (Then::default(), Vec::new());
+    let mut then = Then::default();
     let copied: Vec<String> = { left.iter() }
         .map(|exchange| text(&exchange.table.target.name))
         .collect();
@@ -65,7 +67,7 @@ pub async fn run(at: &mut Target, tables: &[Exchange]) -> Result<()> {
         }
         let is_root = exchange.table.target.member == Some(Member::Root);
         for (_, key) in ddl::foreign_keys(&exchange.table, at.same_engine, &at.schema) {
-            own_keys.push(unchecked(&key, is_root));
+            then.tried.push(unchecked(&key, is_root));
         }
     }
     let Then {
@@ -73,12 +75,13 @@ pub async fn run(at: &mut Target, tables: &[Exchange]) -> Result<()> {
         dropped,
         attached,
         keys,
+        tried,
     } = &then;
     for statement in hung.iter().chain(dropped).chain(attached).chain(keys) {
         let changed = at.change(statement).await;
         changed.map_err(|failed| failed.about("what hangs on a table that was copied again"))?;
     }
-    for key in &own_keys {
+    for key in tried {
         add_if_it_can_be(at, key).await?;
     }
     at.change("COMMIT").await?;
@@ -86,7 +89,7 @@ pub async fn run(at: &mut Target, tables: &[Exchange]) -> Result<()> {
 }
 
 /// A copy has the keys that the source has by now. What they refer to may have come to the source, or got its name
-/// there, after it was copied.
+/// there, after it was copied. A table that isn't followed has those of its time, and is gone or comes anew.
 async fn add_if_it_can_be(at: &mut Target, key: &str) -> Result<()> {
     let tried = format!("SAVEPOINT tried; {key}; RELEASE tried");
     let Err(failed) = at.change(&tried).await else {
@@ -168,7 +171,8 @@ async fn change_places(
     let schema = table.schema.clone().unwrap_or_else(|| at.schema.clone());
     if let Some(old) = relation(&mut at.session, &name).await? {
         refuse_unknown(&mut at.session, &old, &name).await?;
-        for statement in take_off(at, (&old, &name, &place), copied, then).await? {
+        for statement in take_off(at, (&old, &name, &place), (copied, &exchange.left), then).await?
+        {
             at.change(&statement).await?;
         }
         let lingers = table.member.is_none() && cut_loose(at, &old, &name).await?;
@@ -251,21 +255,25 @@ async fn refuse_unknown(session: &mut Session, old: &str, name: &str) -> Result<
 }
 
 /// Statements that take off what hangs on the old table, before it is moved; what puts it on the new one
-/// comes `then`. `copied` are the names of all tables that are exchanged.
+/// comes `then`. `copied` are the names of all tables that are exchanged, `left` those that aren't followed.
 async fn take_off(
     at: &mut Target,
     (old, name, new): (&str, &str, &str),
-    copied: &str,
+    (copied, left): (&str, &[TableSchema]),
     then: &mut Then,
 ) -> Result<Vec<String>> {
     // So that every name is printed whole.
     at.change("SET LOCAL search_path = pg_catalog").await?;
+    let left: Vec<String> = { left.iter() }
+        .map(|table| format!("to_regclass({})", text(&ddl::name(table, &at.schema))))
+        .collect();
+    let left = left.join(", ");
     // Keys that refer to a partitioned table refer to each of its partitions.
     let keys = format!(
         "SELECT format('ALTER TABLE %s DROP CONSTRAINT %I', c.conrelid::regclass, c.conname), \
          format('ALTER TABLE %s ADD CONSTRAINT %I %s', c.conrelid::regclass, c.conname, \
          pg_get_constraintdef(c.oid)), CASE WHEN r.relname IN ({copied}) THEN 'own' ELSE r.relkind::text \
-         END FROM pg_constraint c JOIN pg_class r ON r.oid = c.conrelid WHERE c.contype = 'f' AND \
+         END, (r.oid = ANY (ARRAY[{left}]::oid[]))::text FROM pg_constraint c JOIN pg_class r ON r.oid = c.conrelid WHERE c.contype = 'f' AND \
          (c.confrelid = {old} OR c.confrelid IN (SELECT relid FROM pg_partition_ancestors({old}))) AND \
          c.conrelid <> {old} AND c.conparentid = 0"
     );
@@ -276,7 +284,13 @@ async fn take_off(
         let (key, of) = (cells.next(), cells.next().unwrap_or_default());
         // A table that was copied too brings its own.
         let key = key.filter(|_| of != "own");
-        then.keys.extend(key.map(|key| unchecked(&key, of == "p")));
+        let is_left = cells.next().is_some_and(|said| said == "true");
+        let keys = if is_left {
+            &mut then.tried
+        } else {
+            &mut then.keys
+        };
+        keys.extend(key.map(|key| unchecked(&key, of == "p")));
     }
     // Whoever has the table has its sequences.
     for row in at.session.rows(&rest(old, name)).await? {
