@@ -349,6 +349,11 @@ impl JobSpec {
             && !self.has_rows()
     }
 
+    /// Whether the target's tables may hold rows of others beside the job's.
+    pub fn shares_tables(&self) -> bool {
+        self.target_mode == TargetMode::Append && !self.has_rows()
+    }
+
     /// The rule for a table of the source.
     pub fn rule_of(&self, source: &TableSchema) -> Option<&TableRule> {
         let name = source.full_name();

@@ -32,6 +32,7 @@ pub mod code;
 pub mod condition;
 pub mod cut;
 pub mod cutover;
+pub mod detached;
 pub mod detect;
 pub mod digest;
 pub mod directive;

@@ -3,6 +3,8 @@
 //! the while.
 
 use super::living::{DONE, JOB, Living, Set};
+use crate::apps::Step::{Done, Refused};
+use crate::apps::{all, works};
 use crate::faults::hands::texts;
 use crate::faults::pool::Engine;
 use crate::harness::lab::{Kind, Lab};
@@ -147,6 +149,116 @@ async fn partitions_of_postgres() {
     let all = "SELECT count(*)::text FROM visit";
     assert_eq!(texts(&living.target, all).await, ["4"]);
     living.complete().await;
+}
+
+/// The key that others refer to gets another type, and so do they; they are copied again one after the other.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_that_is_referred_to_gets_another_type() {
+    for kind in [Kind::Mysql9, Kind::Mariadb, Kind::Postgres] {
+        let Some(lab) = Lab::new(&[kind]).await else {
+            continue;
+        };
+        let source = lab.database(kind, "retyped").await;
+        let target = lab.database(kind, "retyped_copy").await;
+        let refer =
+            "ALTER TABLE item ADD CONSTRAINT of_bill FOREIGN KEY (bill) REFERENCES bill (id)";
+        source
+            .exec(&[
+                "CREATE TABLE bill (id int PRIMARY KEY)",
+                "CREATE TABLE item (id int PRIMARY KEY, bill int)",
+                refer,
+                "INSERT INTO bill VALUES (1)",
+                "INSERT INTO item VALUES (1, 1)",
+            ])
+            .await;
+        lab.follow_a_while(&source, &target, &[]).await;
+        let retype = |table: &str, column: &str| match kind {
+            Kind::Postgres => format!("ALTER TABLE {table} ALTER {column} TYPE varchar(9)"),
+            _ => format!("ALTER TABLE {table} MODIFY {column} varchar(9)"),
+        };
+        let unrefer = "ALTER TABLE item DROP CONSTRAINT of_bill";
+        source
+            .exec(&[
+                unrefer,
+                &retype("bill", "id"),
+                &retype("item", "bill"),
+                refer,
+            ])
+            .await;
+        let stopped = lab.follow(&source, &target, &["--complete"]).run().await;
+        assert!(stopped.stderr.contains("ST2015"), "{stopped}");
+        let way_on = ["--complete", "--reload", "bill", "--drift", "apply"];
+        lab.follow(&source, &target, &way_on).ok().await;
+        values::assert_same(&source, &target, &[]).await;
+        let steps = [
+            Done(all("INSERT INTO item VALUES (2, '1')")),
+            Refused(all("INSERT INTO item VALUES (3, 'none')")),
+        ];
+        works(&steps, &target, &format!("{kind:?}")).await;
+    }
+}
+
+/// MariaDB lets a foreign key refer to the beginning of a key; MySQL does only when it is asked to.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_that_is_referred_to_gets_another_column() {
+    let Some(lab) = Lab::new(&[Kind::Mariadb, Kind::Mysql9]).await else {
+        return;
+    };
+    let source = lab.database(Kind::Mariadb, "widened").await;
+    let target = lab.database(Kind::Mysql9, "widened_copy").await;
+    source
+        .exec(&[
+            "CREATE TABLE bill (id int PRIMARY KEY, y int NOT NULL)",
+            "CREATE TABLE item (id int PRIMARY KEY, bill int, FOREIGN KEY (bill) REFERENCES bill (id))",
+        ])
+        .await;
+    lab.follow_a_while(&source, &target, &[]).await;
+    source
+        .exec(&["ALTER TABLE bill DROP PRIMARY KEY, ADD PRIMARY KEY (id, y)"])
+        .await;
+    let way_on = ["--complete", "--drift", "apply"];
+    lab.follow(&source, &target, &way_on).ok().await;
+    works(
+        &[Refused(all("INSERT INTO item VALUES (1, 7)"))],
+        &target,
+        "its key",
+    )
+    .await;
+}
+
+/// As where old months are let go. The target keeps their rows, but not among those of the table.
+#[tokio::test(flavor = "multi_thread")]
+async fn partitions_that_were_dropped_or_renamed_leave_their_table() {
+    let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
+    let by_hand = ["--reload", "visit_?*"];
+    for (name, way_on) in [("applied", ["--drift", "apply"]), ("reloaded", by_hand)] {
+        let source = lab.database(Kind::Postgres, name).await;
+        let target = lab.database(Kind::Postgres, &format!("{name}_copy")).await;
+        source
+            .exec(&[
+                "CREATE TABLE visit (y int PRIMARY KEY) PARTITION BY RANGE (y)",
+                "CREATE TABLE visit_old PARTITION OF visit FOR VALUES FROM (0) TO (10)",
+                "CREATE TABLE visit_new PARTITION OF visit FOR VALUES FROM (10) TO (20)",
+                "INSERT INTO visit VALUES (1), (11)",
+            ])
+            .await;
+        lab.follow_a_while(&source, &target, &[]).await;
+        source
+            .exec(&[
+                "DROP TABLE visit_old",
+                "ALTER TABLE visit_new RENAME TO visit_last",
+                "INSERT INTO visit VALUES (12)",
+            ])
+            .await;
+        let stopped = lab.follow(&source, &target, &["--complete"]).run().await;
+        assert!(stopped.stderr.contains("ST2015"), "{stopped}");
+        let ended = lab.follow(&source, &target, &way_on).args(&["--complete"]);
+        let ended = ended.ok().await;
+        assert!(ended.stdout.contains("detached"), "{ended}");
+        let rows =
+            "SELECT array_agg(y ORDER BY y) = '{11,12}' AND EXISTS (TABLE visit_old) FROM visit";
+        assert_eq!(target.says(rows).await, Ok(true), "{ended}");
+    }
 }
 
 /// A copy has the foreign keys that the source has by now, also one to a table that the job doesn't know of yet. Whether

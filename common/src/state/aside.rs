@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::change::Aside;
 use crate::code::{Code, Failure};
 use crate::id::TableNo;
-use crate::job::{DriftMode, JobSpec, TargetMode, only};
+use crate::job::{DriftMode, JobSpec, only};
 use crate::naming::as_typed;
 use crate::plan::TablePlan;
 use crate::schema::TableSchema;
@@ -51,12 +51,7 @@ impl Job {
         self.to_reload.extend(wanted);
     }
 
-    /// Whether the target's tables may hold rows of others beside the job's.
-    pub(super) fn shares_tables(&self) -> bool {
-        self.spec.target_mode == TargetMode::Append && !self.spec.has_rows()
-    }
-
-    /// Why none of these is copied again.
+    /// Why no table is copied again that may hold rows of others.
     pub(super) fn shared() -> Failure {
         let what = "the job adds its rows to those that the target had, and a new copy would take the place of both";
         Failure::new(Code::WrongState, what)
@@ -210,7 +205,7 @@ impl Job {
         let mut fixes = match why.code {
             // It was altered again and again, and its advice is about the copy's own job.
             Code::SchemaDrift => vec![again],
-            _ if self.shares_tables() => Vec::new(),
+            _ if self.spec.shares_tables() => Vec::new(),
             _ => {
                 let mut fixes = why.fixes.clone();
                 fixes.retain(|fix| !fix.contains(" -x "));

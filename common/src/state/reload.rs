@@ -30,7 +30,7 @@ impl State {
             let what = "only a job that follows its source copies tables again by themselves";
             return refused(what.to_owned());
         }
-        if job.shares_tables() {
+        if job.spec.shares_tables() {
             return Err(Rejected::Refused(Job::shared()));
         }
         if job.intent == Intent::Cancel || job.ending.is_some() {
@@ -77,7 +77,7 @@ impl State {
             return;
         }
         job.want_reloads();
-        if job.shares_tables() {
+        if job.spec.shares_tables() {
             for pattern in std::mem::take(&mut job.to_reload) {
                 job.not_reloaded.insert(plain(&pattern), Job::shared());
             }
@@ -198,7 +198,12 @@ impl State {
             return false;
         };
         let (uid, tasks) = (reload.uid.clone(), reload.tasks.len() as u32);
+        let patterns = reload.spec.include.clone();
+        let tables = reload.plan.iter().flat_map(|plan| &plan.tables);
+        let found: Vec<String> = tables.map(|table| table.source.full_name()).collect();
         let job = self.jobs.get_mut(&id).expect("callers hold the id");
+        // Before the copies come in: one of them may want the place of what is gone.
+        job.note_gone(&patterns, &found);
         let from = job.secured.clone().expect("P0 is secured before copying");
         job.add_task(TaskKind::Join(Box::new(Join {
             job: of,
@@ -216,11 +221,7 @@ impl State {
         let Some(reload) = self.jobs.get(&join.job) else {
             return;
         };
-        let (by, patterns) = (reload.spec.name.clone(), reload.spec.include.clone());
-        let tables = reload.plan.iter().flat_map(|plan| &plan.tables);
-        let found: Vec<String> = tables.map(|table| table.source.full_name()).collect();
-        let job = self.jobs.get_mut(&id).expect("callers hold the id");
-        job.note_gone(&patterns, &found);
+        let by = reload.spec.name.clone();
         self.log(Some(id), EventKind::Reloaded { by });
         self.end(join.job, Ending::Completed);
     }

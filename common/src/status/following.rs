@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::change::{ChangeCounts, FollowProgress};
+use crate::detached;
 use crate::directive::Progress;
 use crate::epoch::Lease;
 use crate::id::{JobId, Millis, TableNo};
@@ -160,6 +161,7 @@ pub(super) fn apart(job: &Job) -> Vec<String> {
         notes.push("tables that were copied again are of the job's making now: what only the target's own had of columns and indexes is gone".to_owned());
     }
     let (goes, excluded) = (job.to_drop(), job.excluded());
+    let detached = detached::partitions(&job.spec, plan.target.engine, &plan.tables, &job.apart);
     for (no, aside) in &job.apart.aside {
         let Some(table) = plan.tables.get(no.0 as usize) else {
             continue;
@@ -178,6 +180,10 @@ pub(super) fn apart(job: &Job) -> Vec<String> {
             }
             (true, _) if goes.contains(no) => {
                 "is gone at the source, and is dropped at the target when the job is completed"
+                    .to_owned()
+            }
+            (true, _) if detached.contains(no) => {
+                "is gone at the source, the target's is detached and stays as a table of its own"
                     .to_owned()
             }
             (true, _) => "is gone at the source, the target's stays as it was".to_owned(),

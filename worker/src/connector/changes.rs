@@ -222,6 +222,12 @@ pub trait TargetApplier: Send {
     /// of others are about the new one after it. Outside any transaction, repeatable: what isn't beside
     /// any more was exchanged before.
     async fn exchange(&mut self, tables: &[Exchange]) -> Result<()>;
+
+    /// Makes a partition a table of its own, where partitions are tables. Outside any transaction, repeatable.
+    async fn detach(&mut self, partition: &TablePlan) -> Result<()> {
+        let _ = partition;
+        Ok(())
+    }
 }
 
 /// The indexes that `table` hasn't any more, or has otherwise.

@@ -177,6 +177,7 @@ impl<'a> Follow<'a> {
     async fn once(&mut self) -> Result<Option<Mark>> {
         let opening = Set::open(self.ctx, self.strict(), &self.from, &self.apart);
         let mut set = self.ctx.meter.timed(Wait::Target, opening).await?;
+        set.detach_gone(self.ctx).await?;
         self.show.applied(set.mark());
         self.looked = None;
         let is_last = matches!(self.to, FollowTo::Now | FollowTo::BeforeCutover);

@@ -182,6 +182,10 @@ impl Engine for Sets {
         exchange::run(&mut at, tables).await?;
         Ok(at.session)
     }
+
+    async fn detach(&mut self, session: &mut Session, partition: &TablePlan) -> Result<()> {
+        alter::detach(session, &partition.target, &self.host.schema).await
+    }
 }
 
 /// The source's own texts of definitions are this engine's.

@@ -68,6 +68,12 @@ pub trait Engine: Send + Sync {
         session: Self::Session,
         tables: &[Exchange],
     ) -> Result<Self::Session>;
+
+    /// See [`TargetApplier::detach`].
+    async fn detach(&mut self, session: &mut Self::Session, partition: &TablePlan) -> Result<()> {
+        let _ = (session, partition);
+        Ok(())
+    }
 }
 
 /// How far the session is.
@@ -286,6 +292,15 @@ impl<E: Engine> TargetApplier for Applier<E> {
         self.work.current.still_ours().await?;
         let session = self.engine.exchange(session, tables).await?;
         self.at = Some((session, books, claim));
+        self.stage = Stage::Ready;
+        Ok(())
+    }
+
+    async fn detach(&mut self, partition: &TablePlan) -> Result<()> {
+        self.step(&[Stage::Ready])?;
+        let (session, ..) = self.at.as_mut().ok_or_else(gone)?;
+        self.work.current.still_ours().await?;
+        self.engine.detach(session, partition).await?;
         self.stage = Stage::Ready;
         Ok(())
     }

@@ -1,15 +1,17 @@
 //! Changes of a table's definition that refuse no row, as its source has them now: a new table, a new column, a wider
-//! type, another default, an index or a foreign key less. Looks at what is there and does the rest, so a second run ends the same.
+//! type, another default, an index, a foreign key or a partition less. Looks at what is there and does the rest, so a second run ends the same.
 
 use common::code::Code;
 use common::job::TargetMode;
+use common::limits;
 use common::plan::TablePlan;
-use common::schema::{Column, ColumnDefault};
+use common::schema::{Column, ColumnDefault, TableSchema};
 
 use crate::connector::changes::{lost_indexes, other_defaults};
 use crate::connector::postgres::define::keys::foreign_keys;
 use crate::connector::postgres::define::{self, Made, Target, bare};
 use crate::connector::postgres::quote::{ident, text};
+use crate::connector::postgres::session::Session;
 use crate::connector::postgres::{ddl, inspect_tables};
 use crate::connector::{Error, Result};
 
@@ -71,6 +73,26 @@ pub async fn run(
     for statement in statements {
         let altered = at.change(&statement).await;
         altered.map_err(|failed| failed.about(&format!("table {}", table.full_name())))?;
+    }
+    Ok(())
+}
+
+/// See [`crate::connector::TargetApplier::detach`].
+pub async fn detach(session: &mut Session, partition: &TableSchema, home: &str) -> Result<()> {
+    let sql = format!(
+        "SELECT format('ALTER TABLE %s DETACH PARTITION %s', inhparent::regclass, inhrelid::regclass) FROM \
+         pg_catalog.pg_inherits WHERE inhrelid = to_regclass({})",
+        text(&ddl::name(partition, home))
+    );
+    if let Some(detach) = session.cell(&sql).await? {
+        let about = format!(
+            "{}, which the source has no more, can't be detached",
+            partition.full_name()
+        );
+        let detached = session
+            .run_within(&detach, limits::DEFINE_DEADLINE_MS)
+            .await;
+        detached.map_err(|failed| failed.about(&about))?;
     }
     Ok(())
 }

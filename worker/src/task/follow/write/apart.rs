@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use common::change::{Apart, Aside, Joining, Mark};
 use common::code::ErrorClass;
+use common::detached;
 use common::id::TableNo;
 use common::plan::TablePlan;
 use common::schema::TableSchema;
@@ -32,6 +33,18 @@ impl Set<'_> {
         let aside = self.next.apart.aside.keys();
         let left = aside.filter_map(|no| self.plan(*no));
         left.map(|plan| plan.target.clone()).collect()
+    }
+
+    /// See [`common::detached`].
+    pub async fn detach_gone(&mut self, ctx: &TaskContext) -> Result<()> {
+        if self.mark.apart.aside.is_empty() {
+            return Ok(());
+        }
+        let (plans, target) = (self.plans(), ctx.plan()?.target.engine);
+        for no in detached::partitions(&ctx.job.spec, target, &plans, &self.mark.apart) {
+            self.applier.detach(&plans[no.0 as usize]).await?;
+        }
+        Ok(())
     }
 
     /// Tables that the job should have and hasn't.
