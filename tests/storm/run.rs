@@ -357,8 +357,12 @@ fn told_by_now(said: &str, applies: bool) -> Vec<String> {
     let mut names = Vec::new();
     // Like notes of many tables are one line.
     let notes = said.lines().filter_map(|line| line.strip_prefix("note "));
-    let notes = notes.flat_map(|line| line.split("the target; "));
-    for line in notes.flat_map(|line| line.split("); ")) {
+    let parts = notes.flat_map(|line| {
+        // A definition may have semicolons too: each part begins with a word of ours.
+        let later = line.match_indices("; ").map(|(at, _)| &line[at + 2..]);
+        std::iter::once(line).chain(later.filter(|part| part.starts_with(char::is_lowercase)))
+    });
+    for line in parts {
         let words: Vec<&str> = ["note"]
             .into_iter()
             .chain(line.split_whitespace())

@@ -3,10 +3,10 @@
 //! Between two databases of one engine and flavour everything that its connector reads is compared:
 //! types, nullability, collations, defaults, generated columns, keys, indexes, foreign keys with
 //! their actions, and, where none of these differs, the table's definition as a whole (checks,
-//! comments, options); then views, routines, triggers, types and sequences. Between others less can
+//! comments, options, the order of columns); then views, routines, triggers, types and sequences. Between others less can
 //! be said without false alarm: a type differs if neither its name nor what it holds is as planned,
 //! a default if it is missing, an index if none serves. Names of constraints and indexes, the order
-//! of columns, and what the target has beyond tables and objects of the source are no differences.
+//! of keys, and what the target has beyond tables and objects of the source are no differences.
 
 mod columns;
 mod indexes;
@@ -99,7 +99,17 @@ fn definition(
         } else {
             "definition"
         };
-        found.push(measure.differs(kind, "", Some(expected), Some(there)));
+        // The same lines in another order: that of keys is the one in which they were made.
+        if expected != there {
+            found.push(measure.differs(kind, "", Some(expected), Some(there)));
+        }
+        let [one, two] = [wanted, other].map(|table| {
+            let names = table.columns.iter().map(|column| column.name.clone());
+            names.collect::<Vec<_>>()
+        });
+        if !same_names(measure.engine, &one, &two) {
+            found.push(measure.differs("definition", "", shown(&one), shown(&two)));
+        }
     }
     if plain(&wanted.native_options) != plain(&other.native_options) {
         let (one, two) = (wanted.native_options.clone(), other.native_options.clone());

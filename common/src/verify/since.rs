@@ -145,7 +145,7 @@ fn said(one: &SchemaDifference) -> String {
 /// What a report says of a thing that is no row.
 pub fn note(one: &SchemaDifference) -> String {
     let wanted = match &one.expected {
-        Some(definition) if one.found.is_none() => format!(" ({definition})"),
+        Some(definition) if one.found.is_none() => format!(" ({})", definition.replace('\n', " ")),
         _ => String::new(),
     };
     format!(

@@ -184,3 +184,22 @@ fn a_comment_hides_no_column() {
     let names: Vec<&str> = found.iter().map(|one| one.name.as_str()).collect();
     assert_eq!(names, ["w"]);
 }
+
+#[test]
+fn columns_in_another_order_are_named_and_keys_are_not() {
+    let measure = Measure {
+        engine: Engine::Mysql,
+        alike: true,
+        object: "shop.t",
+        tables: &[],
+    };
+    let (wanted, mut other) = (table(), table());
+    other.native_ddl = Some("(\n  CONSTRAINT c CHECK (id > 0),\n  `id` int\n)".to_owned());
+    let mut found = Vec::new();
+    compare(measure, &wanted, &other, &mut found);
+    assert_eq!(found, []);
+    other.columns.swap(1, 2);
+    compare(measure, &wanted, &other, &mut found);
+    let told: Vec<_> = found.iter().map(|one| one.found.as_deref()).collect();
+    assert_eq!(told, [Some("id, w, v")]);
+}
