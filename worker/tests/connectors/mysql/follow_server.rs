@@ -9,8 +9,9 @@ use worker::connector::Followable;
 use worker::connector::changes::Event;
 
 use crate::harness::mysql9::Mysql9;
+use crate::harness::wait::{secs, until};
 use crate::mysql::follow::{Followed, TABLES, told};
-use crate::mysql::server::{connect_at, private, run_at};
+use crate::mysql::server::{ask_at, connect_at, private, run_at};
 use crate::mysql::two_phase::servers;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -190,8 +191,37 @@ async fn a_position_is_between_transactions_while_others_write() {
             said
         };
         let ((), said) = tokio::join!(writing, reading);
+        // Unread, it would be in the way of the next one.
+        drop(stream);
         for position in said {
             assert_eq!(followed.all(&position).await.0, told(&[]), "{position}");
         }
     }
+}
+
+/// As of a worker that is frozen or cut off, with more of the log on its way than sockets hold.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reader_that_stands_still_does_not_keep_the_log_from_the_next() {
+    let server = private("--binlog-checksum=CRC32").await;
+    let (followed, p0) = Followed::begin(server.port, "stuck", &TABLES).await;
+    let _still = followed.open(&p0.position).await.expect("opened");
+    followed
+        .run(&["INSERT INTO b SELECT seq, REPEAT('x', 1000000) FROM seq_1_to_60"])
+        .await;
+    let is_stuck = async |command: &str| {
+        let sql = format!(
+            "SELECT COUNT(*) FROM information_schema.processlist WHERE command = '{command}' AND state = 'Writing to net'"
+        );
+        (ask_at(server.port, "", &sql).await == "1").then_some(())
+    };
+    until("its socket to be full", secs(60), || {
+        is_stuck("Binlog Dump")
+    })
+    .await;
+    let _silent = followed.open(&p0.position).await.expect("opened");
+    until("the server to tell it to end", secs(60), || {
+        is_stuck("Killed")
+    })
+    .await;
+    assert_eq!(followed.all(&p0.position).await.0.len(), 1);
 }

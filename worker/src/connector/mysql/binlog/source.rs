@@ -45,7 +45,7 @@ impl Source {
     /// Asks for everything from `start` on.
     pub async fn open(
         host: &Host,
-        session: Session,
+        mut session: Session,
         job: &JobUid,
         start: &Point,
     ) -> Result<Source> {
@@ -67,8 +67,10 @@ impl Source {
              @replica_uuid = '{uuid}', @source_binlog_checksum = 'ALL'"
         );
         let deadline = Duration::from_millis(limits::STATEMENT_DEADLINE_MS);
-        // MariaDB has no transactions that are compressed as a whole.
-        if !session.facts.mariadb {
+        if session.facts.mariadb {
+            end_stuck(&mut session).await?;
+        } else {
+            // MariaDB has no transactions that are compressed as a whole.
             let dump = Dump::open(host, &settings, replica_id(job), start);
             if let Ok(Some(dump)) = timeout(deadline, dump).await {
                 return Ok(Source {
@@ -174,4 +176,20 @@ impl Source {
         }
         Ok(())
     }
+}
+
+/// MariaDB tells the older session of a replica to end, and says nothing to the newer one until it has. One that writes
+/// to a worker that stands still hears of that only when `net_write_timeout` is over (measured), so the attempt after a
+/// silent one ends it for good.
+async fn end_stuck(session: &mut Session) -> Result<()> {
+    let sql = "SELECT id FROM information_schema.processlist WHERE command = 'Killed' AND state = 'Writing to net' \
+               AND info IS NULL AND user = SUBSTRING_INDEX(USER(), '@', 1)";
+    for id in session.rows(sql).await?.into_iter().flatten().flatten() {
+        match session.run(&format!("KILL CONNECTION {id}")).await {
+            Err(failed) if failed.number == 0 => return Err(failed.into()),
+            // It may have ended meanwhile.
+            _ => {}
+        }
+    }
+    Ok(())
 }
