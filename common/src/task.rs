@@ -320,6 +320,12 @@ pub enum TaskResult {
     Secured(Secured),
     /// The same, with what the source's server said of being written to right after.
     SecuredAt(Secured, Option<SourceMark>),
+    /// The same, when the `outdated` tables were no longer as planned.
+    SecuredLate {
+        secured: Secured,
+        mark: Option<SourceMark>,
+        outdated: BTreeSet<TableNo>,
+    },
     /// A follow task got where it was to go, or a new copy is in its place.
     Followed(Box<Mark>),
     /// The digest found; the state compares it.

@@ -47,10 +47,7 @@ impl Job {
                 TaskKind::Objects | TaskKind::TakeBack | TaskKind::LargeObjects { .. },
                 TaskResult::Done,
             ) => {}
-            (TaskKind::Secure, TaskResult::Secured(secured)) => self.take_secured(secured, None),
-            (TaskKind::Secure, TaskResult::SecuredAt(secured, at)) => {
-                self.take_secured(secured, at)
-            }
+            (TaskKind::Secure, result) => self.take_p0(result)?,
             (TaskKind::Follow { .. } | TaskKind::Join(_), TaskResult::Followed(mark)) => {
                 if matches!(kind, TaskKind::Join(_)) {
                     self.reloads_failed = 0;
@@ -72,12 +69,26 @@ impl Job {
             (TaskKind::Resolve { .. }, TaskResult::Resolved { .. }) => {}
             (TaskKind::Drain(_), TaskResult::Followed(mark)) => return Ok(self.take_mark(*mark)),
             (TaskKind::Cutover(step), result) => return self.take_step(step, result),
-            (kind, result) => {
-                let what = format!("{result:?} is no answer to {}", kind.name());
-                return Err(Rejected::WrongState(what));
-            }
+            (kind, result) => return Err(no_answer(kind, &result)),
         }
         Ok(Ok(()))
+    }
+
+    fn take_p0(&mut self, result: TaskResult) -> Result<(), Rejected> {
+        match result {
+            TaskResult::Secured(secured) => self.take_secured(secured, None),
+            TaskResult::SecuredAt(secured, mark) => self.take_secured(secured, mark),
+            TaskResult::SecuredLate {
+                secured,
+                mark,
+                outdated,
+            } => {
+                self.take_secured(secured, mark);
+                self.plan_again(&outdated);
+            }
+            result => return Err(no_answer(&TaskKind::Secure, &result)),
+        }
+        Ok(())
     }
 
     fn take_digested(&mut self, kind: &TaskKind, found: Digest) -> Result<(), Failure> {
@@ -120,4 +131,8 @@ impl Job {
         );
         Failure::new(Code::Differences, what)
     }
+}
+
+fn no_answer(kind: &TaskKind, result: &TaskResult) -> Rejected {
+    Rejected::WrongState(format!("{result:?} is no answer to {}", kind.name()))
 }

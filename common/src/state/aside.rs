@@ -36,6 +36,19 @@ impl Job {
         }
     }
 
+    /// Tables that were altered before the source's log was kept are copied as they are by now, whatever the job is to
+    /// do about changes: none of their rows was read yet.
+    pub(super) fn plan_again(&mut self, outdated: &BTreeSet<TableNo>) {
+        let Some(plan) = &self.plan else { return };
+        let tables = { outdated.iter() }.filter_map(|no| plan.tables.get(no.0 as usize));
+        let patterns: Vec<String> =
+            { tables.map(|table| only(&table.source.full_name())) }.collect();
+        if !patterns.is_empty() {
+            self.set_aside(&patterns, "it was altered after the job was planned");
+            self.to_reload.extend(patterns);
+        }
+    }
+
     /// What following found to be another table than the one copied, or a new one: wanted by itself
     /// where the job is to go on so, and where its last copy didn't fail.
     pub(super) fn want_reloads(&mut self) {

@@ -1,6 +1,8 @@
 //! P0: the source keeps its log from here on, and nothing that was open then is still open. A position
 //! that was only read before a SELECT says nothing of transactions that were open.
 
+mod outdated;
+
 use common::code::{Code, ErrorClass};
 use common::task::TaskResult;
 
@@ -43,8 +45,21 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
         secured => secured?,
     };
     // Last: what was made here moves it too.
-    let mark = ctx.meter.timed(Wait::Source, source.mark()).await?;
-    Ok(TaskResult::SecuredAt(secured, mark))
+    let looking = futures::future::try_join(source.mark(), outdated::tables(ctx, &*source));
+    let (mark, outdated) = ctx.meter.timed(Wait::Source, Box::pin(looking)).await?;
+    let Some(first) = outdated.first() else {
+        return Ok(TaskResult::SecuredAt(secured, mark));
+    };
+    if ctx.job.spec.reload.is_some() {
+        let name = ctx.plan()?.table(*first).source.full_name();
+        let what = format!("table {name} was altered after its new copy was planned");
+        return Err(Error::permanent(Code::SchemaDrift, what));
+    }
+    Ok(TaskResult::SecuredLate {
+        secured,
+        mark,
+        outdated,
+    })
 }
 
 /// A table went between the plan and now: no attempt mends that, and nothing is copied yet.

@@ -1,0 +1,58 @@
+//! Tables that became other ones between a job's plan and P0. No log tells of that, so the catalogue is read once more.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use common::id::TableNo;
+use common::mapping;
+use common::schema::{Column, TableSchema};
+
+use crate::connector::{Connector, Result, Role};
+use crate::unit::TaskContext;
+
+/// The planned tables whose copy would not be what the source has now. None are looked for where the job couldn't
+/// make them otherwise: its last proof names what differs.
+pub async fn tables(ctx: &TaskContext, source: &dyn Connector) -> Result<BTreeSet<TableNo>> {
+    let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
+    if !spec.makes_tables() || spec.target.is_archive() || spec.reverse.is_some() {
+        return Ok(BTreeSet::new());
+    }
+    let seen = source.inspect(Role::Source, spec).await?.tables;
+    let named = seen.into_iter().map(|table| (table.full_name(), table));
+    let mut present: BTreeMap<String, TableSchema> = named.collect();
+    let mut outdated = BTreeSet::new();
+    for (no, planned) in (0u32..).map(TableNo).zip(&plan.tables) {
+        // One that is gone is missed by whoever reads it.
+        let Some(mut now) = present.remove(&planned.source.full_name()) else {
+            continue;
+        };
+        mapping::as_read(&mut now, spec, plan.source.engine, plan.target.engine);
+        if !still_holds(&planned.source, &now) {
+            outdated.insert(no);
+        }
+    }
+    Ok(outdated)
+}
+
+/// Whether the table has the planned columns, and every key that would be made of it. One that it has got since is
+/// carried or named as those are that come later.
+fn still_holds(planned: &TableSchema, now: &TableSchema) -> bool {
+    let mut columns = planned.columns.iter().zip(&now.columns);
+    let mut keys = planned.foreign_keys.iter();
+    planned.columns.len() == now.columns.len()
+        && columns.all(|(one, two)| is_declared_alike(one, two))
+        && planned.primary_key == now.primary_key
+        && planned.native_key == now.native_key
+        && planned.checks == now.checks
+        && planned.indexes.iter().all(|one| now.indexes.contains(one))
+        && keys.all(|key| now.foreign_keys.iter().any(|one| one.name == key.name))
+}
+
+/// The canonical type isn't asked: it may follow from the values, which are written meanwhile.
+fn is_declared_alike(one: &Column, two: &Column) -> bool {
+    one.name == two.name
+        && one.native_type == two.native_type
+        && one.nullable == two.nullable
+        && one.auto_increment == two.auto_increment
+        && one.collation == two.collation
+        && one.generated == two.generated
+}
