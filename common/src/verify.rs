@@ -216,7 +216,7 @@ pub struct DifferingRange {
 pub struct SchemaDifference {
     /// The table (or sequence) by the source's name.
     pub object: String,
-    /// `table`, `column`, `primary_key`, `index`, `foreign_key`, `check`, `default`, `sequence`, `object`.
+    /// `table`, `partition`, `column`, `primary_key`, `index`, `foreign_key`, `check`, `default`, `sequence`, `object`.
     pub kind: String,
     /// The column, index or constraint.
     pub name: String,

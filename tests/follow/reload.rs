@@ -9,6 +9,7 @@ use crate::faults::hands::texts;
 use crate::faults::pool::Engine;
 use crate::harness::lab::{Kind, Lab};
 use crate::harness::oracle::values;
+use crate::harness::process::Sterna;
 use crate::harness::wait;
 
 impl Living {
@@ -259,6 +260,29 @@ async fn partitions_that_were_dropped_or_renamed_leave_their_table() {
             "SELECT array_agg(y ORDER BY y) = '{11,12}' AND EXISTS (TABLE visit_old) FROM visit";
         assert_eq!(target.says(rows).await, Ok(true), "{ended}");
     }
+}
+
+/// Its rows are in no table that is compared, and whoever reads the whole finds them.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_partition_that_only_the_target_has_is_a_difference() {
+    let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
+    let source = lab.database(Kind::Postgres, "surplus").await;
+    let target = lab.database(Kind::Postgres, "surplus_copy").await;
+    source
+        .exec(&[
+            "CREATE TABLE visit (y int PRIMARY KEY) PARTITION BY RANGE (y)",
+            "CREATE TABLE visit_old PARTITION OF visit FOR VALUES FROM (0) TO (10)",
+            "CREATE TABLE visit_new PARTITION OF visit FOR VALUES FROM (10) TO (20)",
+            "INSERT INTO visit VALUES (1), (11)",
+        ])
+        .await;
+    lab.copy(&source, &target, &[]).await;
+    source.exec(&["DROP TABLE visit_old"]).await;
+    let verify = || Sterna::new(lab.dir.path(), &["verify", &source.url, &target.url]);
+    let compared = verify().run().await;
+    assert_eq!(compared.code, 10, "{compared}");
+    assert!(compared.stdout.contains("visit_old"), "{compared}");
+    verify().args(&["-x", "visit_old"]).ok().await;
 }
 
 /// A copy has the foreign keys that the source has by now, also one to a table that the job doesn't know of yet. Whether

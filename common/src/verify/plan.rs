@@ -1,7 +1,10 @@
 //! The plan of a job that compares or repairs: the migration's plan, with the tables as they are at
 //! the target instead of those that would be made there.
 
+use std::collections::BTreeMap;
+
 use crate::code::{Code, Failure};
+use crate::family::Family;
 use crate::fidelity::{Acceptance, Loss};
 use crate::job::{FollowMode, JobSpec, Purpose, VerifyMode};
 use crate::mapping;
@@ -57,6 +60,8 @@ pub fn plan(mut catalog: Catalog, spec: &JobSpec, seed: u64, slots: u32) -> Resu
         plan.schema_differences
             .retain(|difference| difference.kind == "table" && difference.found.is_none());
     }
+    let surplus = surplus_partitions(&plan, spec, &there);
+    plan.schema_differences.extend(surplus);
     let wanted = Wanted::new(&options);
     wanted.check(&options, &plan.tables)?;
     let mut tables = Vec::new();
@@ -79,6 +84,40 @@ pub fn plan(mut catalog: Catalog, spec: &JobSpec, seed: u64, slots: u32) -> Resu
     }
     plan.tables = tables;
     Ok(plan)
+}
+
+/// Partitions that only the target has, of tables that are compared partition by partition: nobody would read their
+/// rows, which count among those of the table.
+fn surplus_partitions(plan: &Plan, spec: &JobSpec, there: &There) -> Vec<SchemaDifference> {
+    let engine = plan.target.engine;
+    let planned: BTreeMap<String, &TablePlan> = { plan.tables.iter() }
+        .filter(|table| table.target.member.is_some())
+        .map(|table| (table.target.full_name(), table))
+        .collect();
+    let family = Family::new(engine, &there.tables);
+    let surplus = |(at, partition): (usize, &TableSchema)| {
+        let whole = planned.get(&there.tables[family.parent(at)?].full_name())?;
+        let at_source = TableSchema {
+            name: partition.name.clone(),
+            schema: whole.source.schema.clone(),
+            ..TableSchema::default()
+        };
+        let name = partition.full_name();
+        let is_left_out = spec.excludes(&name) || spec.excludes(&at_source.full_name());
+        (!planned.contains_key(&name) && !is_left_out).then(|| SchemaDifference {
+            object: whole.source.full_name(),
+            kind: "partition".to_owned(),
+            name,
+            expected: None,
+            found: Some("a partition".to_owned()),
+        })
+    };
+    there
+        .tables
+        .iter()
+        .enumerate()
+        .filter_map(surplus)
+        .collect()
 }
 
 /// The migration whose result is compared. What a copy would refuse to lose was lost, or wasn't
