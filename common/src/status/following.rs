@@ -84,9 +84,13 @@ pub fn follow_status(id: JobId, job: &Job, view: Option<&ClusterView>) -> Option
     // A task that fails and is given out again has no word for a while; time goes on.
     let waits = job.intent == Intent::Run && open_task(job).is_some();
     let unsaid = || view.filter(|_| waits)?.lag_since(id);
+    let stage = stage(job);
+    // A replay over the copy may have nothing left to read, and the target still lacks its keys.
+    let in_sync =
+        stage != FollowStage::Replaying && progress.is_some_and(FollowProgress::is_in_sync);
     Some(FollowStatus {
         mode,
-        stage: stage(job),
+        stage,
         secured_position: job.secured.as_ref().map(|p0| p0.position.to_string()),
         position: said.filter(|said| !said.is_empty()).or(recorded),
         lag_ms: progress.and_then(FollowProgress::lag).or_else(unsaid),
@@ -98,7 +102,7 @@ pub fn follow_status(id: JobId, job: &Job, view: Option<&ClusterView>) -> Option
         read_per_second,
         applied_per_second,
         caught_up: progress.is_some_and(|p| p.caught_up),
-        in_sync: progress.is_some_and(FollowProgress::is_in_sync),
+        in_sync,
         caught_up_since_ms: seen.and_then(|seen| seen.caught_up_since),
         completing: job.complete,
         warning: progress.and_then(|p| p.warning.clone()),
