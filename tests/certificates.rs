@@ -58,6 +58,7 @@ async fn both_ways(lab: &Lab, shop: &Database, names: [&str; 2], change: impl Fu
             "stranger.key is not the key of",
         ),
         (&showing("own.crt", "locked.key"), "without a passphrase"),
+        (&showing("ca.crt", "ca.crt"), "which Prisma calls sslcert"),
         (
             &showing("own.key", "own.key"),
             "own.key holds no certificate",

@@ -43,9 +43,12 @@ impl ClientCertificate {
             return Err(format!("{certificate} holds no certificate in PEM"));
         }
         let locked = || {
-            format!(
-                "{key} holds no private key in PEM that is without a passphrase (`openssl pkey` writes one)"
-            )
+            let way = if self.key == self.certificate {
+                "name the key's file too; the server's authority, which Prisma calls sslcert, is sslrootcert or ssl-ca"
+            } else {
+                "`openssl pkey` writes one"
+            };
+            format!("{key} holds no private key in PEM that is without a passphrase ({way})")
         };
         let secret = PrivateKeyDer::from_pem_file(&self.key).map_err(|error| match error {
             pem::Error::Io(_) => unreadable(&self.key, &error),
