@@ -144,6 +144,29 @@ async fn a_column_that_was_moved_is_not_taken_for_one_that_the_target_has() {
     job.ends_equal(&["--reload", "t"]).await;
 }
 
+/// The old table takes the rows of the new one, so nothing shows whether the target's was swapped too.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_change_that_the_target_would_not_show_is_not_taken_for_made_there() {
+    let job = Stopped::new(Kind::Mariadb, &[]).await;
+    let added = ["ALTER TABLE t ADD d int AS (v + 1) VIRTUAL"];
+    job.source.exec(&added).await;
+    job.target.exec(&added).await;
+    job.lab.follow_a_while(&job.source, &job.target, &[]).await;
+    let swap = [
+        "CREATE TABLE w (id int PRIMARY KEY, v int, d int AS (v + 1) STORED)",
+        "INSERT INTO w (id, v) VALUES (1, 2)",
+        "RENAME TABLE t TO former, w TO t",
+        "DROP TABLE former",
+    ];
+    job.source.exec(&swap).await;
+    let stopped = job.stops(&[], &["ST2015", "--reload 't,former'"]).await;
+    assert!(
+        !stopped.stderr.contains("the same change at the target"),
+        "{stopped}"
+    );
+    job.ends_equal(&["--reload", "t,former"]).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn rows_that_were_logged_in_part_are_copied_again() {
     let job = Stopped::new(Kind::Mariadb, &[]).await;

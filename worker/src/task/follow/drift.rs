@@ -8,7 +8,7 @@ use common::change::{Apart, Aside, DriftMode};
 use common::code::Code;
 use common::id::TableNo;
 use common::mapping::other_flavour;
-use common::plan::TablePlan;
+use common::plan::{Plan, TablePlan};
 use common::schema::{Column, ColumnDefault, Member, TableRef, TableSchema, There};
 use common::verify::schema;
 
@@ -203,7 +203,7 @@ async fn alter(
         return altered(table);
     }
     // Its user may have altered the target in the same way.
-    if has_other_columns(&before.source, &table.source) && fits(ctx, &table).await? {
+    if shows_at_target(ctx, &before, &table) && is_made_so(ctx, &table).await? {
         altered(table)
     } else {
         Ok(None)
@@ -229,8 +229,20 @@ fn is_plain_addition(before: &TableSchema, now: &TableSchema, added: &Added) -> 
         && matches!(new.as_slice(), [one] if plain(one))
 }
 
-/// Whether the target's own table takes the rows of the planned one as they are.
-async fn fits(ctx: &TaskContext, table: &TablePlan) -> Result<bool> {
+/// Whether it could be seen that the change was made at the target too. Where the old table fits as well, it says
+/// nothing of its rows that the target's does.
+fn shows_at_target(ctx: &TaskContext, before: &TablePlan, table: &TablePlan) -> bool {
+    let old_fits = |plan| fits(plan, table, vec![before.target.clone()]);
+    has_other_columns(&before.source, &table.source) && !ctx.plan().is_ok_and(old_fits)
+}
+
+async fn is_made_so(ctx: &TaskContext, table: &TablePlan) -> Result<bool> {
+    let there = ctx.target()?.inspect(Role::Source, &ctx.job.spec).await?;
+    Ok(fits(ctx.plan()?, table, there.tables))
+}
+
+/// Whether its like among the target's `tables` takes the rows of the planned one as they are.
+fn fits(plan: &Plan, table: &TablePlan, tables: Vec<TableSchema>) -> bool {
     const OF_ROWS: [&str; 7] = [
         "table",
         "column",
@@ -240,17 +252,15 @@ async fn fits(ctx: &TaskContext, table: &TablePlan) -> Result<bool> {
         "collation",
         "primary_key",
     ];
-    let plan = ctx.plan()?;
-    let there = ctx.target()?.inspect(Role::Source, &ctx.job.spec).await?;
     let there = There {
-        tables: there.tables,
+        tables,
         objects: Vec::new(),
     };
     let (from, to) = (&plan.source, &plan.target);
     let alike = from.engine == to.engine && !other_flavour(from, to);
     let tables = std::slice::from_ref(table);
     let found = schema::differences(to, alike, tables, &[], &there);
-    Ok(!found.iter().any(|one| OF_ROWS.contains(&one.kind.as_str())))
+    !found.iter().any(|one| OF_ROWS.contains(&one.kind.as_str()))
 }
 
 /// [`stop`], with what else leads on from these tables as they are now.
@@ -267,11 +277,9 @@ fn stop_at(
         return stopped(ctx, drift, "the source has no such table now", (then, came));
     }
     let mut error = stop(ctx, drift, &drift.why);
-    // Only other columns show at the target that the change was made there too.
     if let [(no, Some(present))] = concerned
-        && set
-            .plan(*no)
-            .is_some_and(|before| has_other_columns(&before.source, present))
+        && let Some(before) = set.plan(*no)
+        && planned(ctx, set, before, present).is_ok_and(|now| shows_at_target(ctx, before, &now))
     {
         let fix = "or make the same change at the target, and resume the job";
         error.failure.fixes.push(fix.to_owned());
