@@ -56,6 +56,35 @@ impl Stopped {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn all_tables_that_cannot_be_followed_are_named_at_once() {
+    let mariadb = [
+        "CREATE TABLE a (id int PRIMARY KEY) ENGINE = MyISAM",
+        "CREATE TABLE b (id int PRIMARY KEY) WITH SYSTEM VERSIONING",
+        "CREATE TABLE c (id int PRIMARY KEY, FOREIGN KEY (id) REFERENCES t (id) ON DELETE CASCADE)",
+    ];
+    let sqlite = [
+        "PRAGMA journal_mode = WAL",
+        "CREATE VIRTUAL TABLE a USING fts5(words)",
+        "CREATE TABLE b (rowid, oid, _rowid_)",
+        "CREATE TABLE c (rowid, oid, _rowid_)",
+    ];
+    let lab = Lab::new(&[Kind::Mariadb]).await.expect("never off");
+    for (kind, tables) in [(Kind::Mariadb, &mariadb[..]), (Kind::Sqlite, &sqlite)] {
+        let source = lab.database(kind, "obstacles").await;
+        let target = lab.database(kind, "obstacles_copy").await;
+        source.exec(&["CREATE TABLE t (id int PRIMARY KEY)"]).await;
+        source.exec(tables).await;
+        let follow = || lab.follow(&source, &target, &["--complete"]);
+        let refused = follow().run().await;
+        let way = { refused.stderr.lines() }.find_map(|line| line.split_once("without them: "));
+        let (_, options) = way.unwrap_or_else(|| panic!("{refused}"));
+        let options: Vec<&str> = options.split(' ').collect();
+        assert_eq!(options.len(), 6, "{refused}");
+        follow().args(&options).ok().await;
+    }
+}
+
 /// Its old copy isn't one that the source has dropped.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_table_that_cannot_be_copied_again_is_left_out() {

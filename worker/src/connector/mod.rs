@@ -21,6 +21,7 @@ pub mod guard;
 pub mod identity;
 mod look;
 pub mod mysql;
+mod obstacles;
 pub mod others;
 pub mod own;
 mod percent;

@@ -30,6 +30,7 @@ use super::rowid::rowid_name;
 use super::session::{Access, Arguments, Session, args, bind, cell, literal, quote};
 use super::virtuals::is_virtual;
 use super::{inspect, objects};
+use crate::connector::obstacles::Obstacles;
 use crate::connector::{ChangeStream, Error, Origin, Result, Role, SecureWork, StreamRequest};
 
 /// Columns of the change table beside a row's own: SQLite allows 2,000 in all.
@@ -69,30 +70,23 @@ pub async fn log_facts(path: &Path, tables: &[TableSchema]) -> Result<LogFacts> 
         let fix = format!("sqlite3 {shown} 'PRAGMA journal_mode=WAL'");
         return unusable(Failure::new(Code::LogUnusable, what).fix(fix));
     }
+    let mut found = Obstacles::default();
     for table in tables {
-        if is_virtual(table) {
-            let what = format!(
-                "{} is a virtual table, on which SQLite allows no trigger: nothing tells of its changes",
-                table.name
-            );
-            let fix = format!("-x {}", table.name);
-            return unusable(Failure::new(Code::LogUnusable, what).fix(fix));
-        }
-        if table.primary_key.is_empty() && rowid_name(table).is_none() {
-            let what = format!(
-                "{} has no key, and its columns hide the rowid: a change of it can't be told from \
-                 another",
-                table.name
-            );
-            let fix = format!("-x {}", table.name);
-            return unusable(Failure::new(Code::LogUnusable, what).fix(fix));
-        }
-        if table.columns.len() >= CELLS_MAX {
-            let what = format!("{} has more than {CELLS_MAX} columns", table.name);
-            return unusable(Failure::new(Code::LogUnusable, what));
-        }
+        let name = &table.name;
+        let what = if is_virtual(table) {
+            "is a virtual table, on which SQLite allows no trigger: nothing tells of its changes"
+        } else if table.primary_key.is_empty() && rowid_name(table).is_none() {
+            "has no key, and its columns hide the rowid: a change of it can't be told from another"
+        } else if table.columns.len() >= CELLS_MAX {
+            &format!("has more than {CELLS_MAX} columns")
+        } else {
+            continue;
+        };
+        found.add_of(name, format!("{name} {what}"), None);
     }
-    Ok(LogFacts::OnRequest)
+    Ok(found
+        .failure()
+        .map_or(LogFacts::OnRequest, LogFacts::Unusable))
 }
 
 /// Makes change table and triggers in one transaction. It holds the write lock, so no transaction

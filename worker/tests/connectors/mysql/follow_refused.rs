@@ -104,6 +104,30 @@ async fn a_table_that_is_not_shown_is_not_taken_for_one_that_is_gone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn one_statement_grants_all_that_following_needs() {
+    use common::change::LogFacts;
+    for port in [Some(port()), Mysql9::shared().map(|server| server.port)] {
+        let Some(port) = port else { continue };
+        let (followed, _) = Followed::begin(port, "granted", &TABLES).await;
+        followed
+            .run(&["CREATE USER plain", "GRANT SELECT ON * TO plain"])
+            .await;
+        let mut endpoint = endpoint_at(port, &followed.database);
+        endpoint.url = endpoint.url.replace("root@", "plain@");
+        let facts = async || {
+            let source = Mysql::new(&endpoint, &Secrets::default()).expect("a valid URL");
+            source.log_facts(&[], false).await.expect("asked")
+        };
+        let LogFacts::Unusable(refused) = facts().await else {
+            panic!("who may only select may follow");
+        };
+        followed.run(&[&refused.fixes[0]]).await;
+        assert_eq!(facts().await, LogFacts::Usable, "after {refused}");
+        followed.run(&["DROP USER plain"]).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn another_server_is_not_followed() {
     let Some(server) = Mysql9::shared() else {
         return;

@@ -1,5 +1,7 @@
 //! Whether a server's log can be followed: its settings, our rights, what isn't in it.
 
+use std::collections::BTreeSet;
+
 use common::change::LogFacts;
 use common::code::{Code, ErrorClass, Failure};
 use common::schema::TableSchema;
@@ -12,7 +14,11 @@ use crate::connector::mysql::quote::{ident, text};
 use crate::connector::mysql::service;
 use crate::connector::mysql::session::{Duty, Host, Session};
 use crate::connector::mysql::variables::{global, grantee};
+use crate::connector::obstacles::Obstacles;
 use crate::connector::{Error, Result, Role};
+
+/// The right to be sent the log.
+const READS_LOG: &str = "REPLICATION SLAVE";
 
 /// A log that can't be followed, and the statement that mends it.
 pub fn unusable(what: impl Into<String>, fix: impl Into<String>) -> Error {
@@ -68,6 +74,7 @@ async fn settings(session: &mut Session) -> Result<Option<Failure>> {
             "its binary log holds parts of JSON values only",
         ),
     ];
+    let mut wrong = Obstacles::default();
     for (name, value, what) in wanted {
         let found = global(session, name).await?;
         if found
@@ -76,8 +83,11 @@ async fn settings(session: &mut Session) -> Result<Option<Failure>> {
         {
             let what = format!("{what}: {name} is {}", found.unwrap_or_default());
             let fix = format!("SET GLOBAL {name} = '{value}' (sessions that are open keep theirs)");
-            return Ok(Some(failure(what, fix)));
+            wrong.add(what, Some(fix));
         }
+    }
+    if !wrong.is_empty() {
+        return Ok(wrong.failure());
     }
     // A replica passes on what it applies only if it is told to.
     let passes_on = match global(session, "log_replica_updates").await? {
@@ -106,23 +116,18 @@ pub async fn is_replica(session: &mut Session) -> bool {
     rows.is_ok_and(|rows| !rows.is_empty())
 }
 
-/// What the user must be allowed, tried one by one.
+/// What the user must be allowed, tried one by one; one statement grants all that is lacking.
 pub async fn rights(
     session: &mut Session,
     host: &Host,
     tables: &[TableSchema],
 ) -> Result<Option<Failure>> {
-    let grantee = grantee(session).await?;
-    let grant = |right: &str, what: &str| {
-        let fix = format!("GRANT {right} ON *.* TO {grantee}");
-        Failure::new(Code::LogUnusable, format!("the user may not {what}")).fix(fix)
-    };
-    let mariadb = session.facts.mariadb;
-    let monitor = if mariadb {
+    let monitor = if session.facts.mariadb {
         "BINLOG MONITOR"
     } else {
         "REPLICATION CLIENT"
     };
+    let (mut rights, mut denied) = (BTreeSet::new(), Vec::new());
     match log::status(session).await {
         Ok(None) => return Ok(Some(log::off().failure)),
         Ok(Some(status)) if status.filtered => {
@@ -132,9 +137,20 @@ pub async fn rights(
                 "start it without these options",
             )));
         }
-        Ok(Some(_)) => {}
+        // Trying it is the only question both answer the same way.
+        Ok(Some(_)) => match super::secure::try_stream(host).await {
+            Ok(()) => {}
+            // Asked for its log, a server says to who may not that it doesn't know them at all.
+            Err(error) if [Code::Privileges, Code::AccessDenied].contains(&error.failure.code) => {
+                rights.insert(READS_LOG);
+                denied.push("read the log");
+            }
+            Err(error) => return Err(error),
+        },
         Err(failed) if may_not(&failed) => {
-            return Ok(Some(grant(monitor, "ask for the log's position")));
+            // Without a position nobody can try to read from it.
+            rights.extend([monitor, READS_LOG]);
+            denied.push("ask for the log's position");
         }
         Err(failed) => return Err(failed.into()),
     }
@@ -155,20 +171,20 @@ pub async fn rights(
             Ok(_) => {}
             // MySQL says that it had a resource manager's error.
             Err(failed) if may_not(&failed) || failed.number == 1401 => {
-                return Ok(Some(grant(right, what)));
+                rights.insert(right);
+                denied.push(what);
             }
             Err(failed) => return Err(failed.into()),
         }
     }
-    // Trying it is the only question both answer the same way.
-    match super::secure::try_stream(host).await {
-        Ok(()) => pinned::refused(session, host, tables).await,
-        // Asked for its log, a server says to who may not that it doesn't know them at all.
-        Err(error) if [Code::Privileges, Code::AccessDenied].contains(&error.failure.code) => {
-            Ok(Some(grant("REPLICATION SLAVE", "read the log")))
-        }
-        Err(error) => Err(error),
+    if denied.is_empty() {
+        return pinned::refused(session, host, tables).await;
     }
+    let rights = Vec::from_iter(rights).join(", ");
+    Ok(Some(failure(
+        format!("the user may not {}", denied.join(", nor ")),
+        format!("GRANT {rights} ON *.* TO {}", grantee(session).await?),
+    )))
 }
 
 fn may_not(failed: &Failed) -> bool {
@@ -207,6 +223,7 @@ pub async fn of_tables(
          table_schema = {} AND table_type IN ('BASE TABLE', 'SYSTEM VERSIONED')",
         text(&host.database)
     );
+    let mut found = Obstacles::default();
     for row in session.rows(&sql).await? {
         let cell = |at: usize| row.get(at).cloned().flatten().unwrap_or_default();
         let (name, engine) = (cell(0), cell(1));
@@ -214,26 +231,25 @@ pub async fn of_tables(
             continue;
         }
         if !engine.eq_ignore_ascii_case("InnoDB") {
-            return Ok(Some(failure(
-                format!("table {name} is {engine}, whose changes have no transactions"),
-                format!("ALTER TABLE {} ENGINE = InnoDB", ident(&name)),
-            )));
+            let what = format!("table {name} is {engine}, whose changes have no transactions");
+            let fix = format!("ALTER TABLE {} ENGINE = InnoDB", ident(&name));
+            found.add_of(&name, what, Some(fix));
         }
         if cell(2) == "SYSTEM VERSIONED" {
-            return Ok(Some(failure(
-                format!("table {name} is system-versioned, and the log holds its history too"),
-                format!("exclude it: -x {name}"),
-            )));
+            let what =
+                format!("table {name} is system-versioned, and the log holds its history too");
+            found.add_of(&name, what, None);
         }
     }
-    cascades(session, tables).await
+    if !logs_cascades(session).await? {
+        cascades(tables, &mut found);
+    }
+    Ok(found.failure())
 }
 
 /// Rows of a child that the storage engine changes by itself are in no log.
-async fn cascades(session: &mut Session, tables: &[TableSchema]) -> Result<Option<Failure>> {
-    if logs_cascades(session).await? {
-        return Ok(None);
-    }
+fn cascades(tables: &[TableSchema], found: &mut Obstacles) {
+    let mut is_explained = false;
     let acts = |rule: &str| {
         let rule = rule.to_ascii_uppercase();
         ["CASCADE", "SET NULL", "SET DEFAULT"].contains(&rule.as_str())
@@ -245,10 +261,13 @@ async fn cascades(session: &mut Session, tables: &[TableSchema]) -> Result<Optio
                 (false, true) => format!("ON UPDATE {}", key.on_update),
                 (false, false) => continue,
             };
-            let what = format!(
-                "foreign key {} of {} has {rule}: the server changes rows of {} without logging it",
-                key.name, table.name, table.name
-            );
+            let name = &table.name;
+            let mut what = format!("foreign key {} of {name} has {rule}", key.name);
+            if !std::mem::replace(&mut is_explained, true) {
+                what.push_str(&format!(
+                    ": the server changes rows of {name} without logging it"
+                ));
+            }
             let columns = |names: &[String]| {
                 let quoted: Vec<String> = names.iter().map(|name| ident(name)).collect();
                 quoted.join(", ")
@@ -261,9 +280,7 @@ async fn cascades(session: &mut Session, tables: &[TableSchema]) -> Result<Optio
                 ident(&key.references_table),
                 columns(&key.references_columns),
             );
-            let other = format!("-- or follow without it: -x {}", table.name);
-            return Ok(Some(failure(what, fix).fix(other)));
+            found.add_of(name, what, Some(fix));
         }
     }
-    Ok(None)
 }

@@ -117,7 +117,7 @@ async fn log_tables(ask: &mut Asker<'_>) -> Result<Check> {
             ask,
             name,
             failure,
-            "changes of that table are not in the log",
+            "changes of such a table are not in the log",
         ),
     })
 }

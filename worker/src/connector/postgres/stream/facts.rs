@@ -1,7 +1,7 @@
 //! Whether a server's log can be followed for some tables: what is in the way, and the statements
 //! that change it. Changes nothing.
 
-use common::code::{Code, Failure};
+use common::code::Failure;
 use common::plan::TablePlan;
 use common::schema::{CellForm, Member, TableSchema};
 use serde::Deserialize;
@@ -12,9 +12,8 @@ use super::super::service;
 use super::super::session::{Host, Session};
 use super::passage;
 use crate::connector::Result;
+use crate::connector::obstacles::Obstacles;
 
-/// Tables that a message names one by one.
-const NAMED_MAX: usize = 10;
 /// Tables that one statement asks about.
 const CHUNK: usize = 500;
 
@@ -63,34 +62,39 @@ pub async fn in_the_way(
     tables: &[TableSchema],
     sets: bool,
 ) -> Result<Option<Failure>> {
-    let mut found = Obstacles::default();
+    let (mut found, mut may_set) = (Obstacles::default(), false);
     if session.facts.version_num < 140_000 {
         let version = &session.facts.version;
         found.add(format!("PostgreSQL {version} is older than 14"), None);
-        return Ok(found.failure(host));
-    }
-    if session.facts.in_recovery {
+    } else if session.facts.in_recovery {
         let fix = "name the primary in the URL".to_owned();
         found.add("the server is a standby".to_owned(), Some(fix));
-        return Ok(found.failure(host));
-    }
-    server(session, host, &mut found).await?;
-    if found.what.is_empty()
-        && let Some(what) = passage::refusal(host).await
-    {
-        found.add(what, Some(passage::FIX.to_owned()));
-    }
-    for relation in relations(session, host, tables).await? {
-        if let Some(table) = tables.get(relation.at) {
-            check(table, &relation, sets, &mut found);
+    } else {
+        server(session, host, &mut found).await?;
+        if found.is_empty()
+            && let Some(what) = passage::refusal(host).await
+        {
+            found.add(what, Some(passage::FIX.to_owned()));
+        }
+        for relation in relations(session, host, tables).await? {
+            if let Some(table) = tables.get(relation.at) {
+                may_set |= check(table, &relation, sets, &mut found);
+            }
         }
     }
-    if !found.fixes.is_empty()
-        && let Some(role) = service::role(session).await
-    {
-        service::reword(&mut found.fixes, &role);
+    let Some(mut failure) = found.failure() else {
+        return Ok(None);
+    };
+    failure.what = format!("{}: {}", host.name, failure.what);
+    if let Some(role) = service::role(session).await {
+        service::reword(&mut failure.fixes, &role);
     }
-    Ok(found.failure(host))
+    if may_set {
+        let fix =
+            "or --set-replica-identity: the job does that for its time, and puts back what was";
+        failure.fixes.push(fix.to_owned());
+    }
+    Ok(Some(failure))
 }
 
 async fn server(session: &mut Session, host: &Host, found: &mut Obstacles) -> Result<()> {
@@ -207,7 +211,8 @@ async fn relations_of(
     Ok(relations)
 }
 
-fn check(table: &TableSchema, relation: &Relation, sets: bool, found: &mut Obstacles) {
+/// Whether the job could mend something of what it finds, by having whole rows logged.
+fn check(table: &TableSchema, relation: &Relation, sets: bool, found: &mut Obstacles) -> bool {
     let name = &relation.name;
     if relation.persistence != "p" {
         let fix = format!("ALTER TABLE {name} SET LOGGED; -- or exclude it");
@@ -215,7 +220,7 @@ fn check(table: &TableSchema, relation: &Relation, sets: bool, found: &mut Obsta
             format!("{name} is unlogged: it is not in the log"),
             Some(fix),
         );
-        return;
+        return false;
     }
     if !relation.is_owner {
         let what = format!(
@@ -226,10 +231,11 @@ fn check(table: &TableSchema, relation: &Relation, sets: bool, found: &mut Obsta
         found.add(what, Some(fix));
     }
     let settable = relation.may_log_all();
-    if let Some(lacks) = identity_lacks(table, relation).filter(|_| !(sets && settable)) {
-        found.add(lacks, Some(identity_fix(relation)));
-        found.may_set |= settable;
-    }
+    let Some(lacks) = identity_lacks(table, relation).filter(|_| !(sets && settable)) else {
+        return false;
+    };
+    found.add(lacks, Some(identity_fix(relation)));
+    settable
 }
 
 /// What the log's changes of it lack to say which row they are about; None = nothing.
@@ -285,39 +291,4 @@ fn key(table: &TableSchema) -> Vec<String> {
         rule: None,
     };
     plan.change_key()
-}
-
-#[derive(Debug, Default)]
-struct Obstacles {
-    what: Vec<String>,
-    fixes: Vec<String>,
-    /// The job could mend some of it.
-    may_set: bool,
-}
-
-impl Obstacles {
-    fn add(&mut self, what: String, fix: Option<String>) {
-        self.what.push(what);
-        self.fixes.extend(fix);
-    }
-
-    fn failure(mut self, host: &Host) -> Option<Failure> {
-        if self.what.is_empty() {
-            return None;
-        }
-        let more = self.what.len().saturating_sub(NAMED_MAX);
-        self.what.truncate(NAMED_MAX);
-        let mut what = format!("{}: {}", host.name, self.what.join("; "));
-        if more > 0 {
-            what.push_str(&format!("; and {more} more of the kind"));
-        }
-        let mut failure = Failure::new(Code::LogUnusable, what);
-        failure.fixes = self.fixes;
-        if self.may_set {
-            let fix =
-                "or --set-replica-identity: the job does that for its time, and puts back what was";
-            failure.fixes.push(fix.to_owned());
-        }
-        Some(failure)
-    }
 }

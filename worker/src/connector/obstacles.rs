@@ -1,0 +1,65 @@
+//! What keeps a source's log from being followed, all in one failure: whoever does what it says meets no second one.
+
+use common::code::{Code, Failure};
+use common::job::only;
+use common::naming::as_typed;
+
+/// Obstacles that a message names one by one. Its ways out are for all.
+const NAMED_MAX: usize = 10;
+
+/// See the module.
+#[derive(Debug, Default)]
+pub struct Obstacles {
+    what: Vec<String>,
+    fixes: Vec<String>,
+    /// The options that leave out the tables concerned.
+    left_out: Vec<String>,
+}
+
+impl Obstacles {
+    /// `fix`: the statement that mends it, if there is one.
+    pub fn add(&mut self, what: String, fix: Option<String>) {
+        self.what.push(what);
+        self.fixes.extend(fix);
+    }
+
+    /// One that a job without `table` doesn't meet.
+    pub fn add_of(&mut self, table: &str, what: String, fix: Option<String>) {
+        self.add(what, fix);
+        let option = format!("-x {}", as_typed(&only(table)));
+        if !self.left_out.contains(&option) {
+            self.left_out.push(option);
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.what.is_empty()
+    }
+
+    /// None = nothing is in the way.
+    pub fn failure(mut self) -> Option<Failure> {
+        if self.is_empty() {
+            return None;
+        }
+        let more = self.what.len().saturating_sub(NAMED_MAX);
+        self.what.truncate(NAMED_MAX);
+        let mut what = self.what.join("; ");
+        if more > 0 {
+            what.push_str(&format!("; and {more} more of the kind"));
+        }
+        if !self.left_out.is_empty() {
+            let or = if self.fixes.is_empty() { "" } else { "-- or " };
+            let them = if self.left_out.len() > 1 {
+                "them"
+            } else {
+                "it"
+            };
+            let options = self.left_out.join(" ");
+            self.fixes
+                .push(format!("{or}follow without {them}: {options}"));
+        }
+        let mut failure = Failure::new(Code::LogUnusable, what);
+        failure.fixes = self.fixes;
+        Some(failure)
+    }
+}
