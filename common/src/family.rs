@@ -1,6 +1,21 @@
 //! Partitioned tables among others: which is a partition of which. Tables are told by their places.
 
+use std::collections::BTreeMap;
+
 use crate::schema::{Engine, TableSchema};
+
+/// Each partition among `tables` with the table that it is a part of, if that is among them too; by their full names.
+pub fn wholes<'a>(
+    engine: Engine,
+    tables: impl IntoIterator<Item = &'a TableSchema>,
+) -> BTreeMap<String, String> {
+    let tables: Vec<&TableSchema> = tables.into_iter().collect();
+    let parents = engine.dialect().parents(&tables);
+    let named = |(part, whole): (&&TableSchema, Option<usize>)| {
+        Some((part.full_name(), tables[whole?].full_name()))
+    };
+    tables.iter().zip(parents).filter_map(named).collect()
+}
 
 /// See the module.
 #[derive(Debug)]

@@ -197,6 +197,9 @@ pub struct Reload {
     /// Tables of the other job that the source had no more when this one began.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub gone: BTreeSet<String>,
+    /// The other job's partitions, each with the table that it is a part of at the target.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub wholes: BTreeMap<String, String>,
 }
 
 impl Reload {

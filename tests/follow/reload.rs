@@ -262,6 +262,44 @@ async fn partitions_that_were_dropped_or_renamed_leave_their_table() {
     }
 }
 
+/// Every partition is equal to the source's all along: what counts is what the table of that name gives its readers.
+#[tokio::test(flavor = "multi_thread")]
+async fn partitions_go_to_the_table_that_they_are_a_part_of_by_now() {
+    let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
+    let renamed = "ALTER TABLE visit RENAME TO stay; INSERT INTO stay VALUES (2)";
+    let attached = "ALTER TABLE visit ATTACH PARTITION loose FOR VALUES FROM (10) TO (20); INSERT INTO loose VALUES (11)";
+    let made_one = "CREATE TABLE stay (y int PRIMARY KEY) PARTITION BY RANGE (y); ALTER TABLE stay ATTACH PARTITION \
+                    loose DEFAULT; INSERT INTO stay VALUES (1), (11)";
+    let apply = ["--drift", "apply"];
+    for (name, statements, whole, way_on) in [
+        ("renamed", renamed, "stay", apply),
+        ("made_one", made_one, "stay", apply),
+        ("attached", attached, "visit", apply),
+        ("by_hand", attached, "visit", ["--reload", "loose"]),
+    ] {
+        let source = lab.database(Kind::Postgres, name).await;
+        let target = lab.database(Kind::Postgres, &format!("{name}_copy")).await;
+        source
+            .exec(&[
+                "CREATE TABLE visit (y int PRIMARY KEY) PARTITION BY RANGE (y)",
+                "CREATE TABLE visit_old PARTITION OF visit FOR VALUES FROM (0) TO (10)",
+                "CREATE TABLE loose (y int PRIMARY KEY)",
+                "INSERT INTO visit VALUES (1)",
+            ])
+            .await;
+        lab.follow_a_while(&source, &target, &[]).await;
+        source.exec(&Vec::from_iter(statements.split("; "))).await;
+        let complete = || lab.follow(&source, &target, &["--complete"]);
+        if way_on != apply {
+            let stopped = complete().run().await;
+            assert!(stopped.stderr.contains("--reload 'loose'"), "{stopped}");
+        }
+        let ended = complete().args(&way_on).ok().await;
+        let rows = format!("SELECT count(*) = 2 FROM {whole}");
+        assert_eq!(target.says(&rows).await, Ok(true), "{name}: {ended}");
+    }
+}
+
 /// Its rows are in no table that is compared, and whoever reads the whole finds them.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_partition_that_only_the_target_has_is_a_difference() {

@@ -371,6 +371,12 @@ fn told_by_now(said: &str, applies: bool) -> Vec<String> {
         if let ["note", "the", "foreign", "key", name, ..] = &words[..] {
             names.push(name.to_lowercase());
         }
+        // The copy of one table, as it was advised, makes no trigger of another.
+        if let ["note", "trigger", name, ..] = &words[..]
+            && line.ends_with("it is about a table that is not copied")
+        {
+            names.push(name.to_lowercase());
+        }
         // `note index i of t is at the source by now, and not at the target`
         if let [_, kind, name, rest @ ..] = &words[..]
             && !(applies && ["index", "default"].contains(kind))

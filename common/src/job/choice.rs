@@ -46,11 +46,17 @@ impl JobSpec {
     ) -> BTreeSet<String> {
         let (choice, family) = (self.choice(), Family::new(engine, tables.clone()));
         let names: Vec<String> = tables.into_iter().map(TableSchema::full_name).collect();
-        // These name every table that they mean.
-        let is_listed = self.reload.is_some() || self.reverse.is_some();
+        // These name every table that they mean, but for partitions that a new copy of their table would lack.
+        let is_listed = |line: &[&str]| match &self.reload {
+            Some(reload) => line.windows(2).all(|pair| {
+                let whole = reload.wholes.get(pair[0]);
+                whole.is_some_and(|whole| whole == pair[1])
+            }),
+            None => self.reverse.is_some(),
+        };
         let is_taken = |at: &usize| {
             let line: Vec<&str> = family.line(*at).map(|at| names[at].as_str()).collect();
-            choice.takes(if is_listed { &line[..1] } else { &line }, &line)
+            choice.takes(if is_listed(&line) { &line[..1] } else { &line }, &line)
         };
         let taken = (0..names.len()).filter(is_taken);
         taken.map(|at| names[at].clone()).collect()

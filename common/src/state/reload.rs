@@ -6,11 +6,13 @@
 //! A job has one reload at a time; what is wanted meanwhile waits for the next. One that fails takes
 //! everything it made with it, and stops neither its job nor the other tables.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::change::Aside;
 use crate::code::{Code, Failure};
 use crate::epoch::{Lease, Unit};
+use crate::family;
 use crate::id::{JobId, JobUid, Millis, TaskNo};
 use crate::job::{DriftMode, FollowMode, JobSpec, Reload, TargetMode, only};
 use crate::limits::{RELOAD_NEAR_MS, RELOAD_ROUNDS_MAX, RELOADS_IN_A_ROW_MAX};
@@ -106,6 +108,10 @@ impl State {
             place: format!("sterna_{}", &uid.0[..12]),
             within: job.spec.include.clone(),
             gone: job.gone_tables(),
+            wholes: job.plan.as_ref().map_or_else(BTreeMap::new, |plan| {
+                let tables = plan.tables.iter().map(|table| &table.source);
+                family::wholes(plan.source.engine, tables)
+            }),
         });
         let kind = EventKind::Reloading {
             by: spec.name.clone(),

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::code::{Code, Failure};
-use crate::family::Family;
+use crate::family;
 use crate::fidelity::{Acceptance, Loss};
 use crate::job::{FollowMode, JobSpec, Purpose, VerifyMode};
 use crate::mapping;
@@ -91,12 +91,12 @@ pub fn plan(mut catalog: Catalog, spec: &JobSpec, seed: u64, slots: u32) -> Resu
 fn surplus_partitions(plan: &Plan, spec: &JobSpec, there: &There) -> Vec<SchemaDifference> {
     let engine = plan.target.engine;
     let planned: BTreeMap<String, &TablePlan> = { plan.tables.iter() }
-        .filter(|table| table.target.member.is_some())
         .map(|table| (table.target.full_name(), table))
         .collect();
-    let family = Family::new(engine, &there.tables);
-    let surplus = |(at, partition): (usize, &TableSchema)| {
-        let whole = planned.get(&there.tables[family.parent(at)?].full_name())?;
+    let wholes = family::wholes(engine, &there.tables);
+    let surplus = |partition: &TableSchema| {
+        let whole = planned.get(wholes.get(&partition.full_name())?)?;
+        whole.target.member.as_ref()?;
         let at_source = TableSchema {
             name: partition.name.clone(),
             schema: whole.source.schema.clone(),
@@ -112,12 +112,7 @@ fn surplus_partitions(plan: &Plan, spec: &JobSpec, there: &There) -> Vec<SchemaD
             found: Some("a partition".to_owned()),
         })
     };
-    there
-        .tables
-        .iter()
-        .enumerate()
-        .filter_map(surplus)
-        .collect()
+    there.tables.iter().filter_map(surplus).collect()
 }
 
 /// The migration whose result is compared. What a copy would refuse to lose was lost, or wasn't

@@ -13,9 +13,12 @@ mod indexes;
 mod measure;
 mod text;
 
+use std::collections::BTreeSet;
+
 use crate::condition::is_of_check;
+use crate::family;
 use crate::plan::TablePlan;
-use crate::schema::{EndpointFacts, SchemaObject, TableSchema, There};
+use crate::schema::{EndpointFacts, Engine, SchemaObject, TableSchema, There};
 use crate::verify::SchemaDifference;
 
 use measure::Measure;
@@ -59,6 +62,7 @@ pub fn differences(
         }
     }
     if alike {
+        found.extend(of_partitions(target.engine, tables, there));
         found.extend(of_objects(objects, there));
     }
     found
@@ -115,6 +119,36 @@ fn definition(
         let (one, two) = (wanted.native_options.clone(), other.native_options.clone());
         found.push(measure.differs("options", "", Some(one), Some(two)));
     }
+}
+
+/// Tables that are partitions of another one than planned, or of none: equal themselves, their rows are missing from
+/// one of the planned tables, or too many in it.
+fn of_partitions(engine: Engine, tables: &[TablePlan], there: &There) -> Vec<SchemaDifference> {
+    let wanted = family::wholes(engine, tables.iter().map(|table| &table.target));
+    let wholes = family::wholes(engine, &there.tables);
+    if wanted.is_empty() && wholes.is_empty() {
+        return Vec::new();
+    }
+    let planned: BTreeSet<String> = tables.iter().map(|one| one.target.full_name()).collect();
+    let defined = there.tables.iter().filter(|one| one.native_ddl.is_some());
+    let defined: BTreeSet<String> = defined.map(TableSchema::full_name).collect();
+    let said = |whole: Option<&String>| match whole {
+        Some(whole) => Some(format!("a part of {whole}")),
+        None => Some("a table of its own".to_owned()),
+    };
+    let misplaced = |table: &TablePlan| {
+        let name = table.target.full_name();
+        let (expected, found) = (wanted.get(&name), wholes.get(&name));
+        let matters = expected.is_some() || found.is_some_and(|whole| planned.contains(whole));
+        (expected != found && matters && defined.contains(&name)).then(|| SchemaDifference {
+            object: table.source.full_name(),
+            kind: "partition".to_owned(),
+            name: table.source.full_name(),
+            expected: said(expected),
+            found: said(found),
+        })
+    };
+    tables.iter().filter_map(misplaced).collect()
 }
 
 /// Views, routines, triggers, types, sequences: missing, or made by other statements.

@@ -116,6 +116,7 @@ pub fn left(
         "check",
         "definition",
         "options",
+        "partition",
     ];
     let kinds = if alike { &kinds[..] } else { &kinds[..1] };
     found.retain(|one| kinds.contains(&one.kind.as_str()) && names.contains(&one.object));
@@ -164,11 +165,15 @@ pub fn listed(all: &[SchemaDifference]) -> String {
     what.join("; ")
 }
 
-/// Those of `changed` by which rows or values are lost: tables and columns that one end lacks.
+/// Those of `changed` by which rows or values are lost: tables and columns that one end lacks, and partitions
+/// of another table.
 pub fn lost(changed: &[SchemaDifference], plan: &Plan, spec: &JobSpec) -> Vec<SchemaDifference> {
     let is_planned = |name: &str| plan.tables.iter().any(|one| one.source.full_name() == name);
     let is_lost = |one: &&SchemaDifference| {
-        let of_rows = matches!(one.kind.as_str(), "table" | "column" | "generated");
+        let of_rows = matches!(
+            one.kind.as_str(),
+            "table" | "partition" | "column" | "generated"
+        );
         // What a tool left there that altered a table is told of, and no more.
         let is_new = one.kind == "table" && one.found.is_none();
         let is_left = is_new && is_helper(&one.object, is_planned);

@@ -8,10 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use common::change::{Apart, Aside, DriftMode, LogFacts};
 use common::code::{Code, Failure};
 use common::cutover::definitions;
+use common::family;
 use common::id::TableNo;
 use common::plan::{self, TablePlan};
 use common::schema::{
-    CanonicalType, Catalog, Column, InspectedTable, KeySample, Member, TableSchema,
+    CanonicalType, Catalog, Column, Engine, InspectedTable, KeySample, Member, TableSchema,
 };
 
 use super::write::Set;
@@ -49,7 +50,32 @@ pub async fn carry(
             apart.aside.insert(no, Aside { why, gone: false });
         }
     }
+    if may_copy {
+        for no in attached(ctx.plan()?.source.engine, set, tables) {
+            let why = "it has become a partition of another table".to_owned();
+            apart.aside.insert(no, Aside { why, gone: false });
+        }
+    }
     set.note_definitions(altered, &apart).await
+}
+
+/// Followed tables that have become partitions of one that the target has. One that came takes them along itself.
+fn attached(engine: Engine, set: &Set<'_>, tables: &[TableSchema]) -> Vec<TableNo> {
+    let now = family::wholes(engine, tables);
+    if now.is_empty() {
+        return Vec::new();
+    }
+    let plans = set.plans();
+    let before = family::wholes(engine, plans.iter().map(|plan| &plan.source));
+    let followed: BTreeMap<String, TableNo> = { (0u32..).map(TableNo).zip(&plans) }
+        .filter(|(no, _)| !set.mark().apart.aside.contains_key(no))
+        .map(|(no, plan)| (plan.source.full_name(), no))
+        .collect();
+    let moved = { now.iter() }
+        .filter(|(part, whole)| before.get(*part) != Some(whole) && followed.contains_key(*whole));
+    moved
+        .filter_map(|(part, _)| followed.get(part).copied())
+        .collect()
 }
 
 /// Notes the indexes and foreign keys that the source's `tables` have got, and alters nothing.
