@@ -55,7 +55,6 @@ impl Scene {
             running,
             address,
         };
-        // It is in sync while its indexes are made too.
         let in_sync =
             |status: &Value| status["follow"]["in_sync"] == true && status["phase"] == "Following";
         scene.until("the job to be in sync", in_sync).await;

@@ -13,10 +13,9 @@ use crate::harness::wait::{secs, until};
 /// Where a worker stands last before the commit point.
 const LAST: &str = "cutover-settled";
 
-async fn until_last_step(scene: &Scene) {
-    scene.ask(&["cutover", "--yes"]).await.expect_ok();
-    let settles = |status: &Value| status["cutover"]["step"] == "settling";
-    scene.until("everything to be carried over", settles).await;
+async fn until_step(scene: &Scene, step: &str) {
+    let is_there = |status: &Value| status["cutover"]["step"] == step;
+    scene.until(step, is_there).await;
 }
 
 async fn without_target() {
@@ -28,7 +27,8 @@ async fn without_target() {
     let hooks = format!("hold = {hook}\nrelease = {hook}\n");
     let held = [("STERNA_FAULT", hold.at(LAST))];
     let scene = Scene::follow(dir, &pair.source.url, &pair.target.url, &hooks, &held).await;
-    until_last_step(&scene).await;
+    scene.ask(&["cutover", "--yes"]).await.expect_ok();
+    until_step(&scene, "settling").await;
     pair.target_server().kill();
     let meanwhile = async {
         until("clients to be released", secs(60), || async {
@@ -62,10 +62,18 @@ async fn with_triggers() {
     let (source, target) = (&pair.source, &pair.target);
     let trigger = "CREATE TRIGGER more BEFORE INSERT ON word FOR EACH ROW SET NEW.n = NEW.n + 10";
     source.exec(&[trigger]).await;
-    let hold = Hold::new();
-    let held = [("STERNA_FAULT", hold.at(LAST))];
+    let (closing, hold) = (Hold::new(), Hold::new());
+    let points = [closing.at("cutover-closed"), hold.at(LAST)];
+    let held = [("STERNA_FAULT", points.join(","))];
     let scene = Scene::follow(dir, &source.url, &target.url, "reverse = false\n", &held).await;
-    until_last_step(&scene).await;
+    scene.ask(&["cutover", "--yes"]).await.expect_ok();
+    until_step(&scene, "closing").await;
+    // Changes are still applied.
+    let made = "SELECT CAST(count(*) AS char) FROM information_schema.triggers WHERE trigger_schema = DATABASE() AND \
+                trigger_name = 'more'";
+    assert_eq!(texts(target, made).await, ["0"]);
+    closing.let_go();
+    until_step(&scene, "settling").await;
     scene.ask(&["cutover", "abort"]).await.expect_ok();
     hold.let_go();
     pair.work(source, FIRST).await;

@@ -173,11 +173,13 @@ impl Job {
     pub(super) fn can_follow_on(&self) -> bool {
         let is_live = |plan: &&Arc<Plan>| plan.follow == FollowMode::Live;
         let plan = self.plan.as_ref().filter(is_live);
-        plan.is_some_and(|plan| {
-            let mut objects = plan.objects.iter();
-            let fire = plan.target.engine.facts().objects.triggers_see_applied;
-            plan.surveyed || !fire || !objects.any(|object| object.kind == "trigger")
-        })
+        plan.is_some_and(|plan| plan.surveyed || !self.has_firing_triggers())
+    }
+
+    /// Among its objects are triggers that would fire on the changes that are applied.
+    pub(super) fn has_firing_triggers(&self) -> bool {
+        let fires = |plan: &Plan| definitions::acting(plan).any(|one| one.kind == "trigger");
+        self.plan.as_deref().is_some_and(fires)
     }
 
     /// A source that keeps its log for us already isn't asked again.

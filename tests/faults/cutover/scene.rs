@@ -174,7 +174,6 @@ impl Scene {
         let (source, target) = (&scene.sides[0].url, &scene.sides[1].url);
         let applied = scene.cluster.apply(JOB, source, target, &more).await;
         applied.expect_ok();
-        // It is in sync while its indexes are made too.
         let in_sync =
             |status: &Value| status["follow"]["in_sync"] == true && status["phase"] == "Following";
         let following = scene.cluster.until_status(JOB, "a sync", secs(60), in_sync);

@@ -174,7 +174,7 @@ impl State {
     fn arm(&mut self, id: JobId, stream: JobId) {
         let job = self.jobs.get_mut(&id).expect("callers hold the id");
         job.add_move(Act::Arm);
-        if job.phase == Phase::Following && job.can_follow_on() {
+        if job.phase == Phase::Following && !job.has_firing_triggers() {
             job.add_last_objects();
         }
         let reverse = job.spec.cutover.reverse;
@@ -221,7 +221,7 @@ impl State {
 
     fn prove(&mut self, id: JobId, stream: JobId) {
         let job = self.jobs.get_mut(&id).expect("callers hold the id");
-        if job.phase == Phase::Following && !job.can_follow_on() {
+        if job.phase == Phase::Following && job.has_firing_triggers() {
             job.add_last_objects();
         }
         let were_compared = job.spec.cutover.max_proof_age_ms.is_some();
