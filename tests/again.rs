@@ -158,7 +158,7 @@ async fn a_table_that_is_altered_before_it_is_copied_is_named() {
         .await;
     let first = lab.follow(&source, &target, &[]).env("STERNA_LOG", "warn");
     let hold = Hold::new();
-    let first = first.env("STERNA_FAULT", &hold.at("create-before-books"));
+    let first = first.env("STERNA_FAULT", &hold.at("worker-before-begin"));
     let mut first = first.spawn();
     first.says("fault point stalls", soon()).await;
     let alter = "ALTER TABLE item ALTER n TYPE bigint USING n * 2";

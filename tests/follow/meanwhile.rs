@@ -72,8 +72,8 @@ async fn the_job_s_own_triggers_are_not_in_its_way() {
         "CREATE TRIGGER counts BEFORE INSERT ON other FOR EACH ROW SET NEW.n = NEW.n + 1",
     ];
     let copy = Copy::new(Kind::Mariadb, &before).await;
-    let wider = ["ALTER TABLE t ADD v int"];
-    let stopped = copy.run("inspect-midway", &wider).await;
+    let wider = ["SET sql_log_bin = 0", "ALTER TABLE t ADD v int"];
+    let stopped = copy.run("worker-before-begin", &wider).await;
     let is_made =
         "SELECT count(*) = 1 FROM information_schema.triggers WHERE trigger_schema = DATABASE()";
     assert_eq!(copy.target.says(is_made).await, Ok(true), "{stopped}");
