@@ -1,4 +1,4 @@
-//! Partitions that the source has dropped or renamed while it was followed. The target keeps their rows as it keeps any
+//! Partitions and heirs that the source has dropped or renamed while it was followed. The target keeps their rows as it keeps any
 //! table's, but not as a part of the table that they were in: whoever reads that must find the source's rows, and
 //! another partition may come for their bounds.
 
@@ -31,7 +31,7 @@ pub fn partitions(
     let family = Family::new(target, tables.iter().map(|table| &table.target));
     // One that was excluded is still a part at the source, and a table that went as a whole is kept as a whole.
     gone.retain(|at| {
-        let is_left = family.parent(*at).is_some_and(|parent| !is_gone(&parent));
+        let is_left = family.above(*at).any(|parent| !is_gone(&parent));
         is_left && !spec.excludes(&tables[*at].source.full_name())
     });
     gone.into_iter().map(|at| TableNo(at as u32)).collect()

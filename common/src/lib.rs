@@ -14,7 +14,7 @@
 //! | lease, epoch, transaction T | [`epoch`] |
 //! | replicated state, commands | [`state`] |
 //! | who works on what | [`schedule`], [`two_phase`], [`turn`], [`directive`] |
-//! | changes, positions in a log | [`change`] |
+//! | changes, positions in a log | [`change`], [`revision`] |
 //! | backups and what they are made of | [`archive`] |
 //! | limits that spare the databases | [`throttle`] |
 //! | who has the authority, and how it moves | [`cutover`] |
@@ -54,6 +54,7 @@ pub mod nearest;
 pub mod partition;
 pub mod plan;
 pub mod retry;
+pub mod revision;
 pub mod rules;
 pub mod schedule;
 pub mod schema;

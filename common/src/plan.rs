@@ -26,7 +26,7 @@ use crate::shape;
 use crate::value::Held;
 use crate::verify::SchemaDifference;
 
-/// What a job will do, fixed when planning ends. Immutable: workers cache it by job and revision.
+/// What a job will do, fixed when planning ends. Workers cache it by job and revision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
     pub source: EndpointFacts,
@@ -35,6 +35,9 @@ pub struct Plan {
     /// Carried with the tables: one engine on both ends only.
     #[serde(default)]
     pub objects: Vec<SchemaObject>,
+    /// What they were before a revision, the first plan's first: see [`crate::revision`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub former: Option<Vec<SchemaObject>>,
     pub notes: Vec<String>,
     /// `Off`, `PointInTime` or `Live`: [`FollowMode::Auto`] is settled by then.
     #[serde(default = "not_followed")]
@@ -159,6 +162,7 @@ impl Plan {
             target: self.target.clone(),
             tables: self.tables.iter().map(whole).collect(),
             objects: self.objects.clone(),
+            former: self.former.clone(),
             notes: self.notes.clone(),
             follow: self.follow,
             schema_differences: self.schema_differences.clone(),
@@ -301,6 +305,7 @@ pub fn plan_among(
         target: catalog.target,
         tables,
         objects,
+        former: None,
         notes,
         follow,
         schema_differences: Vec::new(),
@@ -375,7 +380,8 @@ fn carried(catalog: &mut Catalog, spec: &JobSpec, notes: &mut Vec<String>) -> Ve
     let is_own = from.engine == to.engine && !mapping::other_flavour(from, to);
     let objects = std::mem::take(&mut catalog.objects);
     if !is_own {
-        notes.extend(objects.iter().map(not_carried));
+        let named = objects.iter().filter(|one| !one.is_value());
+        notes.extend(named.map(not_carried));
         return Vec::new();
     }
     let mut objects = shape::objects(objects, &catalog.tables, spec, notes);
@@ -384,8 +390,7 @@ fn carried(catalog: &mut Catalog, spec: &JobSpec, notes: &mut Vec<String>) -> Ve
         objects.clear();
     }
     if spec.reload.is_some() {
-        // Beside the old tables the new ones are in a schema of their own.
-        let needed = to.engine.facts().objects.belong_to_schemas;
+        let needed = to.engine.facts().objects.are_needed_by_tables;
         objects.retain(|object| needed && object.stage == ObjectStage::BeforeTables);
     }
     objects

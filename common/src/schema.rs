@@ -428,9 +428,16 @@ pub struct SchemaObject {
     /// Removes it if it is there (`DROP … IF EXISTS …`).
     #[serde(default)]
     pub undo: Vec<String>,
-    /// It needs something that isn't carried, and is made only where the target has that. A note of the plan says so.
+    /// It is made only if the target takes it: it needs what isn't carried, or came after the plan. A note says so.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub optional: bool,
+}
+
+impl SchemaObject {
+    /// It is where a sequence stands, which goes on with every row.
+    pub fn is_value(&self) -> bool {
+        self.kind.starts_with("value of") || self.kind.ends_with(" value")
+    }
 }
 
 /// When an object is made.

@@ -328,6 +328,8 @@ pub enum TaskResult {
     },
     /// A follow task got where it was to go, or a new copy is in its place.
     Followed(Box<Mark>),
+    /// The same, with the objects that the plan is to have: see [`crate::revision`].
+    Revised(Box<Mark>, Vec<crate::schema::SchemaObject>),
     /// The digest found; the state compares it.
     Digested(Digest),
     Surveyed(Survey),

@@ -71,16 +71,20 @@ async fn late() {
         .lines()
         .find(|line| line.contains("definitions"));
     let told = told.is_some_and(|line| {
-        line.starts_with("WARN") && line.contains("recent") && line.contains("of_t3")
+        line.starts_with("WARN") && !line.contains("recent") && line.contains("of_t3")
     });
     assert!(told, "{looked}");
     scene.lead("cutover").await;
     let keys = "SELECT conname::text FROM pg_constraint WHERE conname IN ('one_each', 'of_t1') AND convalidated";
     assert_eq!(texts(target, keys).await.len(), 2);
+    let view = "SELECT viewname::text FROM pg_views WHERE schemaname = 'public'";
+    assert_eq!(texts(target, view).await, ["recent"]);
     assert_eq!(
         texts(target, "SELECT nextval('t7_id_seq')::text").await,
         ["71"]
     );
+    let status = scene.ask(&["status"]).await;
+    assert!(!status.stdout.contains("view recent"), "{status}");
     let last = pair.work(target, last).await;
     // By the same comparison.
     scene.lead("reverse").await;

@@ -14,6 +14,7 @@ macro_rules! pairs {
 
 mod bench;
 mod command;
+mod deployed;
 mod drift;
 mod early;
 pub mod ends;

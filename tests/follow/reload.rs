@@ -270,8 +270,11 @@ async fn partitions_go_to_the_table_that_they_are_a_part_of_by_now() {
     let attached = "ALTER TABLE visit ATTACH PARTITION loose FOR VALUES FROM (10) TO (20); INSERT INTO loose VALUES (11)";
     let made_one = "CREATE TABLE stay (y int PRIMARY KEY) PARTITION BY RANGE (y); ALTER TABLE stay ATTACH PARTITION \
                     loose DEFAULT; INSERT INTO stay VALUES (1), (11)";
+    let widened = "ALTER TABLE visit DETACH PARTITION visit_old; ALTER TABLE visit ATTACH PARTITION visit_old FOR \
+                   VALUES FROM (0) TO (20); INSERT INTO visit VALUES (15)";
     let apply = ["--drift", "apply"];
     for (name, statements, whole, way_on) in [
+        ("widened", widened, "visit", apply),
         ("renamed", renamed, "stay", apply),
         ("made_one", made_one, "stay", apply),
         ("attached", attached, "visit", apply),

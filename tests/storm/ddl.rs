@@ -124,6 +124,12 @@ impl World {
             let rows = 1 + random.below(9) as i64;
             all.push(say(what, table.insert(self.kind, rows, random)));
         }
+        // The rows have brought their numbers.
+        if table.counts && self.kind == Kind::Postgres {
+            let name = table.quoted(self.kind);
+            let count = format!("SELECT setval(pg_get_serial_sequence('{name}', 'n'), 9000)");
+            all.push(say(what, count));
+        }
         self.tables.push(table);
         all
     }

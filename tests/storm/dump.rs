@@ -279,8 +279,6 @@ fn of_postgres(dump: &str) -> Vec<String> {
         } else if line.starts_with("COPY ") {
             copying = true;
             all.push(line.to_owned());
-        } else if line.contains("pg_catalog.setval(") {
-            // Where the source counts on is no part of a definition.
         } else if !line.is_empty() && !line.starts_with("--") && !line.starts_with('\\') {
             all.push(format!("{head}: {line}"));
         }

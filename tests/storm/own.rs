@@ -12,6 +12,7 @@ pub fn alter(world: &mut World, i: usize, random: &mut Random) -> Vec<Said> {
     match world.kind {
         Kind::Sqlite => sqlite(world, i, random),
         Kind::Postgres if parted && random.below(2) == 0 => postgres_partition(world, i, random),
+        Kind::Postgres if random.below(3) == 0 => postgres_beside(world, i, random),
         Kind::Postgres => postgres(world, i, random),
         _ if parted && random.below(2) == 0 => mysql_partition(world, i, random),
         _ => mysql(world, i, random),
@@ -220,6 +221,54 @@ fn postgres(world: &mut World, i: usize, random: &mut Random) -> Vec<Said> {
         11 | 12 => in_transaction(world, i, random),
         _ => alter("identity-full", "REPLICA IDENTITY FULL".to_owned()),
     }
+}
+
+/// Heirs, and objects that hang on a table. What is done to a parent is done to its heirs, which makes the belief wrong.
+fn postgres_beside(world: &mut World, i: usize, random: &mut Random) -> Vec<Said> {
+    let (kind, table) = (world.kind, world.quoted(i));
+    let name = world.fresh("heir");
+    let mut heir = Table {
+        name: name.clone(),
+        next: 3_000,
+        parent: None,
+        ..world.tables[i].clone()
+    };
+    let rows = heir.insert(kind, 3, random);
+    let whole = format!("ALTER TABLE {name} REPLICA IDENTITY FULL");
+    let (what, statements) = match random.below(7) {
+        0..=2 if heir.partitions.is_empty() => {
+            world.tables.push(heir);
+            let made = format!("CREATE TABLE {name} () INHERITS ({table})");
+            ("heir-made", vec![made, whole, rows])
+        }
+        3 | 4 => {
+            // A table that was there before begins or ceases to inherit.
+            let mut heirs = world
+                .tables
+                .iter()
+                .filter(|one| one.name.starts_with("heir"));
+            let Some(heir) = heirs.next_back() else {
+                return Vec::new();
+            };
+            let how = ["NO INHERIT", "INHERIT"][random.below(2) as usize];
+            let alter = |of: &Table| format!("ALTER TABLE {} {how} {}", heir.name, of.quoted(kind));
+            (
+                "inheritance-changed",
+                world.tables.iter().map(alter).collect(),
+            )
+        }
+        5 => {
+            let view = world.fresh("view");
+            let made = format!("CREATE VIEW {view} AS SELECT g, n FROM {table}");
+            ("view-made", vec![made])
+        }
+        _ => {
+            let column = world.fresh("nr");
+            let added = format!("ALTER TABLE {table} ADD {column} serial");
+            ("counter-added", vec![added])
+        }
+    };
+    statements.into_iter().map(|sql| say(what, sql)).collect()
 }
 
 /// Rows, a change of the table, rows again; sometimes all of it is undone.

@@ -382,7 +382,7 @@ fn told_by_now(said: &str, applies: bool) -> Vec<String> {
             && !(applies && ["index", "default"].contains(kind))
             && (line.contains(" by now") || line.contains(" is gone at the source"))
         {
-            names.push(name.to_lowercase());
+            names.push(name.trim_matches('"').to_lowercase());
             if let ["of", table, ..] = rest {
                 names.push(table.to_lowercase());
             }

@@ -9,6 +9,7 @@ use crate::code::{Code, Failure};
 use crate::id::TableNo;
 use crate::job::{JobSpec, TargetMode};
 use crate::plan::Plan;
+use crate::revision;
 use crate::schema::SchemaObject;
 use crate::verify::{SchemaDifference, since};
 
@@ -39,7 +40,8 @@ pub fn is_made(one: &SchemaDifference, plan: &Plan, spec: &JobSpec) -> bool {
     let is_carried = spec.drift == DriftMode::Apply
         && spec.makes_tables()
         && (one.kind == "index" || (one.kind == "default" && !keys.in_definition));
-    (is_carried || (can && one.found.is_none())) && makes_keys(plan, spec)
+    let is_key = (is_carried || (can && one.found.is_none())) && makes_keys(plan, spec);
+    is_key || revision::makes(one, plan, spec)
 }
 
 /// Whether the target's keys are the source's: not where others have brought the rows, nor where an application has made

@@ -235,6 +235,18 @@ pub trait Dialect: Sync {
         vec![None; tables.len()]
     }
 
+    /// What a table's own definition says of its family; None = it has none of these, or tables have no families.
+    fn kin<'a>(&self, table: &'a TableSchema) -> Option<Kin<'a>> {
+        let _ = table;
+        None
+    }
+
+    /// What makes an object that tables may hang on the one that it is `now`; None = it can't be changed in place.
+    fn change(&self, before: &SchemaObject, now: &SchemaObject) -> Option<Vec<String>> {
+        let _ = (before, now);
+        None
+    }
+
     /// Cells of such a column travel between two servers as the types send them.
     fn is_binary(&self, column: &Column) -> bool {
         let _ = column;
@@ -246,6 +258,16 @@ pub trait Dialect: Sync {
         let _ = table;
         true
     }
+}
+
+/// See [`Dialect::kin`]. Names are SQL.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Kin<'a> {
+    pub name: &'a str,
+    /// The tables that it inherits from, in their order.
+    pub parents: Vec<&'a str>,
+    /// Of a partition: `FOR VALUES …`, `DEFAULT`.
+    pub bounds: Option<&'a str>,
 }
 
 /// What came of a definition whose schemas have other names.

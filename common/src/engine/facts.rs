@@ -155,8 +155,8 @@ pub struct Keys {
 pub struct Objects {
     /// Triggers fire on changes that following applies.
     pub triggers_see_applied: bool,
-    /// Tables in a schema of their own need the source's types there too.
-    pub belong_to_schemas: bool,
+    /// A table's definition may name a type or a sequence, which a new copy of it has to bring along.
+    pub are_needed_by_tables: bool,
     /// A type may get a label, and the log has no word of that.
     pub get_labels_unseen: bool,
 }

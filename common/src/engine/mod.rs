@@ -21,7 +21,7 @@ mod widths;
 
 use std::fmt;
 
-pub use self::dialect::{Dialect, Ends, Mapping, Renamed};
+pub use self::dialect::{Dialect, Ends, Kin, Mapping, Renamed};
 pub use self::facts::{Comments, Facts, Flavour, Fold, Keys, Lexis, Longest, Names, Objects};
 pub use self::sqlite::HIDDEN_ROWID;
 use crate::schema::{EndpointFacts, Engine};

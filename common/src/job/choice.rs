@@ -54,9 +54,15 @@ impl JobSpec {
             }),
             None => self.reverse.is_some(),
         };
+        // Their columns are its own: they are changed together, and the old heirs don't fit a new copy of it.
+        let takes_heirs = self.reload.is_some() && self.target.engine() == Some(engine);
         let is_taken = |at: &usize| {
             let line: Vec<&str> = family.line(*at).map(|at| names[at].as_str()).collect();
-            choice.takes(if is_listed(&line) { &line[..1] } else { &line }, &line)
+            let mut own = line[..if is_listed(&line) { 1 } else { line.len() }].to_vec();
+            if takes_heirs {
+                own.extend(family.ancestors(*at).iter().map(|at| names[*at].as_str()));
+            }
+            choice.takes(&own, &line)
         };
         let taken = (0..names.len()).filter(is_taken);
         taken.map(|at| names[at].clone()).collect()

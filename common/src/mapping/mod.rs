@@ -159,6 +159,18 @@ fn same_engine(source: &TableSchema, spec: &JobSpec, mapping: &mut Mapping) -> T
                 source.full_name()
             ));
         }
+        let kin = spec
+            .source
+            .engine()
+            .and_then(|from| from.dialect().kin(source));
+        if let Some(kin) = kin.filter(|kin| !kin.parents.is_empty()) {
+            mapping.notes.push(format!(
+                "{} inherits from {}: with a rule or a cast it is a table of its own at the target, where no other \
+                 has its rows",
+                kin.name,
+                kin.parents.join(", ")
+            ));
+        }
     }
     table
 }

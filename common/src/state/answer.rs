@@ -47,11 +47,16 @@ impl Job {
                 TaskKind::Objects | TaskKind::TakeBack | TaskKind::LargeObjects { .. },
                 TaskResult::Done,
             ) => {}
+            (TaskKind::Objects, TaskResult::Surveyed(found)) => self.take_changed(found.changed),
             (TaskKind::Secure, result) => self.take_p0(result)?,
             (TaskKind::Follow { .. } | TaskKind::Join(_), TaskResult::Followed(mark)) => {
                 if matches!(kind, TaskKind::Join(_)) {
                     self.reloads_failed = 0;
                 }
+                return Ok(self.take_mark(*mark));
+            }
+            (TaskKind::Follow { .. }, TaskResult::Revised(mark, objects)) => {
+                self.take_objects(objects);
                 return Ok(self.take_mark(*mark));
             }
             (TaskKind::Catalogue { .. }, TaskResult::Surveyed(found)) => {

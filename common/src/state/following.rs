@@ -15,7 +15,7 @@ use crate::plan::Plan;
 use crate::schema::SourceMark;
 use crate::state::{Applied, EventKind, Intent, Job, Phase, Rejected, State, Task, TaskStage};
 use crate::task::{Compared, FollowTo, Survey, TaskKind};
-use crate::verify::since;
+use crate::verify::{SchemaDifference, since};
 
 impl State {
     /// Ends the following of a job; remembered where it isn't there yet.
@@ -384,11 +384,8 @@ impl Job {
 
     /// What can't be carried any more is told of; a table or column that one end lacks is an error.
     pub(super) fn take_surveyed(&mut self, found: Survey) -> Result<(), Failure> {
-        (self.changed, self.unmoved) = (found.changed, found.unmoved);
-        // What was dropped while its rows were followed stays at the target.
-        let gone = self.gone_tables();
-        self.changed
-            .retain(|one| one.kind != "table" || !gone.contains(&one.object));
+        self.unmoved = found.unmoved;
+        self.take_changed(found.changed);
         let plan = self
             .plan
             .as_deref()
@@ -401,6 +398,13 @@ impl Job {
             let failure = since::failure(&lost, &self.spec, self.is_followed());
             Err(self.with_reason(failure, &missed))
         }
+    }
+
+    /// What was dropped while its rows were followed stays at the target.
+    pub(super) fn take_changed(&mut self, mut changed: Vec<SchemaDifference>) {
+        let gone = self.gone_tables();
+        changed.retain(|one| one.kind != "table" || !gone.contains(&one.object));
+        self.changed = changed;
     }
 
     /// P0. What was made at the source to follow it moved the mark from before.

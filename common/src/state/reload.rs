@@ -18,6 +18,8 @@ use crate::job::{DriftMode, FollowMode, JobSpec, Reload, TargetMode, only};
 use crate::limits::{RELOAD_NEAR_MS, RELOAD_ROUNDS_MAX, RELOADS_IN_A_ROW_MAX};
 use crate::partition::Split;
 use crate::plan::TablePlan;
+use crate::revision;
+use crate::schema::SchemaObject;
 use crate::state::{
     Applied, Ending, EventKind, Intent, Job, Phase, Rejected, State, TableTotals, Task, TaskStage,
 };
@@ -329,6 +331,14 @@ impl State {
 }
 
 impl Job {
+    /// The plan with the objects as they are by now. Workers fetch it anew.
+    pub(super) fn take_objects(&mut self, objects: Vec<SchemaObject>) {
+        if let Some(plan) = &mut self.plan {
+            revision::revise(Arc::make_mut(plan), objects);
+            self.revision += 1;
+        }
+    }
+
     /// The plan with the tables as they are by now, and those that came. Partitions stay what they
     /// were.
     pub(super) fn take_altered(&mut self) {

@@ -60,7 +60,7 @@ pub fn plan(mut catalog: Catalog, spec: &JobSpec, seed: u64, slots: u32) -> Resu
         plan.schema_differences
             .retain(|difference| difference.kind == "table" && difference.found.is_none());
     }
-    let surplus = surplus_partitions(&plan, spec, &there);
+    let surplus = surplus_parts(&plan, spec, &there);
     plan.schema_differences.extend(surplus);
     let wanted = Wanted::new(&options);
     wanted.check(&options, &plan.tables)?;
@@ -86,30 +86,37 @@ pub fn plan(mut catalog: Catalog, spec: &JobSpec, seed: u64, slots: u32) -> Resu
     Ok(plan)
 }
 
-/// Partitions that only the target has, of tables that are compared partition by partition: nobody would read their
+/// Partitions and heirs that only the target has, of tables that are compared without theirs: nobody would read their
 /// rows, which count among those of the table.
-fn surplus_partitions(plan: &Plan, spec: &JobSpec, there: &There) -> Vec<SchemaDifference> {
+fn surplus_parts(plan: &Plan, spec: &JobSpec, there: &There) -> Vec<SchemaDifference> {
     let engine = plan.target.engine;
     let planned: BTreeMap<String, &TablePlan> = { plan.tables.iter() }
         .map(|table| (table.target.full_name(), table))
         .collect();
-    let wholes = family::wholes(engine, &there.tables);
-    let surplus = |partition: &TableSchema| {
-        let whole = planned.get(wholes.get(&partition.full_name())?)?;
-        whole.target.member.as_ref()?;
+    let above = family::above(engine, &there.tables);
+    let surplus = |part: &TableSchema| {
+        let name = part.full_name();
+        let whole = above.get(&name)?.iter().find_map(|one| planned.get(one))?;
         let at_source = TableSchema {
-            name: partition.name.clone(),
+            name: part.name.clone(),
             schema: whole.source.schema.clone(),
             ..TableSchema::default()
         };
-        let name = partition.full_name();
+        // A pattern for a table means its partitions, and not its heirs.
+        let (kind, found) = match part.member {
+            Some(_) if whole.target.member.is_some() => ("partition", "a partition"),
+            None if plan.source.engine == engine && spec.chooses(&at_source.full_name()) => {
+                ("inheritance", "an heir")
+            }
+            _ => return None,
+        };
         let is_left_out = spec.excludes(&name) || spec.excludes(&at_source.full_name());
         (!planned.contains_key(&name) && !is_left_out).then(|| SchemaDifference {
             object: whole.source.full_name(),
-            kind: "partition".to_owned(),
+            kind: kind.to_owned(),
             name,
             expected: None,
-            found: Some("a partition".to_owned()),
+            found: Some(found.to_owned()),
         })
     };
     there.tables.iter().filter_map(surplus).collect()

@@ -62,7 +62,7 @@ pub fn differences(
         }
     }
     if alike {
-        found.extend(of_partitions(target.engine, tables, there));
+        found.extend(of_families(target.engine, tables, there));
         found.extend(of_objects(objects, there));
     }
     found
@@ -93,7 +93,7 @@ fn definition(
     other: &TableSchema,
     found: &mut Vec<SchemaDifference>,
 ) {
-    if let (Some(one), Some(two)) = (&wanted.native_ddl, &other.native_ddl)
+    if let (Some(one), Some(two)) = (&text::definition(wanted), &text::definition(other))
         && plain(one) != plain(two)
     {
         let (expected, there) = text::lines_apart(one, two);
@@ -121,42 +121,58 @@ fn definition(
     }
 }
 
-/// Tables that are partitions of another one than planned, or of none: equal themselves, their rows are missing from
-/// one of the planned tables, or too many in it.
-fn of_partitions(engine: Engine, tables: &[TablePlan], there: &There) -> Vec<SchemaDifference> {
-    let wanted = family::wholes(engine, tables.iter().map(|table| &table.target));
-    let wholes = family::wholes(engine, &there.tables);
-    if wanted.is_empty() && wholes.is_empty() {
+/// Tables that are partitions or heirs of others than planned, or of none: equal themselves, their rows are missing
+/// from one of the planned tables, or too many in it.
+fn of_families(engine: Engine, tables: &[TablePlan], there: &There) -> Vec<SchemaDifference> {
+    let wanted = family::above(engine, tables.iter().map(|table| &table.target));
+    let above = family::above(engine, &there.tables);
+    if wanted.is_empty() && above.is_empty() {
         return Vec::new();
     }
-    let planned: BTreeSet<String> = tables.iter().map(|one| one.target.full_name()).collect();
-    let defined = there.tables.iter().filter(|one| one.native_ddl.is_some());
-    let defined: BTreeSet<String> = defined.map(TableSchema::full_name).collect();
-    let said = |whole: Option<&String>| match whole {
-        Some(whole) => Some(format!("a part of {whole}")),
-        None => Some("a table of its own".to_owned()),
-    };
+    let planned = defined(tables.iter().map(|table| &table.target));
+    let present = defined(&there.tables);
     let misplaced = |table: &TablePlan| {
         let name = table.target.full_name();
-        let (expected, found) = (wanted.get(&name), wholes.get(&name));
-        let matters = expected.is_some() || found.is_some_and(|whole| planned.contains(whole));
-        (expected != found && matters && defined.contains(&name)).then(|| SchemaDifference {
+        let expected = wanted.get(&name).cloned().unwrap_or_default();
+        let found = above.get(&name).map(|found| found & &planned);
+        let found = found.unwrap_or_default();
+        if expected == found || !present.contains(&name) || !planned.contains(&name) {
+            return None;
+        }
+        let is_whole = |one: &TablePlan| {
+            let name = one.target.full_name();
+            one.target.member.is_some() && (expected.contains(&name) || found.contains(&name))
+        };
+        let (kind, is) = if tables.iter().any(is_whole) {
+            ("partition", "a part of")
+        } else {
+            ("inheritance", "an heir of")
+        };
+        let said = |above: BTreeSet<String>| match Vec::from_iter(above).join(", ") {
+            above if above.is_empty() => "a table of its own".to_owned(),
+            above => format!("{is} {above}"),
+        };
+        Some(SchemaDifference {
             object: table.source.full_name(),
-            kind: "partition".to_owned(),
+            kind: kind.to_owned(),
             name: table.source.full_name(),
-            expected: said(expected),
-            found: said(found),
+            expected: Some(said(expected)),
+            found: Some(said(found)),
         })
     };
     tables.iter().filter_map(misplaced).collect()
 }
 
+/// The names of those whose definitions are known: only these tell of a family.
+fn defined<'a>(tables: impl IntoIterator<Item = &'a TableSchema>) -> BTreeSet<String> {
+    let defined = tables.into_iter().filter(|one| one.native_ddl.is_some());
+    defined.map(TableSchema::full_name).collect()
+}
+
 /// Views, routines, triggers, types, sequences: missing, or made by other statements.
 fn of_objects(objects: &[SchemaObject], there: &There) -> Vec<SchemaDifference> {
     let mut found = Vec::new();
-    // The value of a sequence goes on with every row.
-    let is_value = |object: &&SchemaObject| object.kind.starts_with("value of");
-    for object in objects.iter().filter(|object| !is_value(object)) {
+    for object in objects.iter().filter(|object| !object.is_value()) {
         let same = |other: &&SchemaObject| other.kind == object.kind && other.name == object.name;
         let other = there.objects.iter().find(same);
         let statements = |object: &SchemaObject| object.statements.join(";\n");

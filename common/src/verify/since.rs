@@ -8,6 +8,7 @@ use crate::id::TableNo;
 use crate::job::JobSpec;
 use crate::naming::{as_typed, is_helper};
 use crate::plan::{self, Plan, TablePlan};
+use crate::revision;
 use crate::schema::{Catalog, There};
 use crate::task::Compared;
 use crate::verify::plan::migration;
@@ -29,7 +30,7 @@ pub fn changed(
         .collect();
     let there = There {
         tables: tables.iter().map(|table| table.target.clone()).collect(),
-        objects: before.objects.clone(),
+        objects: revision::earlier(before).to_vec(),
     };
     let mut found = schema::differences(&now.target, true, &now.tables, &now.objects, &there);
     let present: BTreeSet<String> = { now.tables.iter() }
@@ -41,8 +42,7 @@ pub fn changed(
             found.push(gone("table", &name, &table.target.name));
         }
     }
-    let is_value = |kind: &str| kind.starts_with("value of");
-    for object in before.objects.iter().filter(|one| !is_value(&one.kind)) {
+    for object in there.objects.iter().filter(|one| !one.is_value()) {
         let same = |other: &crate::schema::SchemaObject| {
             other.kind == object.kind && other.name == object.name
         };
@@ -117,6 +117,7 @@ pub fn left(
         "definition",
         "options",
         "partition",
+        "inheritance",
     ];
     let kinds = if alike { &kinds[..] } else { &kinds[..1] };
     found.retain(|one| kinds.contains(&one.kind.as_str()) && names.contains(&one.object));
@@ -166,13 +167,13 @@ pub fn listed(all: &[SchemaDifference]) -> String {
 }
 
 /// Those of `changed` by which rows or values are lost: tables and columns that one end lacks, and partitions
-/// of another table.
+/// and heirs of other tables.
 pub fn lost(changed: &[SchemaDifference], plan: &Plan, spec: &JobSpec) -> Vec<SchemaDifference> {
     let is_planned = |name: &str| plan.tables.iter().any(|one| one.source.full_name() == name);
     let is_lost = |one: &&SchemaDifference| {
         let of_rows = matches!(
             one.kind.as_str(),
-            "table" | "partition" | "column" | "generated"
+            "table" | "partition" | "inheritance" | "column" | "generated"
         );
         // What a tool left there that altered a table is told of, and no more.
         let is_new = one.kind == "table" && one.found.is_none();

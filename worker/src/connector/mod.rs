@@ -67,7 +67,7 @@ use crate::secret::Secrets;
 struct Kind {
     open: fn(&Endpoint, &Secrets) -> Result<Box<dyn Connector>>,
     /// See [`beside`].
-    beside: fn(&mut TablePlan, &Reload),
+    beside: fn(&mut [TablePlan], &Reload),
     archived: Archived,
 }
 
@@ -103,9 +103,6 @@ fn archived(engine: Engine) -> &'static Archived {
 /// [`TargetApplier::exchange`].
 pub fn beside(plan: &Plan, reload: &Reload) -> Plan {
     let mut plan = plan.clone();
-    let beside = kind(plan.target.engine).beside;
-    for table in &mut plan.tables {
-        beside(table, reload);
-    }
+    (kind(plan.target.engine).beside)(&mut plan.tables, reload);
     plan
 }

@@ -19,8 +19,11 @@ pub struct Obstacles {
 impl Obstacles {
     /// `fix`: the statement that mends it, if there is one.
     pub fn add(&mut self, what: String, fix: Option<String>) {
-        self.what.push(what);
-        self.fixes.extend(fix);
+        // A partition is looked at with its table, and by itself.
+        if !self.what.contains(&what) {
+            self.what.push(what);
+            self.fixes.extend(fix);
+        }
     }
 
     /// One that a job without `table` doesn't meet.

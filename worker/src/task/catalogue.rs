@@ -17,7 +17,7 @@ use common::schema::{
 use common::task::{Survey, TaskResult};
 use common::verify::{SchemaDifference, since};
 
-use crate::connector::{Error, Result, Role};
+use crate::connector::{Error, Inspection, Result, Role};
 use crate::task::inspect;
 use crate::unit::TaskContext;
 
@@ -81,11 +81,9 @@ fn absent(plan: &Plan, known: &Apart, changed: &[SchemaDifference]) -> Vec<Table
         .collect()
 }
 
-/// What the target has otherwise than the source's catalogue asks for by now.
-pub async fn changed(ctx: &TaskContext) -> Result<Vec<SchemaDifference>> {
+/// The plan that the source calls for, as it was `seen`, and the job as that plan has it.
+pub fn replan(ctx: &TaskContext, mut seen: Inspection) -> Result<(Plan, JobSpec)> {
     let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
-    let source = ctx.source()?;
-    let mut seen = source.inspect(Role::Source, spec).await?;
     let (from, to) = (plan.source.engine, plan.target.engine);
     let tables = naming::candidates(std::mem::take(&mut seen.tables), from, to);
     let mut tables = inspect::chosen_of(spec, from, tables);
@@ -116,6 +114,13 @@ pub async fn changed(ctx: &TaskContext) -> Result<Vec<SchemaDifference>> {
             failure,
         })?,
     };
+    Ok((now, JobSpec::clone(spec)))
+}
+
+/// What the target has otherwise than the source's catalogue asks for by now.
+pub async fn changed(ctx: &TaskContext) -> Result<Vec<SchemaDifference>> {
+    let (plan, source) = (ctx.plan()?, ctx.source()?);
+    let (now, spec) = replan(ctx, source.inspect(Role::Source, &ctx.job.spec).await?)?;
     let target = ctx.target()?;
     let Mark { altered, apart, .. } = match plan.follow {
         FollowMode::Off => Mark::default(),
@@ -131,12 +136,13 @@ pub async fn changed(ctx: &TaskContext) -> Result<Vec<SchemaDifference>> {
     if changed.is_empty() && altered.is_empty() {
         return Ok(changed);
     }
-    let there = target.inspect(Role::Source, spec).await?;
+    let there = target.inspect(Role::Source, &spec).await?;
     let there = There {
         tables: there.tables,
         objects: there.objects,
     };
-    let alike = from == to && !other_flavour(&plan.source, &plan.target);
+    let (from, to) = (&plan.source, &plan.target);
+    let alike = from.engine == to.engine && !other_flavour(from, to);
     let mut found = since::lacking(changed, &now, alike, &there);
     for one in since::left(&altered, &now, alike, &there) {
         if !found.contains(&one) {

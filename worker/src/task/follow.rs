@@ -25,7 +25,7 @@ use common::id::TableNo;
 use common::schema::SchemaObject;
 use common::task::{FollowTo, TaskResult};
 use common::throttle::End;
-use common::{limits, retry};
+use common::{limits, retry, revision};
 use tokio::time::{Instant, sleep, timeout};
 
 use self::drift::Settled;
@@ -35,6 +35,7 @@ pub use self::write::{Set, as_altered, take_over};
 use crate::connector::changes::{Drift, Event};
 use crate::connector::{Connector, Error, Held, Result, Role};
 use crate::meter::Wait;
+use crate::task::catalogue;
 use crate::unit::TaskContext;
 
 /// Everything one follow task works with.
@@ -67,6 +68,8 @@ struct Follow<'a> {
     closely: bool,
     /// Types of the source, as the target has them; see [`labels`].
     types: Vec<SchemaObject>,
+    /// What the plan's objects are to be, see [`revision`]; None = what they are.
+    revised: Option<Vec<SchemaObject>>,
 }
 
 /// Why reading the log stopped.
@@ -137,6 +140,7 @@ impl<'a> Follow<'a> {
             exact: false,
             closely: false,
             types: labels::planned(ctx),
+            revised: None,
         }
     }
 
@@ -147,7 +151,12 @@ impl<'a> Follow<'a> {
         loop {
             let began = Instant::now();
             let error = match self.once().await {
-                Ok(Some(mark)) => return Ok(TaskResult::Followed(Box::new(mark))),
+                Ok(Some(mark)) => {
+                    return Ok(match self.revised {
+                        Some(objects) => TaskResult::Revised(Box::new(mark), objects),
+                        None => TaskResult::Followed(Box::new(mark)),
+                    });
+                }
                 Ok(None) => continue,
                 Err(error) => error,
             };
@@ -250,13 +259,19 @@ impl<'a> Follow<'a> {
     async fn look_at_tables(&mut self, set: &mut Set<'_>) -> Result<bool> {
         let ctx = self.ctx;
         let looking = self.source.inspect(Role::Source, &ctx.job.spec);
-        let tables = ctx.meter.timed(Wait::Source, looking).await?.tables;
+        let seen = ctx.meter.timed(Wait::Source, looking).await?;
         self.looked = Some(Instant::now());
+        let (plan, tables) = (ctx.plan()?, seen.tables.clone());
         let cuts_over = self.to == FollowTo::BeforeCutover;
+        if self.to != FollowTo::Open && revision::is_asked(plan, &ctx.job.spec) {
+            // What can't be planned is named by whoever looks at the catalogue last.
+            let now = catalogue::replan(ctx, seen).ok();
+            self.revised = now.and_then(|(now, _)| revision::of(plan, now.objects));
+        }
         // No table is copied again within a cutover: it names what is left.
         let mut redefined =
             redefine::is_asked(ctx)? && redefine::carry(ctx, set, &tables, !cuts_over).await?;
-        if !redefined && cuts_over && definitions::makes_keys(ctx.plan()?, &ctx.job.spec) {
+        if !redefined && cuts_over && definitions::makes_keys(plan, &ctx.job.spec) {
             redefined = redefine::note_keys(ctx, set, &tables).await?;
         }
         if self.strict() {

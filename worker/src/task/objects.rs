@@ -1,15 +1,17 @@
 //! Makes what had to wait for the data: views, triggers, sequence values, …. Where the source was
-//! followed, its sequences have moved since the plan was made; they aren't in its log.
+//! followed, its sequences have moved since the plan was made; they aren't in its log. See also [`common::revision`].
 
 use std::collections::BTreeSet;
 
 use common::change::FollowMode;
+use common::code::ErrorClass;
 use common::cutover::definitions;
 use common::schema::SchemaObject;
 use common::task::{TaskKind, TaskResult};
 
 use crate::connector::Result;
 use crate::meter::Wait;
+use crate::task::catalogue;
 use crate::unit::TaskContext;
 
 pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
@@ -30,8 +32,16 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
         let asking = source.accounts(plan, &ctx.job.spec);
         objects.extend(ctx.meter.timed(Wait::Source, asking).await?);
     }
-    ctx.define_with(TaskKind::Objects, plan.tables.clone(), objects)
-        .await
+    let making = ctx.define_with(TaskKind::Objects, plan.tables.clone(), objects);
+    let done = making.await?;
+    if plan.former.is_none() {
+        return Ok(done);
+    }
+    // The target may have refused what was revised, and a cutover looks at no catalogue after this.
+    match Box::pin(catalogue::run(ctx, None)).await {
+        Err(error) if error.class == ErrorClass::Permanent => Ok(done),
+        surveyed => surveyed,
+    }
 }
 
 /// Removes those that would act on what is applied at the target, or beside it.

@@ -80,7 +80,7 @@ const FACTS: Facts = Facts {
     },
     objects: Objects {
         triggers_see_applied: true,
-        belong_to_schemas: false,
+        are_needed_by_tables: true,
         get_labels_unseen: false,
     },
     comments: Comments::UpTo(2_048, 1_024),

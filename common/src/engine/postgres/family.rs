@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::engine::Kin;
 use crate::schema::{Member, TableSchema};
 
 /// See [`crate::engine::Dialect::parents`].
@@ -10,8 +11,46 @@ pub fn parents(tables: &[&TableSchema]) -> Vec<Option<usize>> {
     let places: BTreeMap<&str, usize> = members
         .filter_map(|(at, table)| Some((name(table)?, at)))
         .collect();
-    let place = |table: &&TableSchema| places.get(attached_to(table)?).copied();
+    let place = |table: &&TableSchema| places.get(attachment(table)?.0).copied();
     tables.iter().map(place).collect()
+}
+
+/// See [`crate::engine::Dialect::kin`].
+pub fn kin(table: &TableSchema) -> Option<Kin<'_>> {
+    Some(Kin {
+        name: name(table)?,
+        parents: inherited(table.native_ddl.as_deref()?).unwrap_or_default(),
+        bounds: attachment(table).map(|(_, bounds)| bounds),
+    })
+}
+
+fn inherited(definition: &str) -> Option<Vec<&str>> {
+    const START: &str = ") INHERITS (";
+    let start = unquoted(definition).find(|at| definition[*at..].starts_with(START))?;
+    let list = &definition[start + START.len()..];
+    let (mut parents, mut from) = (Vec::new(), 0);
+    for at in unquoted(list).filter(|at| list[*at..].starts_with([',', ')'])) {
+        parents.push(list[from..at].trim_start());
+        if list[at..].starts_with(')') {
+            break;
+        }
+        from = at + 1;
+    }
+    Some(parents)
+}
+
+/// Where the characters are that are in no quoted name and no literal.
+fn unquoted(text: &str) -> impl Iterator<Item = usize> {
+    let mut inside = None;
+    text.char_indices().filter_map(move |(at, character)| {
+        match (inside, character) {
+            (None, '\'' | '"') => inside = Some(character),
+            (None, _) => return Some(at),
+            (Some(quote), _) if quote == character => inside = None,
+            (Some(_), _) => {}
+        }
+        None
+    })
 }
 
 /// What a table's definition calls it.
@@ -20,13 +59,15 @@ fn name(table: &TableSchema) -> Option<&str> {
     Some(split_name(rest).0)
 }
 
-/// What a partition's definition calls the table that it is a part of.
-fn attached_to(table: &TableSchema) -> Option<&str> {
+/// What a partition's definition calls the table that it is a part of, and its bounds.
+fn attachment(table: &TableSchema) -> Option<(&str, &str)> {
     let is_leaf = table.member == Some(Member::Leaf);
     let definition = table.native_ddl.as_deref().filter(|_| is_leaf)?;
     let mut altered = definition.rsplit("ALTER TABLE ONLY ").map(split_name);
-    let attached = altered.find(|(_, rest)| rest.starts_with(" ATTACH PARTITION "));
-    attached.map(|(name, _)| name)
+    altered.find_map(|(whole, rest)| {
+        let (_, bounds) = split_name(rest.strip_prefix(" ATTACH PARTITION ")?);
+        Some((whole, bounds.split(";\n").next()?.trim_start()))
+    })
 }
 
 /// The name that a text begins with, and the rest.
@@ -69,5 +110,14 @@ mod tests {
         assert_eq!(family.partitions(0), [1, 2]);
         assert_eq!(family.partitions(4), [0; 0]);
         assert_eq!(family.parent(3), None);
+    }
+
+    #[test]
+    fn parents_are_read_beside_what_looks_like_them() {
+        let parents = |definition| inherited(definition).unwrap_or_default();
+        let heir = "CREATE TABLE h (\n  x text DEFAULT ') INHERITS (no)'\n) INHERITS (s.a, \"b, c)\") WITH (x)";
+        assert_eq!(parents(heir), ["s.a", "\"b, c)\""]);
+        assert_eq!(parents("CREATE TABLE h () INHERITS (p)"), ["p"]);
+        assert!(parents("CREATE TABLE \") INHERITS (p)\" (x int)").is_empty());
     }
 }

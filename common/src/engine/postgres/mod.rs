@@ -1,6 +1,7 @@
 //! PostgreSQL.
 
 mod family;
+mod objects;
 mod schemas;
 mod tables;
 mod types;
@@ -14,8 +15,8 @@ use super::spelling::Spelled;
 use super::theirs::{Said, Theirs};
 use super::url::decoded;
 use super::{
-    Comments, Dialect, Ends, Facts, Flavour, Fold, Keys, Lexis, Longest, Mapping, Names, Objects,
-    Renamed,
+    Comments, Dialect, Ends, Facts, Flavour, Fold, Keys, Kin, Lexis, Longest, Mapping, Names,
+    Objects, Renamed,
 };
 use crate::cell::Words;
 use crate::fidelity::Loss;
@@ -75,7 +76,7 @@ const FACTS: Facts = Facts {
     },
     objects: Objects {
         triggers_see_applied: false,
-        belong_to_schemas: true,
+        are_needed_by_tables: true,
         get_labels_unseen: true,
     },
     comments: Comments::Any,
@@ -321,6 +322,14 @@ impl Dialect for Postgres {
 
     fn parents(&self, tables: &[&TableSchema]) -> Vec<Option<usize>> {
         family::parents(tables)
+    }
+
+    fn kin<'a>(&self, table: &'a TableSchema) -> Option<Kin<'a>> {
+        family::kin(table)
+    }
+
+    fn change(&self, before: &SchemaObject, now: &SchemaObject) -> Option<Vec<String>> {
+        objects::change(before, now)
     }
 
     fn is_binary(&self, column: &Column) -> bool {

@@ -70,7 +70,7 @@ const FACTS: Facts = Facts {
     },
     objects: Objects {
         triggers_see_applied: false,
-        belong_to_schemas: false,
+        are_needed_by_tables: false,
         get_labels_unseen: false,
     },
     comments: Comments::None,

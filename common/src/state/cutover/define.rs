@@ -3,6 +3,7 @@
 
 use crate::cutover::definitions;
 use crate::id::{JobId, TableNo};
+use crate::revision;
 use crate::state::{Job, Phase, State};
 use crate::task::{FollowTo, TaskKind};
 
@@ -56,7 +57,8 @@ impl Job {
         let (Some(plan), Some(round)) = (&self.plan, &mut self.cutover) else {
             return;
         };
-        let changed = definitions::beside_dropped(self.changed.clone(), plan, &round.dropped);
+        let mut changed = definitions::beside_dropped(self.changed.clone(), plan, &round.dropped);
+        changed.retain(|one| !revision::makes(one, plan, &self.spec));
         let left = definitions::left(&changed);
         for check in round
             .found

@@ -1,6 +1,6 @@
 //! When two spellings are one.
 
-use crate::schema::{Column, Engine};
+use crate::schema::{Column, Engine, TableSchema};
 
 /// Lines of a definition that a difference shows.
 const LINES_SHOWN_MAX: usize = 5;
@@ -19,6 +19,18 @@ pub fn plain(text: &str) -> String {
         at += needless.max(1);
     }
     kept.join(" ")
+}
+
+/// A table's own definition without quotes around its name: a server may write them when it renames a table.
+pub fn definition(table: &TableSchema) -> Option<String> {
+    let (name, definition) = (&table.name, table.native_ddl.as_ref()?);
+    let quoted = ["\"\"", "``", "[]"].map(|marks| format!("{}{name}{}", &marks[..1], &marks[1..]));
+    let rest = definition.strip_prefix("CREATE TABLE ");
+    let rest = rest.and_then(|rest| quoted.iter().find_map(|name| rest.strip_prefix(name)));
+    Some(rest.map_or_else(
+        || definition.clone(),
+        |rest| format!("CREATE TABLE {name}{rest}"),
+    ))
 }
 
 /// The lines that only one of them has.

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use common::code::ErrorClass;
 use common::fault::Fault;
 use common::job::TargetMode;
 use common::schema::{ObjectStage, SchemaObject};
@@ -45,6 +46,9 @@ pub async fn run(
             restore(&mut at.session).await?;
             match made {
                 Ok(()) => faults::point(Fault::ObjectsMidway).await?,
+                Err(failed) if object.optional && failed.error.class == ErrorClass::Permanent => {
+                    left.push(*object);
+                }
                 Err(failed) if MISSING.contains(&failed.number) => {
                     left.push(*object);
                     last = Some((failed, object));
@@ -52,19 +56,18 @@ pub async fn run(
                 Err(failed) => return Err(named(failed, object).into()),
             }
         }
-        match last {
-            None => return Ok(()),
-            Some((failed, object)) if left.len() == waiting.len() => {
-                return Err(named(failed, object).into());
-            }
-            Some(_) => waiting = left,
+        if left.is_empty() || left.len() == waiting.len() {
+            return last.map_or(Ok(()), |(failed, object)| Err(named(failed, object).into()));
         }
+        waiting = left;
     }
 }
 
 /// Names every object of the target that a job's would take the place of, before anything is made.
 pub async fn refuse_others(session: &mut Session, database: &str, work: &DefineWork) -> Result<()> {
-    if work.objects.is_empty() || work.spec.target_mode == TargetMode::Recreate {
+    let spec = &work.spec;
+    if work.objects.is_empty() || spec.target_mode == TargetMode::Recreate || spec.reload.is_some()
+    {
         return Ok(());
     }
     let there = objects_of(session, database, work).await?;
@@ -99,8 +102,11 @@ fn stands(
     again: bool,
 ) -> Result<Stands> {
     let recreate = work.spec.target_mode == TargetMode::Recreate;
-    match find(object, there) {
+    // Every sequence has a value, which is set again.
+    match find(object, there).filter(|_| !object.is_value()) {
         None => Ok(Stands::Absent),
+        // The first copy has made it, whatever the source has by now.
+        Some(_) if work.spec.reload.is_some() => Ok(Stands::Done),
         Some(_) if recreate => Ok(Stands::Replaced),
         Some(found) if is_same(found, object) => Ok(Stands::Made),
         // By an earlier owner of the task; this server prints it in other words.

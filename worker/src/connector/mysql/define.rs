@@ -11,7 +11,7 @@ use common::plan::TablePlan;
 use common::schema::{Column, ObjectStage, TableSchema};
 use common::task::TaskKind;
 
-use super::error::Failed;
+use super::error::{Failed, KEY_MISFORMED, NOTHING_TO_REFER_TO};
 use super::quote::{database_of, ident, table_name, text};
 use super::session::{Duty, Host, Session};
 use super::target::Target;
@@ -44,7 +44,10 @@ pub async fn run(host: &Host, work: DefineWork) -> Result<()> {
         TaskKind::ForeignKeys { table } => {
             at.again = register(&mut at, host, &work).await?;
             let table = planned(&work, table.0)?;
-            foreign_keys(&mut at, &host.database, &table.target).await?;
+            match work.spec.reload {
+                Some(_) => fitting_keys(&mut at, &host.database, &table.target).await?,
+                None => foreign_keys(&mut at, &host.database, &table.target).await?,
+            }
         }
         TaskKind::Drop { table } => {
             register(&mut at, host, &work).await?;
@@ -84,6 +87,8 @@ async fn create_all(at: &mut Target, host: &Host, work: &DefineWork, home: &str)
     for name in databases(database, &work.tables) {
         at.change(&ddl::create_database(name)).await?;
     }
+    // A new copy lies in a database that goes, and takes its values from the sequences that stay.
+    let home = work.spec.reload.as_ref().map_or(home, |_| database);
     carry::run(at, home, work, ObjectStage::BeforeTables).await?;
     for table in &work.tables {
         create(at, database, table, work.spec.target_mode).await?;
@@ -327,25 +332,45 @@ pub async fn key_names(
 /// Adds what is missing of a table's foreign keys. The session has foreign_key_checks off: the
 /// rows are the source's, and a parent may be left out of the job.
 pub async fn foreign_keys(at: &mut Target, database: &str, table: &TableSchema) -> Result<()> {
-    let there = key_names(&mut at.session, database, table).await?;
-    let mut items = Vec::new();
-    for (name, key) in ddl::named_keys(table) {
-        if !there.iter().any(|there| there.eq_ignore_ascii_case(&name)) {
-            let item = ddl::foreign_key_item(database, &name, key);
-            items.push(format!("ADD {item}"));
-        }
-    }
+    let items = missing_keys(&mut at.session, database, table).await?;
     if items.is_empty() {
         return Ok(());
     }
-    let alter = format!(
-        "ALTER TABLE {} {}",
-        table_name(database, table),
-        items.join(", ")
-    );
+    let name = table_name(database, table);
+    let alter = format!("ALTER TABLE {name} {}", items.join(", "));
     let altered = at.change(&alter).await;
     altered.map_err(|failed| about(failed, table))?;
     faults::point(Fault::ForeignKeysMidway).await
+}
+
+/// The same for a new copy. What it refers to may wait for its own, as when a key has got a wider type: such a key is
+/// made when the job ends.
+async fn fitting_keys(at: &mut Target, database: &str, table: &TableSchema) -> Result<()> {
+    let name = table_name(database, table);
+    for item in missing_keys(&mut at.session, database, table).await? {
+        match at.change(&format!("ALTER TABLE {name} {item}")).await {
+            Err(failed)
+                if KEY_MISFORMED.contains(&failed.number)
+                    || NOTHING_TO_REFER_TO.contains(&failed.number) => {}
+            altered => altered.map_err(|failed| about(failed, table))?,
+        }
+    }
+    faults::point(Fault::ForeignKeysMidway).await
+}
+
+/// The parts of an ALTER TABLE that add them.
+async fn missing_keys(
+    session: &mut Session,
+    database: &str,
+    table: &TableSchema,
+) -> Result<Vec<String>> {
+    let there = key_names(session, database, table).await?;
+    let keys = ddl::named_keys(table).into_iter();
+    let missing =
+        keys.filter(|(name, _)| !there.iter().any(|there| there.eq_ignore_ascii_case(name)));
+    let added =
+        missing.map(|(name, key)| format!("ADD {}", ddl::foreign_key_item(database, &name, key)));
+    Ok(added.collect())
 }
 
 /// Drops a table that the source has dropped, and with it what refers to it in the job's other tables: the source

@@ -21,6 +21,8 @@ pub const NO_SUCH_TABLE: u16 = 1146;
 /// A foreign key finds no index, column or unique key to refer to, or a column of another type. MariaDB's RENAME
 /// has the first number for all of it.
 pub const NOTHING_TO_REFER_TO: [u16; 5] = [1025, 1822, 3734, 3780, 6125];
+/// The same in the words of MariaDB's ALTER TABLE, when it makes the table anew and when it doesn't.
+pub const KEY_MISFORMED: [u16; 2] = [1005, 1825];
 /// KILL of another user's session.
 pub const NOT_OWNER: u16 = 1095;
 /// Of an account without a password, for whoever doesn't come by the server's socket.

@@ -4,6 +4,7 @@
 
 use common::job::Reload;
 use common::plan::TablePlan;
+use common::schema::{Engine, TableRef, TableSchema};
 
 use super::inspect_tables::ATTACH;
 use super::quote::{ident, qualified};
@@ -26,8 +27,73 @@ const SEQUENCE: &str = " AS IDENTITY (SEQUENCE NAME ";
 const OWNED: &str = "ALTER SEQUENCE ";
 
 /// See [`crate::connector::beside`].
-pub fn beside(plan: &mut TablePlan, reload: &Reload) {
-    let target = &mut plan.target;
+pub fn beside(tables: &mut [TablePlan], reload: &Reload) {
+    let copied: Vec<TableRef> = tables.iter().map(|plan| plan.target.place()).collect();
+    for plan in tables {
+        let parents: Vec<String> = { parents(&plan.target).into_iter() }
+            .map(str::to_owned)
+            .collect();
+        move_beside(&mut plan.target, reload);
+        if let Some(native) = plan
+            .target
+            .native_ddl
+            .as_mut()
+            .filter(|_| !parents.is_empty())
+        {
+            *native = with_stand_ins(native, &parents, &copied, reload);
+        }
+    }
+}
+
+/// The tables that it inherits from, as SQL.
+pub fn parents(table: &TableSchema) -> Vec<&str> {
+    let kin = Engine::Postgres.dialect().kin(table);
+    kin.map(|kin| kin.parents).unwrap_or_default()
+}
+
+/// Beside its place an heir inherits from empty likenesses of its parents: readers of these would find its rows twice.
+/// A table of its own wouldn't do, for its columns would stay its own whatever it inherits from later.
+fn with_stand_ins(
+    native: &str,
+    parents: &[String],
+    copied: &[TableRef],
+    reload: &Reload,
+) -> String {
+    let (mut made, mut stand_ins) = (String::new(), Vec::new());
+    for parent in parents {
+        let name = last(parent);
+        let schema = parent[..parent.len() - name.len()].strip_suffix('.');
+        let place = TableRef {
+            schema: schema.map(unquoted),
+            name: unquoted(name),
+        };
+        let beside = reload.schema(place.schema.as_deref());
+        let model = if copied.contains(&place) {
+            within(parent, &beside)
+        } else {
+            parent.clone()
+        };
+        let home = format!("{beside}_like");
+        let stand_in = within(parent, &home);
+        made.push_str(&format!(
+            "CREATE SCHEMA IF NOT EXISTS {};\nCREATE TABLE IF NOT EXISTS {stand_in} (LIKE {model} INCLUDING \
+             CONSTRAINTS INCLUDING GENERATED INCLUDING STORAGE INCLUDING COMPRESSION);\n",
+            ident(&home)
+        ));
+        stand_ins.push(stand_in);
+    }
+    let [from, to] = [parents, &stand_ins].map(|of| format!(") INHERITS ({})", of.join(", ")));
+    made + &native.replacen(&from, &to, 1)
+}
+
+fn unquoted(name: &str) -> String {
+    let quoted = name
+        .strip_prefix('"')
+        .and_then(|rest| rest.strip_suffix('"'));
+    quoted.map_or_else(|| name.to_owned(), |name| name.replace("\"\"", "\""))
+}
+
+fn move_beside(target: &mut TableSchema, reload: &Reload) {
     let schema = reload.schema(target.schema.as_deref());
     let table = qualified(&schema, &target.name);
     for text in [&mut target.native_ddl, &mut target.native_key] {

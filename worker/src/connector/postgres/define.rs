@@ -7,8 +7,9 @@ mod empty;
 pub mod fence;
 pub mod keys;
 pub mod objects;
+pub mod outdated;
 
-use common::code::Code;
+use common::code::{Code, ErrorClass};
 use common::fault::Fault;
 use common::job::TargetMode;
 use common::limits;
@@ -50,7 +51,15 @@ pub async fn run(host: &Host, work: DefineWork) -> Result<()> {
             if work.spec.target_mode != TargetMode::Append {
                 key(&mut at, table).await?;
             }
-            index(&mut at, table, &work.tables).await
+            match index(&mut at, table, &work.tables).await {
+                Err(error) if error.class == ErrorClass::Permanent => {
+                    if !objects::for_indexes(&mut at, &work).await? {
+                        return Err(error);
+                    }
+                    index(&mut at, table, &work.tables).await
+                }
+                made => made,
+            }
         }
         TaskKind::ForeignKeys { table } => foreign_keys(&mut at, planned(&work, table.0)?).await,
         TaskKind::Drop { table } => {
@@ -180,8 +189,8 @@ async fn drop_tables(at: &mut Target, tables: &[TablePlan]) -> Result<()> {
     Ok(())
 }
 
-/// Drops a table that the source has dropped, and with it what refers to it in the job's other tables: the source
-/// has no such key any more. Whatever else depends on it is in the way.
+/// Drops a table that the source has dropped, and with it what ties the job's other tables to it: the source
+/// has no such key or heir any more. Whatever else depends on it is in the way.
 async fn drop_dropped(at: &mut Target, plan: &TablePlan, tables: &[TablePlan]) -> Result<()> {
     let name = ddl::name(&plan.target, &at.schema);
     let own: Vec<String> = { tables.iter() }
@@ -194,8 +203,11 @@ async fn drop_dropped(at: &mut Target, plan: &TablePlan, tables: &[TablePlan]) -
         .collect();
     let keys = format!(
         "SELECT format('ALTER TABLE %s DROP CONSTRAINT %I', conrelid::regclass, conname) FROM \
-         pg_catalog.pg_constraint WHERE contype = 'f' AND confrelid = to_regclass({}) AND conrelid <> confrelid \
-         AND conparentid = 0 AND conrelid = ANY (ARRAY[{}]::oid[])",
+         pg_catalog.pg_constraint WHERE contype = 'f' AND confrelid = to_regclass({0}) AND conrelid <> confrelid \
+         AND conparentid = 0 AND conrelid = ANY (ARRAY[{1}]::oid[]) UNION ALL SELECT format('ALTER TABLE %s NO \
+         INHERIT %s', h.oid::regclass, inhparent::regclass) FROM pg_catalog.pg_inherits JOIN pg_catalog.pg_class h \
+         ON h.oid = inhrelid WHERE inhparent = to_regclass({0}) AND NOT h.relispartition AND h.oid = ANY \
+         (ARRAY[{1}]::oid[])",
         text(&name),
         own.join(", ")
     );

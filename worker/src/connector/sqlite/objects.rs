@@ -86,6 +86,7 @@ pub async fn make(session: &mut Session, work: &DefineWork) -> Result<()> {
         let replaces = work.spec.target_mode == TargetMode::Recreate;
         match stands(object, &there) {
             Stands::AsPlanned => continue,
+            Stands::Otherwise if !replaces && object.optional => continue,
             Stands::Otherwise if !replaces => return Err(replaced::refusal(&[object])),
             Stands::Otherwise => {
                 for statement in &object.undo {

@@ -5,6 +5,7 @@
 use common::code::ErrorClass;
 use common::id::TableNo;
 use common::job::DriftMode;
+use common::revision;
 use common::schema::{CanonicalType, Column, SchemaObject, TableSchema};
 use common::task::TaskKind;
 
@@ -15,7 +16,7 @@ use crate::unit::TaskContext;
 
 /// The types that the job has made at the target.
 pub fn planned(ctx: &TaskContext) -> Vec<SchemaObject> {
-    let objects = ctx.job.plan.iter().flat_map(|plan| &plan.objects);
+    let objects = ctx.job.plan.iter().flat_map(revision::earlier);
     let types = objects.filter(|object| object.kind == "type");
     types.cloned().collect()
 }

@@ -10,9 +10,9 @@ use common::code::{Code, Failure};
 use common::cutover::definitions;
 use common::family;
 use common::id::TableNo;
-use common::plan::{self, TablePlan};
+use common::plan::{self, Plan, TablePlan};
 use common::schema::{
-    CanonicalType, Catalog, Column, Engine, InspectedTable, KeySample, Member, TableSchema,
+    CanonicalType, Catalog, Column, InspectedTable, KeySample, Member, TableSchema,
 };
 
 use super::write::Set;
@@ -51,31 +51,36 @@ pub async fn carry(
         }
     }
     if may_copy {
-        for no in attached(ctx.plan()?.source.engine, set, tables) {
-            let why = "it has become a partition of another table".to_owned();
+        for no in moved(ctx.plan()?, set, tables) {
+            let why = "it has another place among partitions or heirs".to_owned();
             apart.aside.insert(no, Aside { why, gone: false });
         }
     }
     set.note_definitions(altered, &apart).await
 }
 
-/// Followed tables that have become partitions of one that the target has. One that came takes them along itself.
-fn attached(engine: Engine, set: &Set<'_>, tables: &[TableSchema]) -> Vec<TableNo> {
-    let now = family::wholes(engine, tables);
-    if now.is_empty() {
+/// Followed tables that have other bounds, or are partitions or heirs of others than before. A table that came takes
+/// its own along itself.
+fn moved(plan: &Plan, set: &Set<'_>, tables: &[TableSchema]) -> Vec<TableNo> {
+    let (engine, plans) = (plan.source.engine, set.plans());
+    let now = family::above(engine, tables);
+    let before = family::above(engine, plans.iter().map(|plan| &plan.source));
+    if plan.target.engine != engine || (now.is_empty() && before.is_empty()) {
         return Vec::new();
     }
-    let plans = set.plans();
-    let before = family::wholes(engine, plans.iter().map(|plan| &plan.source));
-    let followed: BTreeMap<String, TableNo> = { (0u32..).map(TableNo).zip(&plans) }
+    let followed: BTreeMap<String, (TableNo, &TablePlan)> = { (0u32..).map(TableNo).zip(&plans) }
         .filter(|(no, _)| !set.mark().apart.aside.contains_key(no))
-        .map(|(no, plan)| (plan.source.full_name(), no))
+        .map(|(no, plan)| (plan.source.full_name(), (no, plan)))
         .collect();
-    let moved = { now.iter() }
-        .filter(|(part, whole)| before.get(*part) != Some(whole) && followed.contains_key(*whole));
-    moved
-        .filter_map(|(part, _)| followed.get(part).copied())
-        .collect()
+    let bounds = |table| engine.dialect().kin(table)?.bounds;
+    let moved = |table| {
+        let name = TableSchema::full_name(table);
+        let ((no, known), above) = (followed.get(&name)?, now.get(&name));
+        let has_moved = above != before.get(&name) || bounds(table) != bounds(&known.source);
+        let mut above = above.into_iter().flatten();
+        (has_moved && above.all(|whole| followed.contains_key(whole))).then_some(*no)
+    };
+    tables.iter().filter_map(moved).collect()
 }
 
 /// Notes the indexes and foreign keys that the source's `tables` have got, and alters nothing.

@@ -64,7 +64,7 @@ pub fn chosen_of(spec: &JobSpec, engine: Engine, mut tables: Vec<TableSchema>) -
     tables
 }
 
-/// A partition can't be made without the table that it is a part of. `all` are the source's, `there` the target's.
+/// A partition or an heir can't be made without the table above it. `all` are the source's, `there` the target's.
 pub fn refuse_parts(
     spec: &JobSpec,
     (from, to): (Engine, Engine),
@@ -77,23 +77,32 @@ pub fn refuse_parts(
     }
     let (chosen, family) = (spec.choose(from, all), Family::new(from, all));
     for (at, table) in all.iter().enumerate() {
-        let Some(parent) = family.parent(at).map(|at| &all[at]) else {
+        let name = table.full_name();
+        // Without its own definition an heir is made as a table of its own.
+        let is_alone = from != to || spec.rules.iter().any(|rule| rule.table == name);
+        if !chosen.contains(&name) || (table.member.is_none() && is_alone) {
+            continue;
+        }
+        let is_missing = |parent: &&TableSchema| {
+            let place = naming::target(spec, parent, from, to);
+            !chosen.contains(&parent.full_name()) && there.iter().all(|one| one.place() != place)
+        };
+        let Some(parent) = family.above(at).map(|at| &all[at]).find(is_missing) else {
             continue;
         };
-        let (name, whole) = (table.full_name(), parent.full_name());
-        if !chosen.contains(&name) || chosen.contains(&whole) {
-            continue;
-        }
-        let place = naming::target(spec, parent, from, to);
-        if there.iter().all(|table| table.place() != place) {
-            let what =
-                format!("{name} is a partition of {whole}, which isn't copied, nor at the target");
-            let mut error = Error::permanent(Code::UnsupportedTable, what);
-            let whole = naming::as_typed(&whole);
-            let fix = format!("choose -t {whole}, and leave its other partitions out with -x");
-            error.failure.fixes.push(fix);
-            return Err(error);
-        }
+        let (is, others) = match table.member {
+            Some(_) => (
+                "is a partition of",
+                ", and leave its other partitions out with -x",
+            ),
+            None => ("inherits from", " too, or leave both out with -x"),
+        };
+        let whole = parent.full_name();
+        let what = format!("{name} {is} {whole}, which isn't copied, nor at the target");
+        let mut error = Error::permanent(Code::UnsupportedTable, what);
+        let fix = format!("choose -t {}{others}", naming::as_typed(&whole));
+        error.failure.fixes.push(fix);
+        return Err(error);
     }
     Ok(())
 }

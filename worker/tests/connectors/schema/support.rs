@@ -68,6 +68,7 @@ impl Job {
             target: at_target.facts,
             tables: tables.map(as_it_is).collect(),
             objects: inspection.objects.clone(),
+            former: None,
             notes: Vec::new(),
             schema_differences: Vec::new(),
             surveyed: true,

@@ -20,8 +20,10 @@ use crate::faults;
 const AWAY: &str = "_old";
 
 /// See [`crate::connector::beside`].
-pub fn beside(plan: &mut TablePlan, reload: &Reload) {
-    plan.target.schema = Some(reload.schema(plan.target.schema.as_deref()));
+pub fn beside(tables: &mut [TablePlan], reload: &Reload) {
+    for plan in tables {
+        plan.target.schema = Some(reload.schema(plan.target.schema.as_deref()));
+    }
 }
 
 /// See [`crate::connector::TargetApplier::exchange`]. `own` are all tables of the job.

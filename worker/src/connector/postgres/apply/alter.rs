@@ -80,8 +80,9 @@ pub async fn run(
 /// See [`crate::connector::TargetApplier::detach`].
 pub async fn detach(session: &mut Session, partition: &TableSchema, home: &str) -> Result<()> {
     let sql = format!(
-        "SELECT format('ALTER TABLE %s DETACH PARTITION %s', inhparent::regclass, inhrelid::regclass) FROM \
-         pg_catalog.pg_inherits WHERE inhrelid = to_regclass({})",
+        "SELECT string_agg(format(CASE WHEN relispartition THEN 'ALTER TABLE %1$s DETACH PARTITION %2$s' ELSE \
+         'ALTER TABLE %2$s NO INHERIT %1$s' END, inhparent::regclass, inhrelid::regclass), '; ') FROM \
+         pg_catalog.pg_inherits JOIN pg_catalog.pg_class c ON c.oid = inhrelid WHERE inhrelid = to_regclass({})",
         text(&ddl::name(partition, home))
     );
     if let Some(detach) = session.cell(&sql).await? {

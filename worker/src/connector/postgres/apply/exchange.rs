@@ -8,9 +8,9 @@ use common::code::Code;
 use common::fault::Fault;
 use common::schema::{Member, TableSchema};
 
-use crate::connector::postgres::beside::{BOUNDS, attachment, owned};
+use crate::connector::postgres::beside::{BOUNDS, attachment, owned, parents};
 use crate::connector::postgres::ddl;
-use crate::connector::postgres::define::Target;
+use crate::connector::postgres::define::{Target, first_cells, outdated};
 use crate::connector::postgres::error::NOTHING_TO_REFER_TO;
 use crate::connector::postgres::quote::{ident, text};
 use crate::connector::postgres::session::Session;
@@ -26,7 +26,7 @@ struct Then {
     /// What hung on the old ones: rights, views, triggers.
     hung: Vec<String>,
     dropped: Vec<String>,
-    /// A partition takes its place when the old one is gone.
+    /// A partition or an heir takes its place when the old one is gone.
     attached: Vec<String>,
     /// Foreign keys of others hold on to every partition of the table they refer to.
     keys: Vec<String>,
@@ -58,13 +58,7 @@ pub async fn run(at: &mut Target, tables: &[Exchange]) -> Result<()> {
         change_places(at, exchange, &copied, &mut then).await?;
     }
     for exchange in &left {
-        let attachment = attachment(&exchange.table);
-        then.attached.extend(attachment.map(str::to_owned));
-        if attachment.is_some() {
-            let name = ddl::name(&exchange.table.target, &at.schema);
-            let drop = format!("ALTER TABLE {name} DROP CONSTRAINT IF EXISTS {BOUNDS}");
-            then.attached.push(drop);
-        }
+        then.attached.extend(into_family(exchange, &at.schema));
         let is_root = exchange.table.target.member == Some(Member::Root);
         for (_, key) in ddl::foreign_keys(&exchange.table, at.same_engine, &at.schema) {
             then.tried.push(unchecked(&key, is_root));
@@ -86,6 +80,20 @@ pub async fn run(at: &mut Target, tables: &[Exchange]) -> Result<()> {
     }
     at.change("COMMIT").await?;
     Ok(())
+}
+
+/// What makes a copy in its place the partition or the heir that it is at the source.
+fn into_family(exchange: &Exchange, home: &str) -> Vec<String> {
+    let (table, stand_ins) = (&exchange.table.target, parents(&exchange.beside.target));
+    let alter = |what: String| format!("ALTER TABLE {} {what}", ddl::name(table, home));
+    if let Some(attach) = attachment(&exchange.table) {
+        let unbound = alter(format!("DROP CONSTRAINT IF EXISTS {BOUNDS}"));
+        return vec![attach.to_owned(), unbound];
+    }
+    // In this order no column is without a parent for a moment, which would make it the table's own.
+    let joined = parents(table).into_iter().map(|of| format!("INHERIT {of}"));
+    let left = stand_ins.into_iter().map(|of| format!("NO INHERIT {of}"));
+    joined.chain(left).map(alter).collect()
 }
 
 /// A copy has the keys that the source has by now. What they refer to may have come to the source, or got its name
@@ -169,7 +177,12 @@ async fn change_places(
     let (new, table) = (&exchange.beside.target, &exchange.table.target);
     let (place, name) = (ddl::name(new, &at.schema), ddl::name(table, &at.schema));
     let schema = table.schema.clone().unwrap_or_else(|| at.schema.clone());
+    // Before the table gets its owner, and they with it.
+    if ddl::is_native(&exchange.table) {
+        then.hung.extend(owned(&exchange.table));
+    }
     if let Some(old) = relation(&mut at.session, &name).await? {
+        disinherit(at, &old, copied, &exchange.left).await?;
         refuse_unknown(&mut at.session, &old, &name).await?;
         for statement in take_off(at, (&old, &name, &place), (copied, &exchange.left), then).await?
         {
@@ -191,8 +204,6 @@ async fn change_places(
         } else {
             drop
         });
-    } else if ddl::is_native(&exchange.table) {
-        then.hung.extend(owned(&exchange.table));
     }
     at.change(&format!(
         "ALTER TABLE {place} SET SCHEMA {}",
@@ -200,6 +211,27 @@ async fn change_places(
     ))
     .await?;
     Ok(())
+}
+
+/// Parts the old table from its parents, and from those of its heirs that are `copied` too, or `left`.
+async fn disinherit(at: &mut Target, old: &str, copied: &str, left: &[TableSchema]) -> Result<()> {
+    let sql = format!(
+        "SELECT format('ALTER TABLE %s NO INHERIT %s', h.oid::regclass, i.inhparent::regclass) FROM pg_inherits i \
+         JOIN pg_class h ON h.oid = i.inhrelid WHERE NOT h.relispartition AND (h.oid = {old} OR (i.inhparent = \
+         {old} AND (h.relname IN ({copied}) OR h.oid = ANY ({}))))",
+        numbers(left, &at.schema)
+    );
+    for statement in first_cells(&mut at.session, &sql).await? {
+        at.change(&statement).await?;
+    }
+    Ok(())
+}
+
+/// An array of what the catalogue knows these tables by.
+fn numbers(tables: &[TableSchema], home: &str) -> String {
+    let number = |table| format!("to_regclass({})", text(&ddl::name(table, home)));
+    let numbers: Vec<String> = tables.iter().map(number).collect();
+    format!("ARRAY[{}]::oid[]", numbers.join(", "))
 }
 
 /// Whether the old table may stay until the reload ends: a commit that removes its files takes seconds, for which no
@@ -246,10 +278,12 @@ async fn refuse_unknown(session: &mut Session, old: &str, name: &str) -> Result<
     let what =
         format!("{name} was copied again, and can't be exchanged: {found} hangs on the old one");
     let error = Error::permanent(Code::UnsupportedTable, what);
+    let way = match found.strip_prefix("its heir ") {
+        Some(heir) => format!("ALTER TABLE {heir} NO INHERIT {name}"),
+        None => format!("drop {found}"),
+    };
     Err(Error {
-        failure: error.failure.fix(format!(
-            "drop {found} at the target, and reload the table again"
-        )),
+        failure: { error.failure }.fix(format!("{way} at the target, and reload the table again")),
         ..error
     })
 }
@@ -264,16 +298,13 @@ async fn take_off(
 ) -> Result<Vec<String>> {
     // So that every name is printed whole.
     at.change("SET LOCAL search_path = pg_catalog").await?;
-    let left: Vec<String> = { left.iter() }
-        .map(|table| format!("to_regclass({})", text(&ddl::name(table, &at.schema))))
-        .collect();
-    let left = left.join(", ");
+    let left = numbers(left, &at.schema);
     // Keys that refer to a partitioned table refer to each of its partitions.
     let keys = format!(
         "SELECT format('ALTER TABLE %s DROP CONSTRAINT %I', c.conrelid::regclass, c.conname), \
          format('ALTER TABLE %s ADD CONSTRAINT %I %s', c.conrelid::regclass, c.conname, \
          pg_get_constraintdef(c.oid)), CASE WHEN r.relname IN ({copied}) THEN 'own' ELSE r.relkind::text \
-         END, (r.oid = ANY (ARRAY[{left}]::oid[]))::text FROM pg_constraint c JOIN pg_class r ON r.oid = c.conrelid WHERE c.contype = 'f' AND \
+         END, (r.oid = ANY ({left}))::text FROM pg_constraint c JOIN pg_class r ON r.oid = c.conrelid WHERE c.contype = 'f' AND \
          (c.confrelid = {old} OR c.confrelid IN (SELECT relid FROM pg_partition_ancestors({old}))) AND \
          c.conrelid <> {old} AND c.conparentid = 0"
     );
@@ -375,5 +406,5 @@ pub async fn discard(session: &mut Session, place: &str) -> Result<()> {
                 .await?;
         }
     }
-    Ok(())
+    outdated::drop_types(session).await
 }

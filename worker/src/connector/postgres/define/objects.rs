@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use common::code::Code;
+use common::code::{Code, ErrorClass};
 use common::fault::Fault;
 use common::job::{JobSpec, TargetMode};
 use common::plan::TablePlan;
@@ -16,7 +16,7 @@ use super::super::labels;
 use super::super::objects;
 use super::super::quote::text;
 use super::super::session::Session;
-use super::{Made, Target, create_table};
+use super::{Made, Target, create_table, outdated};
 use crate::connector::{DefineWork, Error, Result, at_target};
 use crate::faults;
 
@@ -34,6 +34,7 @@ pub async fn with_tables(at: &mut Target, work: &DefineWork) -> Result<()> {
     let mut there = there(&mut at.session, &work.objects).await?;
     if work.spec.reload.is_some() {
         follow_labels(at, work, &mut there).await?;
+        take_as_they_are(at, work, &mut there).await?;
     }
     let before = of_stage(work, ObjectStage::BeforeTables).map(Item::Object);
     let items = before.chain(work.tables.iter().map(Item::Table)).collect();
@@ -57,9 +58,25 @@ pub async fn with_tables(at: &mut Target, work: &DefineWork) -> Result<()> {
     Ok(())
 }
 
+/// No object that the source has changed since the first copy keeps a table from being copied again: a type makes way
+/// for the new one, and any other is changed, or named, when the job ends.
+async fn take_as_they_are(at: &mut Target, work: &DefineWork, there: &mut There) -> Result<()> {
+    for object in of_stage(work, ObjectStage::BeforeTables) {
+        let Some(found) = there.get_mut(&key(object)) else {
+            continue;
+        };
+        let is_replaced = object.kind == "type" && found.first() != object.statements.first();
+        found.clone_from(&object.statements);
+        if is_replaced && outdated::make_way(at, object, &work.tables).await? {
+            there.remove(&key(object));
+        }
+    }
+    Ok(())
+}
+
 /// Types that the first copy made get the labels that the source's got since.
 async fn follow_labels(at: &mut Target, work: &DefineWork, there: &mut There) -> Result<()> {
-    for object in of_stage(work, ObjectStage::BeforeTables) {
+    for object in work.objects.iter().filter(|object| object.kind == "type") {
         let Some(found) = there.get_mut(&key(object)) else {
             continue;
         };
@@ -152,6 +169,29 @@ pub async fn after_data(at: &mut Target, work: &DefineWork) -> Result<()> {
         Some((_, error)) => Err(error),
         None => Ok(()),
     }
+}
+
+/// Makes what an index may name and came to the source after the tables were made, like an extension. False if
+/// nothing did.
+pub async fn for_indexes(at: &mut Target, work: &DefineWork) -> Result<bool> {
+    const NAMED: [&str; 8] = [
+        "schema",
+        "extension",
+        "collation",
+        "text search dictionary",
+        "text search configuration",
+        "type",
+        "domain",
+        "function",
+    ];
+    let came = |object: &&SchemaObject| object.optional && NAMED.contains(&object.kind.as_str());
+    let items: Vec<Item<'_>> = work.objects.iter().filter(came).map(Item::Object).collect();
+    if items.is_empty() {
+        return Ok(false);
+    }
+    let there = there(&mut at.session, &work.objects).await?;
+    until_no_progress(at, None, items, &there).await?;
+    Ok(true)
 }
 
 /// Removes what would hold on to tables that are to be dropped.
@@ -286,6 +326,9 @@ async fn make(at: &mut Target, object: &SchemaObject, stands: Stands) -> Result<
     };
     match made {
         Ok(Made::Later(error)) => Ok(Made::Later(named(error))),
+        Err(error) if object.optional && error.class == ErrorClass::Permanent => {
+            Ok(Made::Later(named(error)))
+        }
         Err(error) => Err(named(error)),
         done => done,
     }

@@ -205,7 +205,8 @@ impl Looks {
         let found = self.found.as_ref().filter(|found| place >= found.at)?;
         let all = |part: fn(&Told) -> &str| {
             let mut parts: Vec<&str> = found.told.iter().map(part).collect();
-            parts.dedup();
+            let mut said = std::collections::BTreeSet::new();
+            parts.retain(|part| said.insert(*part));
             parts.join(", ")
         };
         Some(Drift {

@@ -12,10 +12,13 @@ use crate::connector::sqlite::session::{Session, args, cell, quote};
 use crate::connector::{Error, Exchange, Result};
 
 /// See [`crate::connector::beside`].
-pub fn beside(plan: &mut TablePlan, reload: &Reload) {
-    let name = format!("{}_{}", reload.place, plan.target.name);
-    plan.source.native_ddl = { plan.source.native_ddl.as_deref() }.map(|sql| renamed(sql, &name));
-    plan.target.name = name;
+pub fn beside(tables: &mut [TablePlan], reload: &Reload) {
+    for plan in tables {
+        let name = format!("{}_{}", reload.place, plan.target.name);
+        plan.source.native_ddl =
+            { plan.source.native_ddl.as_deref() }.map(|sql| renamed(sql, &name));
+        plan.target.name = name;
+    }
 }
 
 /// The statement of a table or an index, which SQLite keeps as these words and what was written after them.

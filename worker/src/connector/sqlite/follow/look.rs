@@ -1,6 +1,7 @@
 //! What of a followed file may have changed beside its rows: the tables' columns and our triggers.
 
 use common::code::Code;
+use common::engine::spelling::mentions;
 use common::id::TableNo;
 use common::limits;
 
@@ -64,6 +65,9 @@ pub async fn drifted(
         } else if renumbered && has_own_numbers(session, watch).await? {
             let vacuum = "VACUUM gave its rows other rowids".to_owned();
             (Effect::Rows, vacuum, "nothing else tells them apart")
+        } else if let Some(trigger) = overtaking(session, watch, uid, no).await? {
+            let came = format!("it got the trigger {trigger}, which changes its new rows");
+            (Effect::Rows, came, "that is logged before the rows are")
         } else {
             continue;
         };
@@ -89,6 +93,28 @@ async fn is_logged(session: &mut Session, watch: &Watch, uid: &str, no: u32) -> 
         .number(sql, args([i, d, u, &watch.table.name]))
         .await?;
     Ok(there == Some(3))
+}
+
+/// A trigger that changes a new row before ours has logged that it came: the newest one fires first.
+async fn overtaking(
+    session: &mut Session,
+    watch: &Watch,
+    uid: &str,
+    no: u32,
+) -> Result<Option<String>> {
+    let ours = format!("{}{no}_i", trigger_prefix(uid));
+    let sql = "SELECT name, sql FROM sqlite_master WHERE type = 'trigger' AND tbl_name = ? COLLATE NOCASE AND \
+               rowid > (SELECT rowid FROM sqlite_master WHERE name = ?)";
+    let table = &watch.table.name;
+    for row in session.rows(sql, args([table, &ours])).await? {
+        let bare = cell::<String>(&row, 1)?.replace(['"', '`', '[', ']'], " ");
+        let words = Vec::from_iter(bare.split_whitespace()).join(" ");
+        let has = |verb: &str| mentions(&words, &format!("{verb} {table}"));
+        if has("AFTER INSERT ON") && (has("UPDATE") || has("DELETE FROM")) {
+            return cell(&row, 0).map(Some);
+        }
+    }
+    Ok(None)
 }
 
 /// Whether rows of tables without an index have other numbers than when the job began: then the row of

@@ -1,0 +1,201 @@
+//! An application is deployed while its database is followed: its migrations change tables together with what hangs on
+//! them. The engines' own dumps judge, and the application's next inserts.
+
+use crate::harness::dumps;
+use crate::harness::lab::{Database, Kind, Lab};
+use crate::harness::oracle::values;
+use crate::harness::process::Sterna;
+
+/// The target of a job that was stopped while the `migrations` ran; statements end with a line.
+async fn deployed(
+    lab: &Lab,
+    kind: Kind,
+    (schema, migrations): (&str, &str),
+    more: &[&str],
+) -> Database {
+    let source = lab.database(kind, "deployed").await;
+    let target = lab.database(kind, "deployed_copy").await;
+    let statements = |text: &str| Vec::from_iter(text.lines().map(|line| line.trim().to_owned()));
+    source.exec(&statements(schema)).await;
+    lab.follow_a_while(&source, &target, more).await;
+    source.exec(&statements(migrations)).await;
+    let ended = lab.follow(&source, &target, more).args(&["--complete"]);
+    let ended = ended.ok().await;
+    assert!(
+        !ended.stdout.contains("after the job was planned"),
+        "{ended}"
+    );
+    values::assert_same(&source, &target, &[]).await;
+    dumps::assert_same(&source, &target, &[]).await;
+    target
+}
+
+const APPLY: [&str; 4] = ["--drift", "apply", "--dropped", "drop"];
+
+#[tokio::test(flavor = "multi_thread")]
+async fn postgres_has_the_objects_and_counters_that_came_with_them() {
+    let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
+    let schema = "CREATE TYPE mood AS ENUM ('calm', 'sad')
+        CREATE TYPE place AS (x int)
+        CREATE TABLE t (id serial PRIMARY KEY, old int, was int, mood mood, place place)
+        CREATE TABLE plain (id int PRIMARY KEY)
+        CREATE TABLE word (word text PRIMARY KEY)
+        CREATE TABLE gone (id int PRIMARY KEY)
+        CREATE FUNCTION stamp() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END'
+        CREATE TRIGGER stamp BEFORE UPDATE OF old ON t FOR EACH ROW EXECUTE FUNCTION stamp()
+        CREATE VIEW wide AS SELECT id, old FROM t
+        CREATE VIEW of_gone AS SELECT id FROM gone
+        CREATE POLICY few ON t USING (was > 0)
+        INSERT INTO t (mood, place) VALUES ('calm', ROW(1))
+        INSERT INTO plain VALUES (1), (2)";
+    let migrations = "ALTER TABLE t DROP old CASCADE, ALTER id TYPE bigint
+        ALTER TABLE t RENAME was TO will
+        ALTER SEQUENCE t_id_seq AS bigint RESTART 5000000000
+        ALTER TYPE mood RENAME TO mood_old
+        CREATE TYPE mood AS ENUM ('calm', 'glad')
+        ALTER TABLE t ALTER mood TYPE mood USING mood::text::mood
+        DROP TYPE mood_old
+        ALTER TYPE place ADD ATTRIBUTE y int
+        CREATE OR REPLACE FUNCTION stamp() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NEW.n = 7; RETURN NEW; END'
+        CREATE VIEW wide AS SELECT id, will FROM t
+        DROP TABLE gone CASCADE
+        ALTER TABLE plain ADD nr serial
+        CREATE EXTENSION pg_trgm
+        CREATE INDEX ON word USING gin (word gin_trgm_ops)
+        CREATE TABLE fresh (id serial PRIMARY KEY, nr int GENERATED ALWAYS AS IDENTITY, n int)
+        CREATE TRIGGER stamp BEFORE INSERT ON fresh FOR EACH ROW EXECUTE FUNCTION stamp()
+        INSERT INTO fresh (n) VALUES (1), (2)
+        INSERT INTO t (mood, place) VALUES ('glad', ROW(1, 2))";
+    let target = deployed(&lab, Kind::Postgres, (schema, migrations), &APPLY).await;
+    for next in [
+        "fresh DEFAULT VALUES RETURNING (id, nr, n) = (3, 3, 7)",
+        "t DEFAULT VALUES RETURNING id = 5000000001",
+        "plain VALUES (3) RETURNING nr = 3",
+    ] {
+        let next =
+            format!("WITH next (is_right) AS (INSERT INTO {next}) SELECT is_right FROM next");
+        assert_eq!(target.says(&next).await, Ok(true), "{next}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn mariadb_has_them_too_and_a_key_that_got_a_wider_type() {
+    let lab = Lab::new(&[Kind::Mariadb]).await.expect("never off");
+    let schema = "CREATE SEQUENCE first NOCACHE
+        CREATE TABLE t (id int PRIMARY KEY, old int)
+        CREATE TABLE c (id int PRIMARY KEY, t int, CONSTRAINT of_t FOREIGN KEY (t) REFERENCES t (id))
+        CREATE VIEW wide AS SELECT id, old FROM t
+        CREATE TRIGGER stamp BEFORE INSERT ON t FOR EACH ROW SET NEW.old = 1
+        CREATE FUNCTION one() RETURNS int DETERMINISTIC RETURN 1
+        INSERT INTO t (id) VALUES (NEXTVAL(first))
+        INSERT INTO c VALUES (1, 1)";
+    let migrations = "DROP TRIGGER stamp
+        ALTER TABLE c DROP FOREIGN KEY of_t
+        ALTER TABLE c MODIFY t bigint
+        ALTER TABLE t DROP old, MODIFY id bigint
+        ALTER TABLE c ADD CONSTRAINT of_t FOREIGN KEY (t) REFERENCES t (id)
+        CREATE OR REPLACE VIEW wide AS SELECT id FROM t
+        CREATE OR REPLACE FUNCTION one() RETURNS int DETERMINISTIC RETURN 2
+        CREATE SEQUENCE second NOCACHE
+        CREATE TABLE fresh (id int PRIMARY KEY DEFAULT NEXTVAL(second), n int)
+        CREATE TRIGGER seven BEFORE INSERT ON fresh FOR EACH ROW SET NEW.n = NEW.n + 7
+        INSERT INTO fresh (n) VALUES (1), (2)
+        INSERT INTO t VALUES (NEXTVAL(first))";
+    let target = deployed(&lab, Kind::Mariadb, (schema, migrations), &APPLY).await;
+    target.exec(&["INSERT INTO fresh (n) VALUES (0)"]).await;
+    let next = "SELECT n = 7 AND NEXTVAL(first) = 3 FROM fresh WHERE id = 3";
+    assert_eq!(target.says(next).await, Ok(true));
+}
+
+/// SQLite puts quotes around the name of a table that it renames, as it does with every new copy; and its newest trigger
+/// fires first, before those that log.
+#[tokio::test(flavor = "multi_thread")]
+async fn tables_and_triggers_that_came_to_sqlite_are_as_at_the_source() {
+    let lab = Lab::new(&[Kind::Sqlite]).await.expect("always there");
+    let source = lab.database(Kind::Sqlite, "came").await;
+    let target = lab.database(Kind::Sqlite, "came_copy").await;
+    let table = |name| format!("CREATE TABLE {name} (id INTEGER PRIMARY KEY, n INT)");
+    source
+        .exec(&["PRAGMA journal_mode = WAL", &table("t")])
+        .await;
+    lab.follow_a_while(&source, &target, &APPLY).await;
+    let stamp = "CREATE TRIGGER stamp AFTER INSERT ON \"t\" BEGIN UPDATE t SET n = 7 WHERE id = NEW.id; END";
+    let row = "INSERT INTO t (id) VALUES (1)";
+    source.exec(&[&table("u"), &table("[v]"), stamp, row]).await;
+    let ended = lab.follow(&source, &target, &APPLY).args(&["--complete"]);
+    let ended = ended.ok().await;
+    assert!(!ended.stdout.contains("definition"), "{ended}");
+    let verify = ["verify", &source.url, &target.url];
+    Sterna::new(lab.dir.path(), &verify).ok().await;
+}
+
+/// No table is altered, so nothing is asked of a job that stops at that.
+#[tokio::test(flavor = "multi_thread")]
+async fn views_and_triggers_are_made_as_they_are_in_the_end_without_being_asked() {
+    let lab = Lab::new(&[Kind::Sqlite]).await.expect("always there");
+    let schema = "PRAGMA journal_mode = WAL
+        CREATE TABLE t (id INTEGER PRIMARY KEY, n INT)
+        CREATE TABLE log (id INTEGER PRIMARY KEY)
+        CREATE VIEW one AS SELECT id FROM t
+        CREATE VIEW gone AS SELECT n FROM t";
+    let migrations = "DROP VIEW gone
+        DROP VIEW one
+        CREATE VIEW one AS SELECT id, n FROM t
+        CREATE TRIGGER more AFTER INSERT ON t BEGIN INSERT INTO log VALUES (NEW.id); END
+        INSERT INTO t VALUES (1, 1)";
+    deployed(&lab, Kind::Sqlite, (schema, migrations), &[]).await;
+}
+
+/// Each table's own rows are right all along: what counts is what a parent gives its readers.
+#[tokio::test(flavor = "multi_thread")]
+async fn heirs_are_where_the_source_has_them() {
+    let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
+    let schema = "CREATE SCHEMA \"Other\"
+        CREATE TABLE p (id int PRIMARY KEY CHECK (id > 0), old int, twice int GENERATED ALWAYS AS (id * 2) STORED)
+        CREATE TABLE h (own text DEFAULT 'x', PRIMARY KEY (id)) INHERITS (p)
+        CREATE TABLE \"Other\".\"a.b\" (id int PRIMARY KEY)
+        CREATE TABLE two (PRIMARY KEY (id)) INHERITS (h, \"Other\".\"a.b\")
+        CREATE TABLE q (id int PRIMARY KEY)
+        CREATE TABLE leaves (PRIMARY KEY (id)) INHERITS (q)
+        CREATE TABLE dies (PRIMARY KEY (id)) INHERITS (q)
+        CREATE TABLE alone (PRIMARY KEY (id)) INHERITS (q)
+        CREATE TABLE joins (id int PRIMARY KEY)
+        INSERT INTO h VALUES (1); INSERT INTO two VALUES (2); INSERT INTO leaves VALUES (4)
+        INSERT INTO dies VALUES (8); INSERT INTO alone VALUES (16); INSERT INTO joins VALUES (32)";
+    let migrations = "ALTER TABLE p RENAME TO r
+        ALTER TABLE r DROP old
+        ALTER TABLE leaves NO INHERIT q
+        ALTER TABLE joins INHERIT q
+        ALTER TABLE alone ADD luck float DEFAULT random()
+        DROP TABLE dies
+        CREATE TABLE born (PRIMARY KEY (id)) INHERITS (q)
+        INSERT INTO born VALUES (64)";
+    let target = deployed(&lab, Kind::Postgres, (schema, migrations), &APPLY).await;
+    let sums = "SELECT (SELECT sum(id) FROM r) = 3 AND (SELECT sum(id) FROM q) = 112";
+    assert_eq!(target.says(sums).await, Ok(true));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_heir_that_is_not_where_it_belongs_is_named() {
+    let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
+    let source = lab.database(Kind::Postgres, "heir").await;
+    let target = lab.database(Kind::Postgres, "heir_copy").await;
+    let schema = "CREATE TABLE p (id int PRIMARY KEY); CREATE TABLE h (PRIMARY KEY (id)) INHERITS (p); CREATE TABLE \
+                  joins (id int PRIMARY KEY); INSERT INTO h VALUES (1); INSERT INTO joins VALUES (2)";
+    source.exec(&[schema]).await;
+    let alone = lab.clone(&source, &target, &["-t", "h"]).run().await;
+    assert!(alone.stderr.contains("h inherits from p"), "{alone}");
+    lab.follow_a_while(&source, &target, &[]).await;
+    source.exec(&["ALTER TABLE joins INHERIT p"]).await;
+    let complete = || lab.follow(&source, &target, &["--complete"]);
+    let stopped = complete().run().await;
+    assert!(stopped.stderr.contains("--reload 'joins'"), "{stopped}");
+    complete().args(&["--reload", "joins"]).ok().await;
+    assert_eq!(target.says("SELECT sum(id) = 3 FROM p").await, Ok(true));
+    source.exec(&["DROP TABLE h"]).await;
+    let verify = ["verify", &source.url, &target.url];
+    let compared = Sterna::new(lab.dir.path(), &verify);
+    let compared = compared.run().await;
+    assert_eq!(compared.code, 10, "{compared}");
+    assert!(compared.stdout.contains("an heir"), "{compared}");
+}
