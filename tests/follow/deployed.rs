@@ -146,6 +146,34 @@ async fn views_and_triggers_are_made_as_they_are_in_the_end_without_being_asked(
     deployed(&lab, Kind::Sqlite, (schema, migrations), &[]).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn what_hangs_on_tables_that_are_copied_again_together_passes_to_the_new_ones() {
+    let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
+    let source = lab.database(Kind::Postgres, "hung").await;
+    let target = lab.database(Kind::Postgres, "hung_copy").await;
+    let schema = "CREATE TABLE t (id int PRIMARY KEY); CREATE TABLE u (id int PRIMARY KEY); CREATE FUNCTION every_t() \
+                  RETURNS SETOF t LANGUAGE sql AS 'SELECT * FROM t'; COMMENT ON FUNCTION every_t IS 'kept'";
+    source.exec(&[schema]).await;
+    lab.follow_a_while(&source, &target, &APPLY).await;
+    let own = "CREATE VIEW pairs AS SELECT t.id FROM t, u; REVOKE ALL ON FUNCTION every_t FROM PUBLIC; GRANT EXECUTE \
+               ON FUNCTION every_t TO pg_monitor";
+    target.exec(&[own]).await;
+    let rewritten = |name| {
+        format!("ALTER TABLE {name} ADD luck float DEFAULT random(); INSERT INTO {name} VALUES (1)")
+    };
+    source.exec(&["t", "u"].map(rewritten)).await;
+    let ended = lab.follow(&source, &target, &APPLY).args(&["--complete"]);
+    ended.ok().await;
+    for kept in [
+        "SELECT count(luck) = 1 FROM every_t(), pairs",
+        "SELECT obj_description('every_t'::regproc) = 'kept'",
+        "SELECT has_function_privilege('pg_monitor', 'every_t()', 'EXECUTE')",
+        "SELECT NOT has_function_privilege('public', 'every_t()', 'EXECUTE')",
+    ] {
+        assert_eq!(target.says(kept).await, Ok(true), "{kept}");
+    }
+}
+
 /// Each table's own rows are right all along: what counts is what a parent gives its readers.
 #[tokio::test(flavor = "multi_thread")]
 async fn heirs_are_where_the_source_has_them() {

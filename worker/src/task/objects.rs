@@ -52,6 +52,7 @@ pub async fn take_back(ctx: &TaskContext) -> Result<TaskResult> {
         kind: format!("removal of {}", object.kind),
         statements: object.undo.clone(),
         undo: Vec::new(),
+        optional: false,
         ..object.clone()
     };
     let removals = definitions::acting(plan).map(removal).collect();

@@ -1,5 +1,5 @@
 //! New copies in the place of tables, all in one transaction: the old ones move out of the way, the new
-//! ones move in with what hangs on the old ones (rights, views, triggers, foreign keys of others), the old
+//! ones move in with what hangs on the old ones (rights, views, triggers, routines, foreign keys of others), the old
 //! ones go, or wait for [`discard`]. Foreign keys are there at once and checked when the job ends, for until
 //! the others are at the copy's position rows may refer to what comes with the next changes. A key of a copy whose
 //! other end the target doesn't have yet is made when the job ends, too.
@@ -19,12 +19,15 @@ use crate::faults;
 
 /// Where old tables go until they are dropped.
 const AWAY: &str = "_old";
+/// What an error is about.
+const HANGS: &str = "what hangs on a table that was copied again";
 
 /// What is to be done once all tables are moved, in this order.
 #[derive(Default)]
 struct Then {
     /// What hung on the old ones: rights, views, triggers.
     hung: Vec<String>,
+    routines: Vec<String>,
     dropped: Vec<String>,
     /// A partition or an heir takes its place when the old one is gone.
     attached: Vec<String>,
@@ -53,11 +56,15 @@ pub async fn run(at: &mut Target, tables: &[Exchange]) -> Result<()> {
         .map(|exchange| text(&exchange.table.target.name))
         .collect();
     let copied = copied.join(", ");
+    // While all have their names: what hangs on several is read as it is to be made again.
     for exchange in &left {
         make_room(at, exchange).await?;
-        change_places(at, exchange, &copied, &mut then).await?;
+        free(at, exchange, &copied, &mut then).await?;
     }
+    // A routine is put back as it was, whatever it would find.
+    at.change("SET LOCAL check_function_bodies = off").await?;
     for exchange in &left {
+        change_places(at, exchange, &mut then).await?;
         then.attached.extend(into_family(exchange, &at.schema));
         let is_root = exchange.table.target.member == Some(Member::Root);
         for (_, key) in ddl::foreign_keys(&exchange.table, at.same_engine, &at.schema) {
@@ -66,14 +73,18 @@ pub async fn run(at: &mut Target, tables: &[Exchange]) -> Result<()> {
     }
     let Then {
         hung,
+        routines,
         dropped,
         attached,
         keys,
         tried,
     } = &then;
-    for statement in hung.iter().chain(dropped).chain(attached).chain(keys) {
+    for statement in [hung, routines, dropped, attached, keys]
+        .into_iter()
+        .flatten()
+    {
         let changed = at.change(statement).await;
-        changed.map_err(|failed| failed.about("what hangs on a table that was copied again"))?;
+        changed.map_err(|failed| failed.about(HANGS))?;
     }
     for key in tried {
         add_if_it_can_be(at, key).await?;
@@ -167,27 +178,32 @@ async fn make_room(at: &mut Target, exchange: &Exchange) -> Result<()> {
     Ok(())
 }
 
-/// Moves the old table out and the new one in.
-async fn change_places(
-    at: &mut Target,
-    exchange: &Exchange,
-    copied: &str,
-    then: &mut Then,
-) -> Result<()> {
+/// Takes off what hangs on the old table, if there is one.
+async fn free(at: &mut Target, exchange: &Exchange, copied: &str, then: &mut Then) -> Result<()> {
     let (new, table) = (&exchange.beside.target, &exchange.table.target);
     let (place, name) = (ddl::name(new, &at.schema), ddl::name(table, &at.schema));
-    let schema = table.schema.clone().unwrap_or_else(|| at.schema.clone());
     // Before the table gets its owner, and they with it.
     if ddl::is_native(&exchange.table) {
         then.hung.extend(owned(&exchange.table));
     }
+    let Some(old) = relation(&mut at.session, &name).await? else {
+        return Ok(());
+    };
+    disinherit(at, &old, copied, &exchange.left).await?;
+    refuse_unknown(&mut at.session, &old, &name).await?;
+    for statement in take_off(at, (&old, &name, &place), (copied, &exchange.left), then).await? {
+        let changed = at.change(&statement).await;
+        changed.map_err(|failed| failed.about(HANGS))?;
+    }
+    Ok(())
+}
+
+/// Moves the old table out and the new one in.
+async fn change_places(at: &mut Target, exchange: &Exchange, then: &mut Then) -> Result<()> {
+    let (new, table) = (&exchange.beside.target, &exchange.table.target);
+    let (place, name) = (ddl::name(new, &at.schema), ddl::name(table, &at.schema));
+    let schema = table.schema.clone().unwrap_or_else(|| at.schema.clone());
     if let Some(old) = relation(&mut at.session, &name).await? {
-        disinherit(at, &old, copied, &exchange.left).await?;
-        refuse_unknown(&mut at.session, &old, &name).await?;
-        for statement in take_off(at, (&old, &name, &place), (copied, &exchange.left), then).await?
-        {
-            at.change(&statement).await?;
-        }
         let lingers = table.member.is_none() && cut_loose(at, &old, &name).await?;
         let away = format!("{}{AWAY}", new.schema.as_deref().unwrap_or_default());
         let away = ident(&away);
@@ -329,6 +345,7 @@ async fn take_off(
     }
     for (sql, place) in [
         (sequences(old, name, new), &mut then.hung),
+        (routines(old), &mut then.routines),
         (partitions(old, name, copied), &mut then.attached),
     ] {
         for row in at.session.rows(&sql).await? {
@@ -360,6 +377,22 @@ fn sequences(old: &str, name: &str, new: &str) -> String {
          'a'",
         table = text(name),
         new = text(new)
+    )
+}
+
+/// Those that take or give its rows, or whose body the server has parsed; with their owners, rights and comments.
+fn routines(old: &str) -> String {
+    format!(
+        "SELECT format('DROP ROUTINE %s', p.oid::regprocedure), concat_ws('; ', pg_get_functiondef(p.oid), CASE \
+         WHEN p.proacl IS NOT NULL THEN format('REVOKE ALL ON ROUTINE %s FROM PUBLIC', p.oid::regprocedure) END, \
+         (SELECT string_agg(format('GRANT EXECUTE ON ROUTINE %s TO %s%s', p.oid::regprocedure, CASE a.grantee WHEN \
+         0 THEN 'PUBLIC' ELSE a.grantee::regrole::text END, CASE WHEN a.is_grantable THEN ' WITH GRANT OPTION' END), \
+         '; ') FROM aclexplode(p.proacl) a WHERE a.grantee <> p.proowner), format('COMMENT ON ROUTINE %s IS %L', \
+         p.oid::regprocedure, obj_description(p.oid, 'pg_proc')), format('ALTER ROUTINE %s OWNER TO %s', \
+         p.oid::regprocedure, p.proowner::regrole)) FROM pg_proc p WHERE p.prokind IN ('f', 'p') AND p.oid IN \
+         (SELECT d.objid FROM pg_depend d, pg_type y WHERE d.classid = 'pg_proc'::regclass AND y.typrelid = {old} \
+         AND (d.refclassid, d.refobjid) IN (('pg_class'::regclass, y.typrelid), ('pg_type'::regclass, y.oid), \
+         ('pg_type'::regclass, y.typarray))) ORDER BY p.oid"
     )
 }
 
