@@ -175,7 +175,7 @@ fn after(parts: &Parts<'_>, inherits: bool) -> Vec<String> {
             if let Some(expression) = &column.expression {
                 set(format!("SET DEFAULT {expression}"));
             }
-            if column.not_null {
+            if column.not_null && !column.not_null_inherited {
                 set("SET NOT NULL".to_owned());
             }
         }

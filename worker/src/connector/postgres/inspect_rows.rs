@@ -36,6 +36,8 @@ pub struct ColumnRow {
     pub not_null: bool,
     /// What the server wouldn't call it by itself.
     pub not_null_name: Option<String>,
+    /// From PostgreSQL 18 on: only a parent says NOT NULL, and it goes when the parent's does.
+    pub not_null_inherited: bool,
     pub expression: Option<String>,
     pub identity: String,
     pub generated: String,

@@ -102,7 +102,8 @@ pub fn columns(only: Option<&str>) -> String {
         "SELECT a.attrelid::int8 AS relation, a.attname AS name, format_type(a.atttypid, \
          a.atttypmod) AS type, (a.attnotnull AND coalesce(nn.convalidated, true)) AS not_null, CASE WHEN \
          nn.conname <> format('%s_%s_not_null', c.relname, a.attname) THEN nn.conname END AS \
-         not_null_name, pg_get_expr(d.adbin, d.adrelid) AS expression, a.attidentity AS identity, \
+         not_null_name, coalesce(NOT nn.conislocal, false) AS not_null_inherited, \
+         pg_get_expr(d.adbin, d.adrelid) AS expression, a.attidentity AS identity, \
          a.attgenerated AS generated, CASE WHEN \
          a.attcollation <> t.typcollation AND a.attcollation <> 0 THEN \
          a.attcollation::regcollation::text END AS collation, a.attislocal AS local, \
