@@ -314,7 +314,9 @@ impl Run<'_> {
             }
             Out::AtSource(sql) if self.source.kind.is_mysql() => {
                 if let Err(said) = self.source.says(&sql).await {
-                    assert!(said.contains("doesn't exist"), "{sql}: {said}");
+                    // The table has another name by now, or the one that its key refers to.
+                    let gone = ["doesn't exist", "errno: 150", "open the referenced table"];
+                    assert!(gone.iter().any(|gone| said.contains(gone)), "{sql}: {said}");
                 }
             }
             Out::AtSource(sql) => self.source.exec(&[sql]).await,
