@@ -218,7 +218,15 @@ async fn an_heir_that_is_not_where_it_belongs_is_named() {
     let complete = || lab.follow(&source, &target, &["--complete"]);
     let stopped = complete().run().await;
     assert!(stopped.stderr.contains("--reload 'joins'"), "{stopped}");
-    complete().args(&["--reload", "joins"]).ok().await;
+    // Somebody else's heir keeps its parent, also one that is called like it.
+    target
+        .exec(&["CREATE SCHEMA old; CREATE TABLE old.p () INHERITS (p)"])
+        .await;
+    let both = || complete().args(&["--reload", "joins,p"]);
+    let refused = both().run().await;
+    assert!(refused.stderr.contains("old.p NO INHERIT"), "{refused}");
+    target.exec(&["DROP SCHEMA old CASCADE"]).await;
+    both().ok().await;
     assert_eq!(target.says("SELECT sum(id) = 3 FROM p").await, Ok(true));
     source.exec(&["DROP TABLE h"]).await;
     let verify = ["verify", &source.url, &target.url];

@@ -96,8 +96,7 @@ pub fn is_in(origin: &Origin, snapshot: &str) -> Result<bool> {
 }
 
 pub async fn refresh(host: &Host, objects: &mut [SchemaObject]) -> Result<()> {
-    let is_value = |object: &SchemaObject| object.kind == super::objects::VALUE;
-    if !objects.iter().any(is_value) {
+    if !objects.iter().any(SchemaObject::is_value) {
         return Ok(());
     }
     let mut session = host.open(Role::Source, Duty::Read).await?;

@@ -67,6 +67,16 @@ pub fn name(table: &TableSchema, default_schema: &str) -> String {
     qualified(schema, &table.name)
 }
 
+/// An array of what the catalogue knows these tables by.
+pub fn numbers<'a>(
+    tables: impl IntoIterator<Item = &'a TableSchema>,
+    default_schema: &str,
+) -> String {
+    let number = |table| format!("to_regclass({})", text(&name(table, default_schema)));
+    let numbers: Vec<String> = tables.into_iter().map(number).collect();
+    format!("ARRAY[{}]::oid[]", numbers.join(", "))
+}
+
 /// The source's own definition can be used as it is.
 pub fn is_native(table: &TablePlan) -> bool {
     table.form == CellForm::Native && named_alike(table) && table.target.native_ddl.is_some()

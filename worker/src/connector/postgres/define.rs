@@ -193,23 +193,15 @@ async fn drop_tables(at: &mut Target, tables: &[TablePlan]) -> Result<()> {
 /// has no such key or heir any more. Whatever else depends on it is in the way.
 async fn drop_dropped(at: &mut Target, plan: &TablePlan, tables: &[TablePlan]) -> Result<()> {
     let name = ddl::name(&plan.target, &at.schema);
-    let own: Vec<String> = { tables.iter() }
-        .map(|table| {
-            format!(
-                "to_regclass({})",
-                text(&ddl::name(&table.target, &at.schema))
-            )
-        })
-        .collect();
+    let own = ddl::numbers(tables.iter().map(|table| &table.target), &at.schema);
     let keys = format!(
         "SELECT format('ALTER TABLE %s DROP CONSTRAINT %I', conrelid::regclass, conname) FROM \
          pg_catalog.pg_constraint WHERE contype = 'f' AND confrelid = to_regclass({0}) AND conrelid <> confrelid \
-         AND conparentid = 0 AND conrelid = ANY (ARRAY[{1}]::oid[]) UNION ALL SELECT format('ALTER TABLE %s NO \
+         AND conparentid = 0 AND conrelid = ANY ({own}) UNION ALL SELECT format('ALTER TABLE %s NO \
          INHERIT %s', h.oid::regclass, inhparent::regclass) FROM pg_catalog.pg_inherits JOIN pg_catalog.pg_class h \
          ON h.oid = inhrelid WHERE inhparent = to_regclass({0}) AND NOT h.relispartition AND h.oid = ANY \
-         (ARRAY[{1}]::oid[])",
-        text(&name),
-        own.join(", ")
+         ({own})",
+        text(&name)
     );
     for drop in first_cells(&mut at.session, &keys).await? {
         at.change(&drop).await?;

@@ -189,7 +189,7 @@ async fn free(at: &mut Target, exchange: &Exchange, copied: &str, then: &mut The
     let Some(old) = relation(&mut at.session, &name).await? else {
         return Ok(());
     };
-    disinherit(at, &old, copied, &exchange.left).await?;
+    disinherit(at, &old, &exchange.left).await?;
     refuse_unknown(&mut at.session, &old, &name).await?;
     for statement in take_off(at, (&old, &name, &place), (copied, &exchange.left), then).await? {
         let changed = at.change(&statement).await;
@@ -229,25 +229,18 @@ async fn change_places(at: &mut Target, exchange: &Exchange, then: &mut Then) ->
     Ok(())
 }
 
-/// Parts the old table from its parents, and from those of its heirs that are `copied` too, or `left`.
-async fn disinherit(at: &mut Target, old: &str, copied: &str, left: &[TableSchema]) -> Result<()> {
+/// Parts the old table from its parents, and from those of its heirs that are `left`, as all are that are exchanged.
+async fn disinherit(at: &mut Target, old: &str, left: &[TableSchema]) -> Result<()> {
     let sql = format!(
         "SELECT format('ALTER TABLE %s NO INHERIT %s', h.oid::regclass, i.inhparent::regclass) FROM pg_inherits i \
          JOIN pg_class h ON h.oid = i.inhrelid WHERE NOT h.relispartition AND (h.oid = {old} OR (i.inhparent = \
-         {old} AND (h.relname IN ({copied}) OR h.oid = ANY ({}))))",
-        numbers(left, &at.schema)
+         {old} AND h.oid = ANY ({})))",
+        ddl::numbers(left, &at.schema)
     );
     for statement in first_cells(&mut at.session, &sql).await? {
         at.change(&statement).await?;
     }
     Ok(())
-}
-
-/// An array of what the catalogue knows these tables by.
-fn numbers(tables: &[TableSchema], home: &str) -> String {
-    let number = |table| format!("to_regclass({})", text(&ddl::name(table, home)));
-    let numbers: Vec<String> = tables.iter().map(number).collect();
-    format!("ARRAY[{}]::oid[]", numbers.join(", "))
 }
 
 /// Whether the old table may stay until the reload ends: a commit that removes its files takes seconds, for which no
@@ -314,7 +307,7 @@ async fn take_off(
 ) -> Result<Vec<String>> {
     // So that every name is printed whole.
     at.change("SET LOCAL search_path = pg_catalog").await?;
-    let left = numbers(left, &at.schema);
+    let left = ddl::numbers(left, &at.schema);
     // Keys that refer to a partitioned table refer to each of its partitions.
     let keys = format!(
         "SELECT format('ALTER TABLE %s DROP CONSTRAINT %I', c.conrelid::regclass, c.conname), \
