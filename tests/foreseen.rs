@@ -122,6 +122,67 @@ async fn what_needs_something_that_stays_behind_is_named() {
     assert_eq!(target.says(made).await, Ok(true));
 }
 
+/// A table needs the operator; the cast is what lets JDBC write texts to an enum.
+#[tokio::test(flavor = "multi_thread")]
+async fn operators_and_casts_of_a_database_without_the_schema_public() {
+    let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
+    let source = lab.database(Kind::Postgres, "operators").await;
+    let target = lab.database(Kind::Postgres, "operators_copy").await;
+    source
+        .exec(&[
+            "DROP SCHEMA public; CREATE SCHEMA app; CREATE TYPE app.mood AS ENUM ('calm')",
+            "CREATE CAST (varchar AS app.mood) WITH INOUT AS IMPLICIT",
+            "CREATE OPERATOR app.=== (leftarg = int, rightarg = int, function = int4eq, commutator = OPERATOR(app.===), \
+             negator = OPERATOR(app.!==), restrict = eqsel)",
+            "CREATE OPERATOR app.!== (leftarg = int, rightarg = int, function = int4ne)",
+            "CREATE TABLE app.t (id int PRIMARY KEY CHECK (id OPERATOR(app.!==) 0), mood app.mood)",
+        ])
+        .await;
+    lab.copy(&source, &target, &[]).await;
+    let insert = "INSERT INTO app.t VALUES (1, 'calm'::varchar) RETURNING id OPERATOR(app.===) 1";
+    assert_eq!(target.says(insert).await, Ok(true));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_view_that_does_not_work_at_the_source() {
+    let (lab, source, target) = ends(Kind::Mariadb, Kind::Mariadb).await.expect("never off");
+    source
+        .exec(&[
+            "CREATE TABLE gone (id int)",
+            "CREATE VIEW stale AS SELECT * FROM gone",
+            "CREATE VIEW above AS SELECT * FROM stale",
+            "CREATE VIEW whole AS SELECT * FROM t",
+            "DROP TABLE gone",
+        ])
+        .await;
+    let ended = lab.copy(&source, &target, &[]).await;
+    assert!(ended.stdout.contains("view stale doesn't work"), "{ended}");
+    assert!(!ended.stdout.contains("view whole"), "{ended}");
+    let made = "SELECT count(*) = (SELECT count(*) FROM t) FROM whole";
+    assert_eq!(target.says(made).await, Ok(true));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_time_as_sqlite_s_applications_keep_it() {
+    for (to, now) in [
+        (Kind::Postgres, "extract(epoch FROM now())"),
+        (Kind::Mariadb, "unix_timestamp()"),
+    ] {
+        let (lab, source, target) = ends(Kind::Sqlite, to).await.expect("never off");
+        let table = "CREATE TABLE d (id integer PRIMARY KEY, a text NOT NULL DEFAULT CURRENT_TIMESTAMP, b text NOT NULL \
+                     DEFAULT (datetime('now')), day text NOT NULL DEFAULT (date('now')), c integer NOT NULL DEFAULT \
+                     (strftime('%s', 'now')), e integer NOT NULL DEFAULT (unixepoch()))";
+        source.exec(&[table]).await;
+        lab.copy(&source, &target, &[]).await;
+        target.exec(&["INSERT INTO d (id) VALUES (1)"]).await;
+        let filled = format!(
+            "SELECT a = b AND a LIKE '2___-__-__ __:__:__' AND day LIKE '2___-__-__' AND c = e AND abs({now} - c) < 600 \
+             FROM d"
+        );
+        assert_eq!(target.says(&filled).await, Ok(true), "{to:?}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_default_that_only_mysql_has() {
     let Some((lab, source, target)) = ends(Kind::Mysql9, Kind::Mariadb).await else {

@@ -284,7 +284,7 @@ pub const OBJECTS: &[Object] = &[
         "operator",
         "CREATE OPERATOR #<># (FUNCTION = int4pl, LEFTARG = int, RIGHTARG = int)",
         "#<>#",
-        NONE,
+        OWN,
     ),
     (
         "pg_opclass, pg_opfamily, pg_amop, pg_amproc",
@@ -294,10 +294,17 @@ pub const OBJECTS: &[Object] = &[
         NONE,
     ),
     (
-        "pg_cast, pg_transform",
-        "cast or transform",
+        "pg_cast",
+        "cast from or to a type of your own",
         "CREATE CAST (k_composite AS int) WITH INOUT",
         "k_composite AS integer",
+        OWN,
+    ),
+    (
+        "pg_cast, pg_transform",
+        "other cast, or transform",
+        "CREATE CAST (point AS date) WITH INOUT",
+        "point AS date",
         NONE,
     ),
     (

@@ -16,6 +16,14 @@ pub fn map_default(table: &str, column: &mut Column, ends: &Ends<'_>, mapping: &
         column.default = None;
         return;
     }
+    // Where any column takes any value, a moment is a text of one form, in UTC.
+    let is_text = matches!(canonical, CanonicalType::Text { .. });
+    if matches!(default, ColumnDefault::CurrentTimestamp { .. })
+        && is_text
+        && ends.from.facts().takes_any_value
+    {
+        *default = ColumnDefault::Expression("CURRENT_TIMESTAMP".to_owned());
+    }
     let kept = match default {
         ColumnDefault::Literal(_) | ColumnDefault::Bytes(_) if auto => false,
         ColumnDefault::Literal(text) => is_value(text, &canonical, to),

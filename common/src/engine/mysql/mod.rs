@@ -314,9 +314,13 @@ impl Dialect for Mysql {
             (
                 "gen_random_uuid" | "uuid_generate_v4" | "uuid_generate_v1" | "uuid_generate_v1mc"
                 | "uuid",
-                CanonicalType::Uuid,
+                CanonicalType::Uuid | CanonicalType::Text { .. },
             ) => Some("uuid()"),
-            ("current_date" | "curdate", CanonicalType::Date) => Some("curdate()"),
+            ("current_date" | "curdate", CanonicalType::Date | CanonicalType::Text { .. }) => {
+                Some("curdate()")
+            }
+            ("current_timestamp", CanonicalType::Text { .. }) => Some("utc_timestamp()"),
+            ("unixepoch", CanonicalType::Int { .. }) => Some("unix_timestamp()"),
             _ => None,
         }
     }

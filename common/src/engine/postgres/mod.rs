@@ -293,9 +293,18 @@ impl Dialect for Postgres {
             (
                 "gen_random_uuid" | "uuid_generate_v4" | "uuid_generate_v1" | "uuid_generate_v1mc"
                 | "uuid",
-                CanonicalType::Uuid,
+                CanonicalType::Uuid | CanonicalType::Text { .. },
             ) => Some("gen_random_uuid()"),
             ("current_date" | "curdate", CanonicalType::Date) => Some("CURRENT_DATE"),
+            ("current_date" | "curdate", CanonicalType::Text { .. }) => {
+                Some("to_char(now(), 'YYYY-MM-DD')")
+            }
+            ("current_timestamp", CanonicalType::Text { .. }) => {
+                Some("to_char(now() AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI:SS')")
+            }
+            ("unixepoch" | "unix_timestamp", CanonicalType::Int { .. }) => {
+                Some("floor(extract(epoch FROM now()))")
+            }
             _ => None,
         }
     }

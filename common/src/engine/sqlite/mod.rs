@@ -245,6 +245,7 @@ impl Dialect for Sqlite {
     ) -> Option<&'static str> {
         match (name, canonical) {
             ("current_date" | "curdate", CanonicalType::Date) => Some("CURRENT_DATE"),
+            ("unix_timestamp", CanonicalType::Int { .. }) => Some("strftime('%s', 'now')"),
             _ => None,
         }
     }

@@ -93,6 +93,9 @@ impl Shown {
 /// The server's errors of a table, routine, trigger, event or sequence that isn't there.
 const MISSING: [u16; 5] = [1146, 1305, 1360, 1539, 4091];
 
+/// Their number for a view that names what isn't there, or isn't its user's to see.
+const VIEW_INVALID: &str = "1356";
+
 /// None = it was dropped since it was listed.
 async fn show(
     session: &mut Session,
@@ -230,7 +233,7 @@ async fn views(
          table_name",
         text(database)
     );
-    let mut views = Vec::new();
+    let (mut views, mut broken) = (Vec::new(), BTreeSet::new());
     for name in listed(session, sql).await?.into_iter().flatten() {
         // A view that is broken at the source can't be shown.
         let shown = match show(session, "VIEW", database, &name).await {
@@ -242,6 +245,16 @@ async fn views(
                 continue;
             }
         };
+        // MariaDB shows it all the same, and warns.
+        let warnings = session.rows("SHOW WARNINGS").await?;
+        let is_invalid =
+            |row: &TextRow| row.get(1).and_then(Option::as_deref) == Some(VIEW_INVALID);
+        if warnings.iter().any(is_invalid) {
+            found.notes.push(format!(
+                "view {name} doesn't work at the source, as when what it reads was dropped: it is made only if the target can"
+            ));
+            broken.insert(name.clone());
+        }
         match shown.cell(1) {
             Some(create) => {
                 let mut statements = made_under(None, shown.cell(3));
@@ -265,7 +278,7 @@ async fn views(
         missing.insert(name);
     }
     for (name, statements) in views {
-        found.add("view", &name, statements);
+        found.add("view", &name, statements).optional = broken.contains(&name);
     }
     Ok(())
 }
@@ -350,7 +363,7 @@ fn made_under(sql_mode: Option<&str>, collation: Option<&str>) -> Vec<String> {
 }
 
 impl Collection {
-    fn add(&mut self, kind: &str, name: &str, statements: Vec<String>) {
+    fn add(&mut self, kind: &str, name: &str, statements: Vec<String>) -> &mut SchemaObject {
         let create = statements.last().map_or("", String::as_str);
         let own = { self.renamed.iter() }.find(|own| own_name::is_in(create, own));
         if let Some(own) = own.filter(|_| kind != "view") {
@@ -371,6 +384,7 @@ impl Collection {
             statements,
             optional: false,
         });
+        self.objects.last_mut().expect("one was added")
     }
 
     fn unreadable(&mut self, kind: &str, name: &str) {

@@ -49,7 +49,10 @@ fn facts(session: &Session, writers_max: u32) -> EndpointFacts {
 }
 
 async fn source(session: &mut Session, host: &Host, spec: &JobSpec) -> Result<Inspection> {
-    check_schema(session, host).await?;
+    // Many drop it, and keep their tables in others.
+    if host.schema != "public" {
+        check_schema(session, host).await?;
+    }
     // Before anything else is read.
     let mark = evidence::mark(session).await?;
     let mut notes = Vec::new();

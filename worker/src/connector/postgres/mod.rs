@@ -44,6 +44,7 @@ mod inspect_types;
 mod labels;
 mod objects;
 mod objects_after;
+mod objects_operators;
 mod objects_sql;
 mod packed;
 mod portal;

@@ -9,6 +9,7 @@ use serde::Deserialize;
 
 use super::inspect_sql::{SCHEMAS, ask, own};
 use super::objects_after;
+use super::objects_operators::{self, OF_OTHERS};
 use super::objects_sql::{self, PLAIN};
 use super::quote::text;
 use super::session::Session;
@@ -67,7 +68,11 @@ struct NoteRow {
 /// All objects, in an order that mostly works; a few attempts find the rest of it.
 pub async fn read(session: &mut Session) -> Result<Vec<Dependent>> {
     let mut found = Vec::new();
-    for group in objects_sql::before_tables() {
+    let mut groups = objects_sql::before_tables();
+    if let Some(made) = groups.last_mut() {
+        made.extend([objects_operators::operators(), objects_operators::casts()]);
+    }
+    for group in groups {
         let mut made = Vec::new();
         for sql in group {
             read_into(&mut made, session, &sql, ObjectStage::BeforeTables).await?;
@@ -312,7 +317,6 @@ fn kinds_not_carried() -> String {
             range,
         ),
         scoped("aggregate", "pg_proc", "pro", &aggregate),
-        scoped("operator", "pg_operator", "opr", ""),
         scoped("operator class", "pg_opclass", "opc", ""),
         scoped("operator family", "pg_opfamily", "opf", ""),
         scoped("conversion", "pg_conversion", "con", ""),
@@ -343,7 +347,7 @@ fn global_kinds() -> Vec<String> {
             "cast",
             "pg_cast",
             "format('(%s AS %s)', format_type(x.castsource, NULL), format_type(x.casttarget, NULL))",
-            "",
+            &format!(" AND ({OF_OTHERS})"),
         ),
         global("language", "pg_language", "x.lanname::text", ""),
         global(

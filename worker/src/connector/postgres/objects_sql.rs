@@ -121,8 +121,8 @@ fn schemas() -> String {
     let create = format!("'CREATE SCHEMA IF NOT EXISTS ' || {name}");
     let comment = comment("SCHEMA", name, "obj_description(n.oid, 'pg_namespace')");
     format!(
-        "SELECT {}, n.oid::int8 AS at FROM pg_namespace n WHERE {SCHEMAS} AND n.nspname <> 'public' AND n.nspname <> \
-         current_schema() AND {} ORDER BY n.oid",
+        "SELECT {}, n.oid::int8 AS at FROM pg_namespace n WHERE {SCHEMAS} AND n.nspname <> 'public' AND n.nspname IS \
+         DISTINCT FROM current_schema() AND {} ORDER BY n.oid",
         object("'schema'", name, "NULL", &[&create, &comment], ""),
         own("pg_namespace", "n.oid")
     )

@@ -1,5 +1,5 @@
 //! What needs something that doesn't go to the target: a view over a foreign table, a function on the rows of a table
-//! that is left out, in a language or with an operator of the user's own. The server knows what depends on what.
+//! that is left out, in a language of the user's own. The server knows what depends on what.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +35,7 @@ pub async fn read(session: &mut Session, left_out: &[u32]) -> Result<Wanting> {
         "WITH RECURSIVE g(class, id, needs, is_root) AS (SELECT class, id, pg_describe_object(class, id, 0) COLLATE \"C\", \
          true FROM ({roots}) r(class, id) UNION SELECT x.class, x.id, g.needs, false FROM g CROSS JOIN LATERAL (\
          SELECT d.classid, d.objid FROM pg_depend d WHERE d.refclassid = g.class AND d.refobjid = g.id AND (d.classid = \
-         ANY ('{{pg_proc, pg_type, pg_rewrite, pg_trigger, pg_policy}}'::regclass[]) OR (d.classid = \
+         ANY ('{{pg_proc, pg_type, pg_rewrite, pg_trigger, pg_policy, pg_operator, pg_cast}}'::regclass[]) OR (d.classid = \
          'pg_class'::regclass AND d.objsubid > 0)) UNION ALL SELECT d.refclassid, d.refobjid FROM pg_depend d WHERE \
          d.classid = g.class AND d.objid = g.id AND d.deptype = 'i' AND d.refclassid = ANY ('{{pg_class, \
          pg_type}}'::regclass[])) x(class, id) WHERE g.is_root OR NOT EXISTS (SELECT FROM pg_class c WHERE c.oid = \
@@ -72,7 +72,6 @@ fn roots(left_out: &[u32]) -> String {
         scoped("pg_class", "rel", &tables),
         scoped("pg_type", "typ", "x.typtype = 'b' AND x.typelem = 0"),
         scoped("pg_proc", "pro", &aggregates),
-        scoped("pg_operator", "opr", "true"),
         languages,
     ]
     .join(" UNION ALL ")

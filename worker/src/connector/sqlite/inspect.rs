@@ -150,6 +150,13 @@ async fn columns(session: &mut Session, table: &str) -> Result<(Vec<Column>, Vec
 
 /// What a DEFAULT clause says. SQLite hands out its text.
 fn default_value(text: &str) -> Option<ColumnDefault> {
+    // Its functions tell the time in several spellings.
+    let text = match text.replace(' ', "").as_str() {
+        call if call.eq_ignore_ascii_case("datetime('now')") => "CURRENT_TIMESTAMP",
+        call if call.eq_ignore_ascii_case("date('now')") => "CURRENT_DATE",
+        "strftime('%s','now')" | "STRFTIME('%s','now')" | "unixepoch('now')" => "unixepoch()",
+        _ => text,
+    };
     let upper = text.to_ascii_uppercase();
     match upper.as_str() {
         "NULL" => return None,

@@ -163,7 +163,7 @@ async fn the_catalogue_says_what_a_plan_needs() {
          FROM (0) TO (9); CREATE DOMAIN d AS varchar(5); CREATE SCHEMA o; CREATE TABLE o.x (id int \
          GENERATED ALWAYS AS IDENTITY, d d, \"weird \"\"\" text); INSERT INTO o.x (d) VALUES ('a'); \
          CREATE UNIQUE INDEX plain ON o.x (id DESC, d); CREATE INDEX special ON o.x (lower(d)); \
-         SELECT lo_create(77); CREATE CAST (mood AS int) WITH INOUT; \
+         SELECT lo_create(77); CREATE CAST (point AS date) WITH INOUT; \
          CREATE PUBLICATION pub FOR ALL TABLES",
     );
     let job = job_in(&server, TargetMode::RequireEmpty).await;
@@ -192,11 +192,7 @@ async fn the_catalogue_says_what_a_plan_needs() {
     let id = &table("p").columns[0];
     assert!(id.auto_increment, "{id:?}");
     let notes = job.inspection.notes.join("\n");
-    for named in [
-        "1 large objects",
-        "cast (mood AS integer)",
-        "publication pub",
-    ] {
+    for named in ["1 large objects", "cast (point AS date)", "publication pub"] {
         assert!(notes.contains(named), "{named}: {notes}");
     }
     // Whoever may read sees the same.

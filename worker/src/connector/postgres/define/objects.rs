@@ -174,7 +174,7 @@ pub async fn after_data(at: &mut Target, work: &DefineWork) -> Result<()> {
 /// Makes what an index may name and came to the source after the tables were made, like an extension. False if
 /// nothing did.
 pub async fn for_indexes(at: &mut Target, work: &DefineWork) -> Result<bool> {
-    const NAMED: [&str; 8] = [
+    const NAMED: [&str; 10] = [
         "schema",
         "extension",
         "collation",
@@ -183,6 +183,8 @@ pub async fn for_indexes(at: &mut Target, work: &DefineWork) -> Result<bool> {
         "type",
         "domain",
         "function",
+        "operator",
+        "cast",
     ];
     let came = |object: &&SchemaObject| object.optional && NAMED.contains(&object.kind.as_str());
     let items: Vec<Item<'_>> = work.objects.iter().filter(came).map(Item::Object).collect();
@@ -229,7 +231,10 @@ fn of_stage(work: &DefineWork, stage: ObjectStage) -> impl Iterator<Item = &Sche
 }
 
 fn may_come_later(object: &SchemaObject) -> bool {
-    matches!(object.kind.as_str(), "function" | "procedure" | "aggregate")
+    matches!(
+        object.kind.as_str(),
+        "function" | "procedure" | "aggregate" | "operator" | "cast"
+    )
 }
 
 pub fn key(object: &SchemaObject) -> (String, String) {
