@@ -79,6 +79,24 @@ async fn postgres_has_the_objects_and_counters_that_came_with_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn counters_go_on_whose_sequences_got_other_names() {
+    let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
+    let source = lab.database(Kind::Postgres, "renamed").await;
+    let target = lab.database(Kind::Postgres, "renamed_copy").await;
+    let tables = "CREATE TABLE a (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY); CREATE TABLE b (id serial PRIMARY KEY)";
+    source.exec(&[tables]).await;
+    lab.follow_a_while(&source, &target, &[]).await;
+    let renames = "ALTER SEQUENCE a_id_seq RENAME TO x; ALTER SEQUENCE b_id_seq RENAME TO y";
+    let rows = "INSERT INTO a DEFAULT VALUES; INSERT INTO b DEFAULT VALUES; DELETE FROM b";
+    source.exec(&[renames, rows]).await;
+    lab.follow(&source, &target, &["--complete"]).ok().await;
+    for table in ["a", "b"] {
+        let next = format!("INSERT INTO {table} DEFAULT VALUES RETURNING id = 2");
+        assert_eq!(target.says(&next).await, Ok(true), "{table}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn mariadb_has_them_too_and_a_key_that_got_a_wider_type() {
     let lab = Lab::new(&[Kind::Mariadb]).await.expect("never off");
     let schema = "CREATE SEQUENCE first NOCACHE

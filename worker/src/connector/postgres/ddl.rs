@@ -350,7 +350,8 @@ pub fn next_value(table: &TableSchema, default_schema: &str) -> Option<String> {
         "SELECT pg_catalog.setval(q.seqrelid::regclass, least(v.next, q.seqmax)::bigint, v.next > \
          q.seqmax) FROM (SELECT greatest(coalesce(max({column}), 0)::numeric + 1, {at_least}) AS \
          next FROM ONLY {name}) v JOIN pg_catalog.pg_sequence q ON q.seqrelid = \
-         pg_catalog.pg_get_serial_sequence({table}, {literal})::regclass WHERE v.next >= q.seqmin",
+         pg_catalog.pg_get_serial_sequence({table}, {literal})::regclass WHERE v.next >= q.seqmin AND \
+         q.seqincrement > 0",
         column = ident(&column.name),
         table = text(&name),
         literal = text(&column.name),

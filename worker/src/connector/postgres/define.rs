@@ -11,7 +11,7 @@ pub mod outdated;
 
 use common::code::{Code, ErrorClass};
 use common::fault::Fault;
-use common::job::TargetMode;
+use common::job::{FollowMode, TargetMode};
 use common::limits;
 use common::plan::TablePlan;
 use common::schema::{Engine, Member, TableRef, TableSchema};
@@ -51,12 +51,13 @@ pub async fn run(host: &Host, work: DefineWork) -> Result<()> {
             if work.spec.target_mode != TargetMode::Append {
                 key(&mut at, table).await?;
             }
-            match index(&mut at, table, &work.tables).await {
+            let is_live = work.spec.follow == FollowMode::Live && work.spec.reload.is_none();
+            match index(&mut at, table, &work.tables, is_live).await {
                 Err(error) if error.class == ErrorClass::Permanent => {
                     if !objects::for_indexes(&mut at, &work).await? {
                         return Err(error);
                     }
-                    index(&mut at, table, &work.tables).await
+                    index(&mut at, table, &work.tables, is_live).await
                 }
                 made => made,
             }
@@ -364,8 +365,14 @@ async fn key(at: &mut Target, plan: &TablePlan) -> Result<()> {
 }
 
 /// Builds what is missing of a table's indexes, joins them to those of its parent and its
-/// partitions, then sets the sequence of a table that came from another engine.
-pub async fn index(at: &mut Target, plan: &TablePlan, tables: &[TablePlan]) -> Result<()> {
+/// partitions, then sets the sequence of a table that came from another engine, or `is_live`: the source may have
+/// given its own another name since.
+pub async fn index(
+    at: &mut Target,
+    plan: &TablePlan,
+    tables: &[TablePlan],
+    is_live: bool,
+) -> Result<()> {
     let table = &plan.target;
     let name = ddl::name(table, &at.schema);
     let sql = format!(
@@ -394,7 +401,9 @@ pub async fn index(at: &mut Target, plan: &TablePlan, tables: &[TablePlan]) -> R
     for attach in &attached {
         attach_index(at, attach).await?;
     }
-    if let Some(set) = ddl::next_value(table, &at.schema).filter(|_| !ddl::is_native(plan)) {
+    if let Some(set) =
+        ddl::next_value(table, &at.schema).filter(|_| is_live || !ddl::is_native(plan))
+    {
         at.change(&set).await?;
     }
     Ok(())
