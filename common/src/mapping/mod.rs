@@ -130,6 +130,14 @@ pub fn as_read(table: &mut TableSchema, spec: &JobSpec, from: Engine, to: Engine
                 column.name
             ));
         }
+        let is_stored = column.generated.as_ref().is_some_and(|made| made.stored);
+        if is_stored && !spec.target.is_archive() {
+            notes.push(format!(
+                "{name}.{} is computed by the target, and not compared: the source's values may be of another time \
+                 zone or an older function",
+                column.name
+            ));
+        }
         let cast = cast::for_column(spec, rule, &column.name, column);
         if let (CanonicalType::Any, Some(cast)) = (&column.canonical, cast)
             && let Some(meant) = spelling::canonical(to, cast)
