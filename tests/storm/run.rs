@@ -373,8 +373,8 @@ fn told_by_now(said: &str, applies: bool) -> Vec<String> {
         if let ["note", "the", "foreign", "key", name, ..] = &words[..] {
             names.push(name.to_lowercase());
         }
-        // The copy of one table, as it was advised, makes no trigger of another.
-        if let ["note", "trigger", name, ..] = &words[..]
+        // The copy of one table, as it was advised, makes no trigger or view of another, and says so.
+        if let ["note", "trigger" | "view", name, ..] = &words[..]
             && line.ends_with("it is about a table that is not copied")
         {
             names.push(name.to_lowercase());
