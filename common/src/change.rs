@@ -13,6 +13,7 @@ use crate::plan::TablePlan;
 pub use crate::schema::LogFacts;
 use crate::value::RowBatch;
 
+pub mod cascade;
 pub mod net;
 
 /// The order of two points in **one** source's log: (file, offset) of a binary log, (0, LSN) of a
@@ -93,6 +94,8 @@ pub struct ChangeBatch {
     /// Those of `unchanged` that may have changed: made from a value that the log doesn't hold and others.
     /// Ascending.
     pub unknown: Vec<(u32, u32)>,
+    /// Foreign keys were off for them: none has changed other rows. Told by logs that don't have such rows.
+    pub unchecked: bool,
 }
 
 /// What is noted in the target in the same transaction as the rows it is about.
@@ -113,6 +116,9 @@ pub struct Mark {
     /// Tables that were copied again: what the log has of them up to here is in the copy.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub since: BTreeMap<TableNo, LogOrder>,
+    /// Tables that may have rows which a foreign key has changed at the source, unlogged, when their parent went.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub orphaned: BTreeSet<TableNo>,
     /// A new copy is being put in the place of the old one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub joining: Option<Box<Joining>>,

@@ -15,8 +15,7 @@ pub const GIVEN_UP: i32 = 13;
 /// The last number that a customer of [`tables`] got.
 pub const FIRST: u64 = 4;
 
-/// `cascades`: see [`Pair::cascades`].
-fn tables(engine: Engine, cascades: bool) -> Vec<String> {
+fn tables(engine: Engine) -> Vec<String> {
     let number = match engine {
         Engine::Sqlite => "integer PRIMARY KEY AUTOINCREMENT",
         Engine::PostgresPrepared | Engine::PostgresHeld => {
@@ -31,8 +30,8 @@ fn tables(engine: Engine, cascades: bool) -> Vec<String> {
     };
     let bill = format!(
         "CREATE TABLE bill (id int NOT NULL PRIMARY KEY, customer int NOT NULL, price decimal(10,2), at \
-         {moment}, paid {flag}, spent time, FOREIGN KEY (customer) REFERENCES customer (id){})",
-        if cascades { " ON DELETE CASCADE" } else { "" }
+         {moment}, paid {flag}, spent time, FOREIGN KEY (customer) REFERENCES customer (id) ON DELETE \
+         CASCADE)"
     );
     vec![
         format!("CREATE TABLE customer (id {number}, name varchar(20) NOT NULL)"),
@@ -77,18 +76,13 @@ impl Pair {
             source,
             target,
         };
-        let tables = tables(engines[0], pair.cascades());
+        let tables = tables(engines[0]);
         pair.source.exec(&tables).await;
         Some(pair)
     }
 
     pub fn target_server(&mut self) -> &mut Server {
         self.servers[1].as_mut().expect("asked only of servers")
-    }
-
-    /// What MariaDB's foreign keys delete is in no log: such a table isn't followed, forth nor back.
-    fn cascades(&self) -> bool {
-        !self.engines.contains(&Engine::Mariadb)
     }
 
     /// An application's work at one side. Returns the last number that a customer got, whose row is gone:
@@ -105,9 +99,6 @@ impl Pair {
              03:14:08', '1', '23:59:59'), ({newest}, {newest}, 0, NULL, '0', NULL)",
             newest - 1
         )];
-        if !self.cascades() {
-            all.push(format!("DELETE FROM bill WHERE customer = {newest}"));
-        }
         all.extend([
             format!("DELETE FROM customer WHERE id = {newest}"),
             format!("INSERT INTO word VALUES ('new {newest}', 0)"),

@@ -13,6 +13,7 @@ macro_rules! pairs {
 }
 
 mod bench;
+mod cascades;
 mod command;
 mod deployed;
 mod drift;

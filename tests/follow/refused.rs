@@ -1,6 +1,5 @@
 //! What can't be followed is refused by name before anything is touched, or, where the user only
-//! wants a copy, said in a note: keyless tables without old rows, logs without whole rows, children
-//! that a cascade changes behind the log's back.
+//! wants a copy, said in a note: keyless tables without old rows, logs without whole rows.
 
 use super::living::{Living, Set};
 use crate::faults::pool::Engine;
@@ -77,24 +76,6 @@ async fn a_binary_log_of_statements() {
     let statements = "SET GLOBAL binlog_format = STATEMENT";
     living.source_server().exec(&[statements]).await;
     refuses(&living, "binlog_format").await;
-    living.discard().await;
-}
-
-/// InnoDB changes the children itself, and logs nothing of it.
-#[tokio::test(flavor = "multi_thread")]
-async fn children_changed_by_a_cascade() {
-    let set = Set::new(Engine::Mariadb, Engine::Mariadb).before(|_| {
-        vec![
-            "CREATE TABLE parent (id INT PRIMARY KEY)",
-            "CREATE TABLE child (id INT PRIMARY KEY, parent INT, \
-             FOREIGN KEY (parent) REFERENCES parent (id) ON DELETE CASCADE)",
-            "INSERT INTO parent VALUES (1), (2)",
-            "INSERT INTO child VALUES (1, 1), (2, 1), (3, 2)",
-        ]
-    });
-    let living = set.stage().await.expect("MariaDB is never off");
-    refuses(&living, "child").await;
-    is_copied_with_a_note(&living, "child").await;
     living.discard().await;
 }
 

@@ -61,7 +61,7 @@ async fn all_tables_that_cannot_be_followed_are_named_at_once() {
     let mariadb = [
         "CREATE TABLE a (id int PRIMARY KEY) ENGINE = MyISAM",
         "CREATE TABLE b (id int PRIMARY KEY) WITH SYSTEM VERSIONING",
-        "CREATE TABLE c (id int PRIMARY KEY, FOREIGN KEY (id) REFERENCES t (id) ON DELETE CASCADE)",
+        "CREATE TABLE c (id float PRIMARY KEY, up float, FOREIGN KEY (up) REFERENCES c (id) ON DELETE CASCADE)",
     ];
     let sqlite = [
         "PRAGMA journal_mode = WAL",
@@ -103,19 +103,30 @@ async fn a_table_that_cannot_be_copied_again_is_left_out() {
     assert_eq!(job.target.says(both).await, Ok(true));
 }
 
+/// The log doesn't say what the key was before, nor what it has done.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_key_that_cascades_unlogged_is_followed_without() {
+async fn a_key_that_cascades_unlogged_comes_and_goes_with_a_new_copy() {
     let job = Stopped::new(Kind::Mariadb, &[]).await;
-    let key = "ALTER TABLE t ADD FOREIGN KEY (v) REFERENCES other (id) ON DELETE CASCADE";
-    job.source
-        .exec(&[key, "INSERT INTO other VALUES (2)"])
+    let comes = [
+        "ALTER TABLE t ADD CONSTRAINT k FOREIGN KEY (v) REFERENCES other (id) ON DELETE CASCADE",
+        "INSERT INTO other VALUES (2), (3)",
+        "INSERT INTO t VALUES (2, 2), (3, 3)",
+        "DELETE FROM other WHERE id = 1",
+    ];
+    job.source.exec(&comes).await;
+    job.stops(&[], &["changes rows without logging", "--reload 't'"])
         .await;
-    job.stops(&[], &["ST2012", "-x t"]).await;
-    job.complete(&["-x", "t"]).await.expect_ok();
-    assert_eq!(
-        job.target.says("SELECT count(*) = 2 FROM other").await,
-        Ok(true)
-    );
+    let (source, target) = (&job.source, &job.target);
+    job.lab
+        .follow_a_while(source, target, &["--reload", "t"])
+        .await;
+    let goes = [
+        "DELETE FROM other WHERE id = 2",
+        "ALTER TABLE t DROP FOREIGN KEY k",
+        "DELETE FROM other WHERE id = 3",
+    ];
+    source.exec(&goes).await;
+    job.ends_equal(&APPLY).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -97,9 +97,6 @@ impl World {
                 then[random.below(4) as usize],
             ))
         };
-        // Without a trace in its log: a follower asks for another kind of key.
-        let silent = matches!(self.kind, Kind::Mariadb) && random.below(5) > 0;
-        let parent = parent.map(|(name, then)| (name, if silent { "" } else { then }));
         let cascades = parent.as_ref().is_some_and(|(_, then)| !then.is_empty());
         Table {
             unique: plain && parent.is_none() && random.below(2) == 0,

@@ -14,6 +14,7 @@ use common::plan::TablePlan;
 use common::schema::{Column, Index, TableSchema};
 use common::value::RowBatch;
 
+use super::search::Search;
 use super::{Current, Error, Result};
 
 /// What to keep the log for.
@@ -201,6 +202,15 @@ pub trait TargetApplier: Send {
     /// Applies the changes in the open transaction, or opens one. All or an error. Returns the
     /// keys of patches that found no row, where `strict` is off.
     async fn apply(&mut self, changes: NetChanges) -> Result<Vec<Vec<Vec<u8>>>>;
+
+    /// Rows as they are with what was applied, committed or not, in the form in which they are written.
+    async fn search(&mut self, search: &Search) -> Result<RowBatch> {
+        let _ = search;
+        Err(Error::permanent(
+            Code::NotBuilt,
+            "rows of this target by their values",
+        ))
+    }
 
     /// A transaction of the source ends with what was applied. Said where each is kept on its own.
     async fn ended(&mut self, position: &Position, at: Millis) -> Result<()> {

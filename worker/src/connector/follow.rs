@@ -2,22 +2,44 @@
 
 use async_trait::async_trait;
 use common::change::{LogFacts, LogOrder, LogState, Position, Secured};
+use common::code::Code;
 use common::id::{JobUid, TableNo};
+use common::job::JobSpec;
 use common::plan::TablePlan;
 use common::schema::TableSchema;
 use common::value::RowBatch;
 
 use super::changes::{ChangeStream, FetchRequest, Origin, SecureWork, StreamRequest};
 use super::end::Kept;
-use super::error::Result;
+use super::error::{Error, Result};
+use super::read::{ReadRequest, SourceReader};
 
 /// An endpoint whose changes can be followed.
 #[async_trait]
 pub trait Followable: Send + Sync {
     /// Whether the log can be followed for `tables`: settings, rights, what of the tables isn't in
-    /// it. `sets`: the job may have tables log more than they do ([`SecureWork::sets_identity`]). Changes
-    /// nothing.
-    async fn log_facts(&self, tables: &[TableSchema], sets: bool) -> Result<LogFacts>;
+    /// it and can't be made up for by this job. Changes nothing.
+    async fn log_facts(&self, tables: &[TableSchema], spec: &JobSpec) -> Result<LogFacts>;
+
+    /// Whether the log has the rows that foreign keys change by themselves; else see [`common::change::cascade`].
+    async fn logs_cascades(&self) -> Result<bool> {
+        Ok(true)
+    }
+
+    /// Reads the rows that have one of the `values` in these columns now, compared as the source does. Asked only
+    /// where the log has no cascades.
+    async fn having(
+        &self,
+        request: ReadRequest,
+        columns: &[String],
+        values: &RowBatch,
+    ) -> Result<Box<dyn SourceReader>> {
+        let _ = (request, columns, values);
+        Err(Error::permanent(
+            Code::NotBuilt,
+            "rows of this source by their values",
+        ))
+    }
 
     /// Makes the source keep its log from now on (slot, publication, triggers, under names made of
     /// the job's), then waits until every transaction that was open has ended, with a deadline and an
@@ -25,7 +47,7 @@ pub trait Followable: Send + Sync {
     async fn secure(&self, work: SecureWork) -> Result<Secured>;
 
     /// Has the log of a job that follows hold these tables too, where the source must be told; before
-    /// their rows are read. `sets`: as for [`Followable::log_facts`].
+    /// their rows are read. `sets`: see [`SecureWork::sets_identity`].
     async fn publish(&self, job: &JobUid, tables: &[TablePlan], sets: bool) -> Result<()> {
         let _ = (job, tables, sets);
         Ok(())

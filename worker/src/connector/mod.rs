@@ -30,6 +30,7 @@ pub mod postgres;
 mod read;
 mod recovery;
 mod replaced;
+pub mod search;
 mod spelling;
 pub mod sqlite;
 mod tls;

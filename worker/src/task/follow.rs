@@ -31,7 +31,7 @@ use tokio::time::{Instant, sleep, timeout};
 use self::drift::Settled;
 use self::read::Reading;
 use self::show::Show;
-pub use self::write::{Set, as_altered, take_over};
+pub use self::write::{Set, as_altered, take_over, unlogged};
 use crate::connector::changes::{Drift, Event};
 use crate::connector::{Connector, Error, Held, Result, Role};
 use crate::meter::Wait;
@@ -51,7 +51,7 @@ struct Follow<'a> {
     end: Position,
     /// A statement among the rows of a transaction, which is dealt with before these.
     ahead: Option<Drift>,
-    /// Tables whose rows exchange unique values: their changes stay in the log's order.
+    /// Tables whose rows exchange unique values, or get those that a cascade has freed: their changes stay in the log's order.
     in_order: BTreeSet<TableNo>,
     show: Show,
     /// The last commit at the target, for patience.
@@ -187,6 +187,9 @@ impl<'a> Follow<'a> {
         let opening = Set::open(self.ctx, self.strict(), &self.from, &self.apart);
         let mut set = self.ctx.meter.timed(Wait::Target, opening).await?;
         set.detach_gone(self.ctx).await?;
+        if self.strict() || self.is_there(&set.mark().position) {
+            Box::pin(set.sweep(self.source.followable()?)).await?;
+        }
         self.show.applied(set.mark());
         self.looked = None;
         let is_last = matches!(self.to, FollowTo::Now | FollowTo::BeforeCutover);
@@ -225,7 +228,10 @@ impl<'a> Follow<'a> {
             return Ok(None);
         }
         match followed? {
-            Pause::There => set.whole().await.map(Some),
+            Pause::There => {
+                Box::pin(set.sweep(self.source.followable()?)).await?;
+                set.whole().await.map(Some)
+            }
             Pause::Again => Ok(None),
             Pause::Drift(drift) => {
                 self.drifted(&mut set, &drift).await?;

@@ -66,6 +66,7 @@ pub async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
 struct Asked {
     log: Option<LogFacts>,
     tables: Vec<InspectedTable>,
+    notes: Vec<String>,
 }
 
 /// Both ends, before anything is sampled.
@@ -73,6 +74,8 @@ pub struct Seen {
     at_source: Inspection,
     target: EndpointFacts,
     tables: Vec<TableSchema>,
+    /// Notes for a source whose log has no cascades.
+    cascaded: Vec<String>,
     /// All that the target has.
     at_target: Vec<TableRef>,
     notes: Vec<String>,
@@ -118,6 +121,7 @@ pub async fn look(source: &dyn Connector, target: &dyn Connector, spec: &JobSpec
     choice::refuse_parts(spec, (from, to), &tables, &at_target.tables)?;
     let mut tables = choice::choose(spec, from, tables, carried)?;
     checks::kin::refuse(source, target, spec, &tables).await?;
+    let cascaded = choice::cascaded_from_outside(&tables, &others);
     notes.extend(cut_dangling_keys(&mut tables, &others));
     let spec = &called_there(spec, &tables, &at_target.tables, (from, to), &mut notes);
     let places = at_target.tables.iter().map(TableSchema::place).collect();
@@ -136,6 +140,7 @@ pub async fn look(source: &dyn Connector, target: &dyn Connector, spec: &JobSpec
         at_source,
         target: at_target.facts,
         tables,
+        cascaded,
         at_target: places,
         notes,
         target_notes: if spec.purpose.is_migration() {
@@ -279,22 +284,27 @@ impl Seen {
             // No change of a table is to be replayed.
             _ if self.tables.is_empty() => None,
             _ => Some(match source.followable() {
-                Ok(log) => {
-                    let sets = spec.set_replica_identity;
-                    log.log_facts(&self.tables, sets).await?
-                }
+                Ok(log) => log.log_facts(&self.tables, spec).await?,
                 Err(error) => LogFacts::Unusable(error.failure),
             }),
         };
+        let mut notes = self.cascaded.clone();
+        if log != Some(LogFacts::Usable)
+            || notes.is_empty()
+            || source.followable()?.logs_cascades().await?
+        {
+            notes.clear();
+        }
         Ok(Asked {
             log,
+            notes,
             tables: sample(source, self.tables.clone(), spec, slots).await?,
         })
     }
 
     fn into_catalog(self, asked: Asked) -> Catalog {
         let mut notes = self.notes;
-        notes.extend(self.target_notes);
+        notes.extend(asked.notes.into_iter().chain(self.target_notes));
         Catalog {
             log: asked.log,
             there: self.there,

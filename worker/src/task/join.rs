@@ -68,7 +68,7 @@ pub async fn run(ctx: &TaskContext, join: Join) -> Result<TaskResult> {
             return Err(error);
         }
         faults::point(Fault::JoinAfterExchange).await?;
-        set.end_join().await?;
+        set.end_join(ctx).await?;
     }
     Ok(TaskResult::Followed(Box::new(set.mark().clone())))
 }

@@ -7,6 +7,7 @@
 mod alter;
 mod exchange;
 mod rows;
+mod search;
 
 use std::collections::BTreeMap;
 
@@ -20,6 +21,7 @@ use common::value::RowBatch;
 
 pub use self::exchange::{beside, discard};
 use self::rows::Rows;
+pub use self::search::at_source;
 use super::galera;
 use super::load::{Load, set_lax};
 use super::quote::table_name;
@@ -29,6 +31,7 @@ use super::writer;
 use crate::connector::recovery::applier::{Applier, Engine, Keys};
 use crate::connector::recovery::books::Books;
 use crate::connector::recovery::{self};
+use crate::connector::search::Search;
 use crate::connector::{ApplyWork, Error, Exchange, Result, TargetApplier};
 
 /// Keys of one statement: beyond some number the servers' range optimizers give up and read the
@@ -383,6 +386,10 @@ impl Engine for Sets {
         }
         table.insert(session, &mut changes).await?;
         table.patch(session, &changes.patches, changes.strict).await
+    }
+
+    async fn search(&self, session: &mut Session, search: &Search) -> Result<RowBatch> {
+        search::at_target(session, &self.host.database, &self.work.tables, search).await
     }
 
     async fn run_all(

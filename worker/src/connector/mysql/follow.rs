@@ -6,6 +6,7 @@ use std::sync::Arc;
 use common::change::{LogFacts, LogState, Position, Secured};
 use common::code::Code;
 use common::id::JobUid;
+use common::job::JobSpec;
 use common::schema::{SchemaObject, TableRef, TableSchema};
 
 use super::binlog::ddl::Names;
@@ -22,8 +23,13 @@ use crate::connector::{
     ChangeStream, Error, Machine, Origin, Result, Role, SecureWork, StreamRequest,
 };
 
-pub async fn log_facts(host: &Host, tables: &[TableSchema]) -> Result<LogFacts> {
-    facts::log_facts(host, tables).await
+pub async fn log_facts(host: &Host, tables: &[TableSchema], spec: &JobSpec) -> Result<LogFacts> {
+    facts::log_facts(host, tables, spec).await
+}
+
+pub async fn logs_cascades(host: &Host) -> Result<bool> {
+    let mut session = host.open(Role::Source, Duty::Read).await?;
+    facts::logs_cascades(&mut session).await
 }
 
 pub async fn secure(host: &Host, work: SecureWork) -> Result<Secured> {

@@ -70,6 +70,7 @@ use common::job::{Endpoint, JobSpec};
 use common::plan::{Plan, TablePlan};
 use common::schema::SchemaObject;
 use common::schema::{InspectedTable, SourceMark, TableRef, TableSchema};
+use common::value::RowBatch;
 
 use self::session::{Duty, Host};
 use super::{
@@ -257,8 +258,23 @@ impl Writable for Mysql {
 
 #[async_trait]
 impl Followable for Mysql {
-    async fn log_facts(&self, tables: &[TableSchema], _: bool) -> Result<LogFacts> {
-        follow::log_facts(&self.host, tables).await
+    async fn log_facts(&self, tables: &[TableSchema], spec: &JobSpec) -> Result<LogFacts> {
+        follow::log_facts(&self.host, tables, spec).await
+    }
+
+    async fn logs_cascades(&self) -> Result<bool> {
+        follow::logs_cascades(&self.host).await
+    }
+
+    async fn having(
+        &self,
+        request: ReadRequest,
+        columns: &[String],
+        values: &RowBatch,
+    ) -> Result<Box<dyn SourceReader>> {
+        Ok(Box::new(
+            apply::at_source(&self.host, &request, columns, values).await?,
+        ))
     }
 
     async fn secure(&self, work: SecureWork) -> Result<Secured> {

@@ -53,34 +53,29 @@ struct Cell {
 
 impl Reader {
     fn new(link: Link, database: &str, request: &ReadRequest) -> Result<Reader> {
-        let converted = |column| match request.form {
-            CellForm::Canonical => types::foreign_charset(column).map(str::to_owned),
-            CellForm::Native => None,
-        };
-        let columns: Vec<Cell> = request
-            .table
-            .copied_columns()
-            .map(|column| Cell {
-                name: column.name.clone(),
-                converted_from: converted(column),
-            })
-            .collect();
-        if columns.is_empty() {
-            let what = format!("table {} has no column to read", request.table.name);
-            return Err(Error::permanent(Code::UnsupportedTable, what));
-        }
+        let expected = Expected::of(request)?;
         let mut waiting = statements(database, request);
         waiting.reverse();
         Ok(Reader {
             link: Some(link),
             waiting,
             running: false,
-            expected: Expected {
-                table: request.table.name.clone(),
-                columns,
-            },
+            expected,
             snapshot: None,
             portion: request.portion.clone(),
+        })
+    }
+
+    /// Of the rows that meet a condition.
+    pub fn of_some(
+        session: Session,
+        database: &str,
+        request: &ReadRequest,
+        condition: &str,
+    ) -> Result<Reader> {
+        Ok(Reader {
+            waiting: vec![format!("{} WHERE {condition}", select(database, request))],
+            ..Reader::new(Link::Driver(session), database, request)?
         })
     }
 
@@ -105,6 +100,23 @@ impl Reader {
     }
 }
 
+/// A few rows, on the caller's session and in its transaction; `which` stands behind WHERE.
+pub async fn rows_on(
+    session: &mut Session,
+    database: &str,
+    request: &ReadRequest,
+    which: &str,
+) -> Result<RowBatch> {
+    let expected = Expected::of(request)?;
+    let mut batch = RowBatch::new(expected.columns.len());
+    let select = select(database, request);
+    session.start(&format!("{select} WHERE {which}")).await?;
+    while let Some(row) = session.next_row().await? {
+        append(&expected, &mut batch, row)?;
+    }
+    Ok(batch)
+}
+
 /// Appends a row as the driver gives it.
 fn append(expected: &Expected, batch: &mut RowBatch, row: Vec<Value>) -> Result<()> {
     for (at, cell) in row.into_iter().enumerate() {
@@ -122,6 +134,27 @@ fn append(expected: &Expected, batch: &mut RowBatch, row: Vec<Value>) -> Result<
 }
 
 impl Expected {
+    fn of(request: &ReadRequest) -> Result<Expected> {
+        let converted = |column| match request.form {
+            CellForm::Canonical => types::foreign_charset(column).map(str::to_owned),
+            CellForm::Native => None,
+        };
+        let columns: Vec<Cell> = request
+            .table
+            .copied_columns()
+            .map(|column| Cell {
+                name: column.name.clone(),
+                converted_from: converted(column),
+            })
+            .collect();
+        let table = request.table.name.clone();
+        if columns.is_empty() {
+            let what = format!("table {table} has no column to read");
+            return Err(Error::permanent(Code::UnsupportedTable, what));
+        }
+        Ok(Expected { table, columns })
+    }
+
     /// A cell must fit into a batch, and be the text it was at the source.
     fn check(&self, at: usize, bytes: &[u8]) -> Result<()> {
         let Some(column) = self.columns.get(at) else {
@@ -191,18 +224,22 @@ impl SourceReader for Reader {
     }
 }
 
-/// One SELECT for each range, one in all if there are none.
-fn statements(database: &str, request: &ReadRequest) -> Vec<String> {
+fn select(database: &str, request: &ReadRequest) -> String {
     let list: Vec<String> = request
         .table
         .copied_columns()
         .map(|column| types::select(column, request.form))
         .collect();
-    let select = format!(
+    format!(
         "SELECT /* sterna */ {} FROM {}",
         list.join(", "),
         table_name(database, &request.table)
-    );
+    )
+}
+
+/// One SELECT for each range, one in all if there are none.
+fn statements(database: &str, request: &ReadRequest) -> Vec<String> {
+    let select = select(database, request);
     if request.ranges.is_empty() {
         return vec![select];
     }

@@ -97,6 +97,8 @@ pub struct Session {
     role: Role,
     /// Rows of the last statement are still to come.
     streaming: bool,
+    /// How long the server may be silent while rows are read.
+    pub read_deadline_ms: u64,
     pub facts: ServerFacts,
 }
 
@@ -129,6 +131,7 @@ impl Host {
             name: self.name.clone(),
             role,
             streaming: false,
+            read_deadline_ms: limits::TRANSFER_DEADLINE_MS,
             facts: ServerFacts {
                 version: String::new(),
                 mariadb: false,
@@ -239,8 +242,8 @@ impl Session {
     /// Starts a statement whose rows are then fetched by [`Session::next_row`].
     pub async fn start(&mut self, sql: &str) -> Result<(), Failed> {
         own::count(&self.name);
+        let deadline = Duration::from_millis(self.read_deadline_ms);
         let conn = self.conn()?;
-        let deadline = Duration::from_millis(limits::TRANSFER_DEADLINE_MS);
         let ran = timeout(deadline, async {
             // The result stays pending on the connection; `next_row` picks it up there.
             conn.query_iter(sql).await.map(drop)
@@ -252,8 +255,8 @@ impl Session {
 
     /// The next row of what [`Session::start`] started.
     pub async fn next_row(&mut self) -> Result<Option<Vec<Value>>, Failed> {
+        let deadline = Duration::from_millis(self.read_deadline_ms);
         let conn = self.conn()?;
-        let deadline = Duration::from_millis(limits::TRANSFER_DEADLINE_MS);
         let mut result: QueryResult<'_, 'static, TextProtocol> = QueryResult::new(conn);
         let row = within(deadline, result.next()).await;
         let row = self.answered(row, "reading rows")?;

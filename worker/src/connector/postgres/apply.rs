@@ -8,6 +8,7 @@
 mod alter;
 mod exchange;
 mod rows;
+mod search;
 mod table;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,6 +19,7 @@ use common::code::Code;
 use common::id::TableNo;
 use common::limits;
 use common::plan::TablePlan;
+use common::value::RowBatch;
 
 pub use self::exchange::discard;
 use self::table::{Table, open_transaction};
@@ -31,6 +33,7 @@ use crate::connector::guard::GUARDS;
 use crate::connector::recovery::applier::{Applier, Engine, Keys};
 use crate::connector::recovery::books::Books;
 use crate::connector::recovery::{self};
+use crate::connector::search::Search;
 use crate::connector::{ApplyWork, Error, Exchange, Result, TargetApplier};
 
 pub fn open(host: &Host, work: ApplyWork) -> Result<Box<dyn TargetApplier>> {
@@ -133,6 +136,10 @@ impl Engine for Sets {
         let missed = table.patch(session, &mut begin, &changes).await?;
         open_transaction(session, &mut begin).await?;
         Ok(missed)
+    }
+
+    async fn search(&self, session: &mut Session, search: &Search) -> Result<RowBatch> {
+        search::run(session, &self.host, &self.work.tables, search).await
     }
 
     fn counted(&mut self, session: &Session) -> String {

@@ -272,8 +272,8 @@ impl Writable for Postgres {
 
 #[async_trait]
 impl Followable for Postgres {
-    async fn log_facts(&self, tables: &[TableSchema], sets: bool) -> Result<LogFacts> {
-        follow::log_facts(&self.host, tables, sets).await
+    async fn log_facts(&self, tables: &[TableSchema], spec: &JobSpec) -> Result<LogFacts> {
+        follow::log_facts(&self.host, tables, spec.set_replica_identity).await
     }
 
     async fn secure(&self, work: SecureWork) -> Result<Secured> {

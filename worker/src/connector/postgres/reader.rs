@@ -23,7 +23,7 @@ use super::types;
 use crate::connector::{Error, Portion, ReadRequest, Result, Role, SourceReader};
 
 /// How many digits of a `money` are behind the point is the database's own matter.
-const OWN_LOCALE: &str = "RESET lc_monetary";
+pub const OWN_LOCALE: &str = "RESET lc_monetary";
 /// Of a row, until the first has come.
 const ROW_BYTES: usize = 1 << 10;
 /// Where answers are under way for longer, more is asked for at once.
@@ -144,9 +144,6 @@ pub async fn rows_on(
     request: &ReadRequest,
     conditions: Vec<String>,
 ) -> Result<RowBatch> {
-    if request.form == CellForm::Canonical {
-        session.run(OWN_LOCALE).await?;
-    }
     let conditions = conditions.into_iter().map(Some).collect();
     let (mut lines, selects) = prepared(host, request, conditions);
     let table = format!("table {}", lines.table);

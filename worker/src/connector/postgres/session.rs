@@ -62,6 +62,8 @@ pub struct Session {
     in_transaction: bool,
     /// None = it is closed after this use.
     ticket: Option<Ticket>,
+    /// How long the server may be silent while rows are read.
+    pub read_deadline_ms: u64,
     pub facts: ServerFacts,
 }
 
@@ -90,6 +92,7 @@ impl Session {
             name: host.name.clone(),
             role,
             busy: false,
+            read_deadline_ms: limits::TRANSFER_DEADLINE_MS,
             in_transaction: false,
             ticket: None,
             facts: ServerFacts::default(),
@@ -264,7 +267,7 @@ impl Session {
     pub async fn copy_out(&mut self, sql: &str) -> Result<Pieces<'_>, Failed> {
         self.count(sql);
         let (name, role) = (self.name.clone(), self.role);
-        let deadline = Duration::from_millis(limits::TRANSFER_DEADLINE_MS);
+        let deadline = Duration::from_millis(self.read_deadline_ms);
         self.conn()?;
         let Some(conn) = self.conn.as_mut() else {
             return Err(Failed::unreachable(name));
@@ -275,6 +278,7 @@ impl Session {
             Ok(Ok(stream)) => Ok(Pieces {
                 stream,
                 busy: &mut self.busy,
+                deadline,
                 name,
                 role,
             }),
@@ -367,6 +371,7 @@ fn vouched(sql: &str) -> sqlx::RawSql {
 pub struct Pieces<'a> {
     stream: BoxStream<'a, sqlx::Result<Bytes>>,
     busy: &'a mut bool,
+    deadline: Duration,
     name: String,
     role: Role,
 }
@@ -374,8 +379,7 @@ pub struct Pieces<'a> {
 impl Pieces<'_> {
     /// None = the end, and the session is free again.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Failed> {
-        let deadline = Duration::from_millis(limits::TRANSFER_DEADLINE_MS);
-        match within(deadline, self.stream.next()).await {
+        match within(self.deadline, self.stream.next()).await {
             Err(_) => Err(Failed::late(&self.name, "read rows")),
             Ok(Some(Ok(piece))) => Ok(Some(piece)),
             Ok(Some(Err(error))) => Err(classify(&error, &self.name, self.role)),

@@ -11,10 +11,12 @@ use common::code::Code;
 use common::fault::Fault;
 use common::id::PartitionNo;
 use common::plan::TablePlan;
+use common::value::RowBatch;
 
 use super::books::{Books, Claim, Raised, gone};
 use super::{Answer, Refusal, Server, deadline, kill, look_again};
 use crate::connector::changes::{ApplyWork, Exchange, Marks, TargetApplier};
+use crate::connector::search::Search;
 use crate::connector::{Error, Result};
 use crate::faults;
 use common::change::net::NetChanges;
@@ -43,6 +45,9 @@ pub trait Engine: Send + Sync {
         begin: &str,
         changes: NetChanges,
     ) -> Result<Keys>;
+
+    /// See [`TargetApplier::search`].
+    async fn search(&self, session: &mut Self::Session, search: &Search) -> Result<RowBatch>;
 
     /// What the fence's count grows by at the end of a transaction, as SQL. A server that doesn't write a row
     /// that stays as it was needs more than 0.
@@ -203,6 +208,14 @@ impl<E: Engine> TargetApplier for Applier<E> {
         let missed = self.engine.apply(session, &begin, changes).await?;
         self.stage = Stage::Open;
         Ok(missed)
+    }
+
+    async fn search(&mut self, search: &Search) -> Result<RowBatch> {
+        let stage = self.step(&[Stage::Ready, Stage::Open])?;
+        let (session, ..) = self.at.as_mut().ok_or_else(gone)?;
+        let found = self.engine.search(session, search).await?;
+        self.stage = stage;
+        Ok(found)
     }
 
     async fn commit(&mut self, marks: &[(u32, String)]) -> Result<()> {

@@ -4,6 +4,7 @@
 
 mod alter;
 mod exchange;
+mod search;
 mod shape;
 
 use std::path::{Path, PathBuf};
@@ -24,6 +25,7 @@ use super::gate;
 use super::session::{Access, Session, args};
 use super::triggers;
 use crate::connector::changes::Marks;
+use crate::connector::search::Search;
 use crate::connector::{ApplyWork, Error, Exchange, Result, Role, TargetApplier};
 use crate::faults;
 
@@ -228,6 +230,12 @@ impl TargetApplier for Applier {
         self.begin_write().await?;
         let applied = self.try_apply(changes).await;
         self.or_end(applied).await
+    }
+
+    async fn search(&mut self, search: &Search) -> Result<RowBatch> {
+        self.begin_write().await?;
+        let found = search::run(&mut self.session, &self.work.tables, search).await;
+        self.or_end(found).await
     }
 
     async fn commit(&mut self, marks: &[(u32, String)]) -> Result<()> {

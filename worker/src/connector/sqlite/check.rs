@@ -11,7 +11,7 @@ use common::check::{Check, End};
 use common::code::{Code, ErrorClass, Failure};
 
 use super::session::{Access, Session, args, cell, quote};
-use super::{Sqlite, file_bytes, is_wide};
+use super::{Sqlite, file_bytes};
 use crate::connector::{CheckRequest, Error, Result, Role};
 
 /// What is read through to find damage; a larger file is believed.
@@ -136,7 +136,7 @@ impl Asker<'_> {
     }
 
     async fn encoding(&self, session: &mut Session) -> Result<Check> {
-        let wide = is_wide(session).await?;
+        let wide = session.is_wide().await?;
         Ok(if wide {
             self.passed(
                 "encoding",

@@ -122,7 +122,7 @@ impl Sqlite {
         let (chosen, _) = spec.select(&names);
         let (objects, not_carried) = objects::objects(&mut session, &chosen).await?;
         notes.extend(not_carried);
-        if is_wide(&mut session).await? {
+        if session.is_wide().await? {
             notes.push("the file keeps text in UTF-16; a new target keeps it in UTF-8".to_owned());
         }
         session.close().await;
@@ -230,12 +230,6 @@ async fn file_bytes(session: &mut Session) -> Result<u64> {
     Ok(pages.unwrap_or(0).unsigned_abs() * size.unwrap_or(0).unsigned_abs())
 }
 
-async fn is_wide(session: &mut Session) -> Result<bool> {
-    let row = session.row("PRAGMA encoding", args([])).await?;
-    let encoding: Option<String> = row.map(|row| cell(&row, 0)).transpose()?;
-    Ok(encoding.is_some_and(|encoding| encoding != "UTF-8"))
-}
-
 pub(super) const KIND: Kind = Kind {
     open: |endpoint, _| Ok(Box::new(Sqlite::new(endpoint)?)),
     beside: apply::beside,
@@ -284,7 +278,7 @@ impl Connector for Sqlite {
             return Err(self.refuse(Code::NoSuchDatabase, "does not exist"));
         }
         let mut session = self.open(Role::Source, Access::Read).await?;
-        let wide = is_wide(&mut session).await?;
+        let wide = session.is_wide().await?;
         Ok(Box::new(
             reader::Reader::start(session, request, wide).await?,
         ))
@@ -403,7 +397,7 @@ impl Writable for Sqlite {
 
 #[async_trait]
 impl Followable for Sqlite {
-    async fn log_facts(&self, tables: &[TableSchema], _: bool) -> Result<LogFacts> {
+    async fn log_facts(&self, tables: &[TableSchema], _: &JobSpec) -> Result<LogFacts> {
         follow::log_facts(&self.path, tables).await
     }
 

@@ -228,6 +228,13 @@ impl Session {
         }
     }
 
+    /// Whether the file keeps text in UTF-16.
+    pub async fn is_wide(&mut self) -> Result<bool> {
+        let row = self.row("PRAGMA encoding", args([])).await?;
+        let encoding: Option<String> = row.map(|row| cell(&row, 0)).transpose()?;
+        Ok(encoding.is_some_and(|encoding| encoding != "UTF-8"))
+    }
+
     fn give_up(&self, sql: &str) -> Error {
         self.interrupt.interrupt();
         self.place.late(&headline(sql))

@@ -6,6 +6,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::Duration;
 
+use common::change::cascade::{Cascades, Due};
 use common::change::{ChangeBatch, ChangeCounts, LogOrder, Op, Position, Secured};
 use common::code::{Code, ErrorClass};
 use common::id::{JobUid, TableNo};
@@ -22,6 +23,7 @@ use crate::connector::changes::{ALWAYS, Drift, Effect, Event};
 use crate::connector::{Connector, Error, Result, StreamRequest};
 use crate::task::examine::range::Range;
 use crate::task::follow::images::Table;
+use crate::task::follow::unlogged;
 use crate::unit::TaskContext;
 
 /// A source may have one reader of a job's log at a time.
@@ -49,6 +51,9 @@ struct Beyond {
     strangers: BTreeSet<String>,
     /// The statement from which on a table's changes can't be read, and why.
     unread: BTreeMap<TableNo, String>,
+    /// Foreign keys whose work the log doesn't tell, and the tables that they may have changed, in whichever rows.
+    cascades: Cascades,
+    cascaded: BTreeSet<TableNo>,
 }
 
 /// Rows of a table that were written to.
@@ -90,7 +95,10 @@ pub async fn explain(
     };
     let mut log = LOG.lock().await;
     let known = log.take().filter(|known| known.is_about(ctx, stand));
-    let mut beyond = known.unwrap_or_else(|| Beyond::new(ctx, stand));
+    let mut beyond = match known {
+        Some(known) => known,
+        None => Beyond::new(ctx, stand, unlogged(ctx, &stand.tables).await?),
+    };
     let read = loop {
         let before = beyond.read.order;
         let reading = beyond.read((ctx, stand), &*source, end, &mut question);
@@ -132,7 +140,7 @@ fn unproven(ctx: &TaskContext, table: &TablePlan, statement: &str) -> Error {
 }
 
 impl Beyond {
-    fn new(ctx: &TaskContext, stand: &Stand<'_>) -> Beyond {
+    fn new(ctx: &TaskContext, stand: &Stand<'_>, cascades: Cascades) -> Beyond {
         Beyond {
             job: ctx.job.uid.clone(),
             at: stand.at.clone(),
@@ -142,6 +150,8 @@ impl Beyond {
             passed: stand.gone.clone(),
             strangers: BTreeSet::new(),
             unread: BTreeMap::new(),
+            cascades,
+            cascaded: BTreeSet::new(),
         }
     }
 
@@ -174,6 +184,9 @@ impl Beyond {
             Some(Ok(touched)) => question.open.retain(|key| !touched.keys.contains(key)),
             Some(Err(error)) => return Err(error.clone()),
             None => {}
+        }
+        if self.cascaded.contains(&question.no) {
+            question.open.clear();
         }
         // However much was written since: only a log that stands still is given up.
         let patience = Duration::from_millis(COMPARE_LOG_DEADLINE_MS);
@@ -266,7 +279,7 @@ impl Beyond {
         let found =
             { self.touched.entry(no) }.or_insert_with(|| Touched::new(ctx, &stand.tables, no));
         if let Ok(touched) = found {
-            let taken = touched.take(batch, |key, keys| {
+            let taken = touched.take(batch, &self.cascades, |key, keys| {
                 if keeps {
                     keys.insert(key);
                 }
@@ -274,9 +287,18 @@ impl Beyond {
                     question.open.remove(&key);
                 }
             });
-            if let Err(error) = taken {
-                *found = Err(error);
+            match taken {
+                Ok(due) => {
+                    for (number, _) in due.keys() {
+                        let child = self.cascades.keys()[*number].child;
+                        self.cascades.reach(child, &mut self.cascaded);
+                    }
+                }
+                Err(error) => *found = Err(error),
             }
+        }
+        if self.cascaded.contains(&question.no) {
+            question.open.clear();
         }
         match found {
             Err(error) if no == question.no => Err(error.clone()),
@@ -307,14 +329,20 @@ impl Touched {
         })
     }
 
-    /// Shows the keys of all rows that were there before the changes or after them.
+    /// Shows the keys of all rows that were there before the changes or after them. What follows from
+    /// them for other rows.
     fn take(
         &mut self,
         batch: &ChangeBatch,
+        cascades: &Cascades,
         mut show: impl FnMut(u128, &mut HashSet<u128>),
-    ) -> Result<()> {
+    ) -> Result<Due> {
+        let mut due = Due::new();
         for image in self.table.images(batch, &mut ChangeCounts::default())? {
             self.emptied |= image.op == Op::Truncate;
+            if let Some(old) = image.old.as_ref().filter(|_| !batch.unchecked) {
+                cascades.follow(batch.table, (old, image.new.as_ref()), &mut due);
+            }
             for row in [image.old, image.new].into_iter().flatten() {
                 let mut one = RowBatch::new(row.len());
                 if row.is_empty() {
@@ -330,6 +358,6 @@ impl Touched {
                 self.folder.each(&one, |hashes, _| show(hashes.key, keys));
             }
         }
-        Ok(())
+        Ok(due)
     }
 }

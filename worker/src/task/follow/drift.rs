@@ -167,6 +167,7 @@ async fn alter(
         return Ok(None);
     };
     let table = match planned(ctx, set, &before, present) {
+        Ok(table) if set.cascades_differ(&before.source, &table.source) => return Ok(None),
         Ok(table) => table,
         // The statement is not what made it so.
         Err(_) if drift.effect == Effect::Beside => return Ok(Some(Settled::Passed)),

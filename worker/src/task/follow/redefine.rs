@@ -135,6 +135,7 @@ pub async fn in_place(
         now.is_some_and(|now| now.native_type != old.native_type)
     };
     if lost_key
+        || set.cascades_differ(&before.source, &table.source)
         || before.target.columns.iter().any(is_retyped)
         || !admits_alike(&before.source, &table.source)
     {

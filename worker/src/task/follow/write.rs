@@ -4,11 +4,16 @@
 
 mod again;
 mod apart;
+mod cascade;
 mod clock;
+mod moved;
+mod orphans;
 mod session;
+mod stop;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use common::change::cascade::Cascades;
 use common::change::net::{Contradiction, Net};
 use common::change::{Apart, ChangeBatch, ChangeCounts, LogOrder, Mark, Position, Secured};
 use common::code::{Code, ErrorClass};
@@ -19,11 +24,14 @@ use common::plan::TablePlan;
 
 use self::again::Unknown;
 pub use self::apart::as_altered;
+use self::cascade::Pending;
+pub use self::cascade::unlogged;
 use self::clock::Clock;
 pub use self::session::take_over;
+use self::stop::about;
 use super::drift::Settled;
 use super::images::{Image, Table, Tables};
-use crate::connector::changes::{Origin, WATCHED, mark_of};
+use crate::connector::changes::{Origin, WATCHED};
 use crate::connector::{Connector, Error, Held, Result, TargetApplier};
 use crate::faults;
 use crate::meter::{Meter, Wait, now_ms};
@@ -44,11 +52,16 @@ pub struct Set<'a> {
     held: Option<Held>,
     /// What is to be read there once the changes that are gathered are in the target.
     unknown: BTreeMap<TableNo, Unknown>,
+    /// Foreign keys that change rows of which the log doesn't tell, see [`cascade`].
+    cascades: Cascades,
+    pending: Pending,
+    /// Rows were read at the source that may be as new as this, see [`moved`].
+    read_until: LogOrder,
     /// The present transaction.
     origin: Origin,
     /// The target stands exactly before the present transaction.
     exact: bool,
-    /// Tables whose patches keep their order, see [`Net::in_order`].
+    /// Tables whose changes keep their order, see [`Net::in_order`] and [`cascade`].
     in_order: BTreeSet<TableNo>,
     /// What was refused may go well in the log's order.
     tangled: Option<TableNo>,
@@ -83,21 +96,9 @@ impl<'a> Set<'a> {
         from: &Secured,
         apart: &Apart,
     ) -> Result<Set<'a>> {
-        let mut plans: Vec<TablePlan> = ctx.plan()?.tables.clone();
-        let (mut applier, mut marks) = session::begin(ctx, &plans).await?;
-        let mark = match marks.lanes.get(&0) {
-            Some(text) => mark_of(text)?,
-            None => Mark {
-                position: from.position.clone(),
-                ..Mark::default()
-            },
-        };
-        if !mark.altered.is_empty() {
-            as_altered(&mut plans, &mark);
-            drop(applier);
-            (applier, marks) = session::begin(ctx, &plans).await?;
-        }
+        let (applier, marks, mark, plans) = session::at_mark(ctx, from).await?;
         let watched = Box::pin(session::watch(ctx, strict, &plans, &marks)).await;
+        let cascades = Box::pin(unlogged(ctx, &plans)).await?;
         let numbered = (0u32..).map(TableNo).zip(plans);
         let tables = numbered.map(|(no, plan)| Ok((no, Table::new(ctx, plan, no)?)));
         let tables: Tables = tables.collect::<Result<_>>()?;
@@ -123,6 +124,9 @@ impl<'a> Set<'a> {
             strict,
             held: None,
             unknown: BTreeMap::new(),
+            cascades,
+            pending: Pending::default(),
+            read_until: LogOrder::default(),
             origin: Origin::default(),
             exact: strict,
             in_order: BTreeSet::new(),
@@ -216,7 +220,7 @@ impl<'a> Set<'a> {
     }
 
     pub fn has_work(&self) -> bool {
-        self.open || self.nets.values().any(|net| !net.is_empty())
+        self.open || self.pending.is_due() || self.nets.values().any(|net| !net.is_empty())
     }
 
     pub fn has_moved(&self) -> bool {
@@ -266,7 +270,11 @@ impl<'a> Set<'a> {
         let images = images.map_err(|error| about(self.job, &table.plan, error))?;
         self.next.touched.insert(no);
         for image in images {
-            self.image(no, image).await?;
+            if self.cascades.keys().is_empty() {
+                self.image(no, image).await?;
+            } else {
+                Box::pin(self.with_cascades(source, no, image, !batch.unchecked)).await?;
+            }
         }
         if self.bytes >= limits::FOLLOW_SET_BYTES {
             self.apply().await?;
@@ -390,7 +398,7 @@ impl<'a> Set<'a> {
             });
             if let Err(error) = &applied
                 && error.class == ErrorClass::Permanent
-                && is_patched
+                && (is_patched || self.pending.reaches(*no))
                 && !self.in_order.contains(no)
             {
                 self.tangled = Some(*no);
@@ -409,6 +417,9 @@ impl<'a> Set<'a> {
         for (no, unknown) in std::mem::take(&mut self.unknown) {
             let keys: Vec<Key> = unknown.keys.into_iter().collect();
             self.read_again(no, &keys, Some(&unknown.columns)).await?;
+        }
+        if self.pending.is_due() {
+            Box::pin(self.cascade_due()).await?;
         }
         if self.exact && self.strict {
             self.held = None;
@@ -439,33 +450,4 @@ impl<'a> Set<'a> {
         self.mark.clone_from(&self.next);
         Ok(())
     }
-}
-
-/// What stops a job for good because of one table names that table, and the way on.
-fn about(job: Option<&str>, plan: &TablePlan, mut error: Error) -> Error {
-    let Some(job) = job else {
-        return error;
-    };
-    let one_table = matches!(
-        error.failure.code,
-        Code::NotRepresentable
-            | Code::ValueChanged
-            | Code::RuleFailed
-            | Code::TargetRejected
-            | Code::ReplayMismatch
-            | Code::LogUnusable
-    );
-    if error.class != ErrorClass::Permanent || !one_table || error.failure.table.is_some() {
-        return error;
-    }
-    let table = plan.source.full_name();
-    if error.failure.fixes.is_empty() {
-        let own = error.failure.code.fix().to_owned();
-        error.failure.fixes.push(own);
-    }
-    error.failure = error.failure.fix(format!(
-        "sterna reload -j {job} -t '{table}': copies this table again, alone, and the job goes on"
-    ));
-    error.failure.table = Some(table);
-    error
 }

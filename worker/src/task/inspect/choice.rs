@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use common::change::FollowMode;
+use common::change::cascade;
 use common::code::Code;
 use common::family::Family;
 use common::job::JobSpec;
@@ -122,11 +123,35 @@ pub fn others(spec: &JobSpec, engine: Engine, tables: &[TableSchema]) -> Vec<Str
     chosen.map(|table| table.name.clone()).collect()
 }
 
-/// Removes the foreign keys that point out of the job, and says which. Names are compared without
-/// case, because some engines do and a key kept by mistake is refused by name later.
-pub fn cut_dangling_keys(tables: &mut [TableSchema], others: &[String]) -> Vec<String> {
+/// What keys may refer to. Names are compared without case, because some engines do and a key kept by mistake is
+/// refused by name later.
+fn folded_names(tables: &[TableSchema], others: &[String]) -> BTreeSet<String> {
     let names = tables.iter().map(|table| &table.name).chain(others);
-    let names: BTreeSet<String> = names.map(|name| name.to_lowercase()).collect();
+    names.map(|name| name.to_lowercase()).collect()
+}
+
+/// Says of each key that points out of the job and changes rows by itself what that means where no log has them.
+pub fn cascaded_from_outside(tables: &[TableSchema], others: &[String]) -> Vec<String> {
+    let (names, mut notes) = (folded_names(tables, others), Vec::new());
+    for table in tables {
+        for key in &table.foreign_keys {
+            let (child, parent) = (&table.name, &key.references_table);
+            if let Some(rule) =
+                cascade::acts(key).filter(|_| !names.contains(&parent.to_lowercase()))
+            {
+                notes.push(format!(
+                    "what {rule} does to {child} meanwhile isn't in the log, and is missed unless {parent} is copied too: \
+                     the proof stops the job then"
+                ));
+            }
+        }
+    }
+    notes
+}
+
+/// Removes the foreign keys that point out of the job, and says which.
+pub fn cut_dangling_keys(tables: &mut [TableSchema], others: &[String]) -> Vec<String> {
+    let names = folded_names(tables, others);
     let mut notes = Vec::new();
     for table in tables {
         let name = table.name.clone();

@@ -38,7 +38,7 @@ pub async fn planned(source: &dyn Connector, target: &dyn Connector, spec: &JobS
     let log = match source.followable() {
         Ok(followable) if spec.follow == FollowMode::Live => Some(
             followable
-                .log_facts(&from.tables, false)
+                .log_facts(&from.tables, spec)
                 .await
                 .expect("asked"),
         ),

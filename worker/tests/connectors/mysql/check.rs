@@ -238,7 +238,8 @@ const ON_MARIADB: &[Wrong] = &[
         .after(&["DROP USER reader"]),
     Wrong::new("log-tables", Failed, Role::Source)
         .by(&[
-            "ALTER TABLE checked.u ADD FOREIGN KEY (t) REFERENCES checked.t (id) ON DELETE CASCADE",
+            "ALTER TABLE checked.u ADD k FLOAT UNIQUE, ADD up FLOAT",
+            "ALTER TABLE checked.u ADD FOREIGN KEY (up) REFERENCES checked.u (k) ON DELETE CASCADE",
         ])
         .after(&[
             "DROP TABLE checked.u",

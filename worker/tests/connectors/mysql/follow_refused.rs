@@ -116,7 +116,7 @@ async fn one_statement_grants_all_that_following_needs() {
         endpoint.url = endpoint.url.replace("root@", "plain@");
         let facts = async || {
             let source = Mysql::new(&endpoint, &Secrets::default()).expect("a valid URL");
-            source.log_facts(&[], false).await.expect("asked")
+            source.log_facts(&[], &spec()).await.expect("asked")
         };
         let LogFacts::Unusable(refused) = facts().await else {
             panic!("who may only select may follow");
@@ -171,15 +171,15 @@ async fn facts_name_what_is_in_the_way() {
         let (followed, _) = Followed::begin(port, "facts_follow", &TABLES).await;
         let source = &followed.source;
         let facts = |tables: Vec<common::schema::TableSchema>| async move {
-            source.log_facts(&tables, false).await.expect("asked")
+            source.log_facts(&tables, &spec()).await.expect("asked")
         };
         let tables = followed.tables.iter().map(|table| table.source.clone());
         assert_eq!(facts(tables.collect()).await, LogFacts::Usable);
         followed
             .run(&[
                 "CREATE TABLE m (id INT PRIMARY KEY) ENGINE=MyISAM",
-                "CREATE TABLE c (id INT PRIMARY KEY, a INT, CONSTRAINT gone FOREIGN KEY (a) \
-                 REFERENCES a (id) ON DELETE CASCADE)",
+                "CREATE TABLE c (id FLOAT PRIMARY KEY, up FLOAT, CONSTRAINT gone FOREIGN KEY (up) \
+                 REFERENCES c (id) ON DELETE CASCADE)",
             ])
             .await;
         let inspected = source
@@ -224,7 +224,7 @@ async fn cascades_are_in_the_log_of_a_mysql_that_does_them_above_innodb() {
     let schemas = followed.tables.iter().map(|table| table.source.clone());
     let facts = followed
         .source
-        .log_facts(&schemas.collect::<Vec<_>>(), false)
+        .log_facts(&schemas.collect::<Vec<_>>(), &spec())
         .await;
     if facts.expect("asked") != common::change::LogFacts::Usable {
         return;

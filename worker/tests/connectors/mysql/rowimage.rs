@@ -169,14 +169,7 @@ async fn net(
                 };
                 let nets = forms.into_iter().flatten();
                 for net in nets.filter(|net| net.error.is_none()) {
-                    let mut batch = ChangeBatch {
-                        table: TableNo(0),
-                        ops: Vec::new(),
-                        rows: RowBatch::new(net.columns),
-                        old_is_key: false,
-                        unchanged: Vec::new(),
-                        unknown: Vec::new(),
-                    };
+                    let mut batch = no_changes(net.columns);
                     match net.decoder.decode(map, &rows, &mut batch) {
                         Ok(()) => net.apply(&batch),
                         Err(error) => net.error = Some(error.to_string()),
@@ -300,4 +293,16 @@ async fn the_log_has_what_the_reader_reads_on_mysql_9() {
         return;
     };
     assert_eq!(tortured(server.port).await, Vec::<String>::new());
+}
+
+fn no_changes(columns: usize) -> ChangeBatch {
+    ChangeBatch {
+        table: TableNo(0),
+        ops: Vec::new(),
+        rows: RowBatch::new(columns),
+        old_is_key: false,
+        unchanged: Vec::new(),
+        unknown: Vec::new(),
+        unchecked: false,
+    }
 }

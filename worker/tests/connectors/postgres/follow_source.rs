@@ -6,6 +6,7 @@ use std::time::Duration;
 use common::change::{LogFacts, LogOrder, Secured};
 use common::code::{Code, ErrorClass};
 use common::id::TableNo;
+use common::job::{Endpoint, JobSpec};
 use common::schema::{CellForm, TableSchema};
 use common::value::RowBatch;
 use tokio::time::{sleep, timeout};
@@ -216,8 +217,17 @@ ALTER TABLE other REPLICA IDENTITY USING INDEX other_u_key;
 CREATE ROLE plain LOGIN; GRANT USAGE ON SCHEMA public TO plain;
 ";
 
+/// One that doesn't set replica identities.
+fn any_job() -> JobSpec {
+    JobSpec::new(
+        "j",
+        Endpoint::new("postgres:///a"),
+        Endpoint::new("postgres:///b"),
+    )
+}
+
 async fn failure(source: &Postgres, schemas: &[TableSchema]) -> common::code::Failure {
-    match source.log_facts(schemas, false).await.expect("known") {
+    match source.log_facts(schemas, &any_job()).await.expect("known") {
         LogFacts::Unusable(failure) => failure,
         other => panic!("{other:?}"),
     }
@@ -262,7 +272,7 @@ async fn what_is_in_the_way_is_named_with_what_mends_it() {
     for statement in statements {
         server.sql("facts", statement);
     }
-    let facts = source.log_facts(&schemas, false).await.expect("known");
+    let facts = source.log_facts(&schemas, &any_job()).await.expect("known");
     assert_eq!(facts, LogFacts::Usable);
 }
 

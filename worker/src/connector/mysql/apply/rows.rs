@@ -68,6 +68,14 @@ impl Rows {
         }
     }
 
+    /// By other columns, which needn't tell rows apart.
+    pub fn by(columns: &[&Column], form: CellForm) -> Rows {
+        Rows {
+            fields: columns.iter().map(|column| field(column, form)).collect(),
+            keyed: true,
+        }
+    }
+
     pub fn width(&self) -> usize {
         self.fields.len()
     }

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use common::change::LogFacts;
+use common::change::{LogFacts, cascade};
 use common::code::{Code, ErrorClass, Failure};
+use common::job::JobSpec;
 use common::schema::TableSchema;
 
 use super::log;
-use crate::connector::mysql::columns::foreign_keys;
 use crate::connector::mysql::error::Failed;
 use crate::connector::mysql::pinned;
 use crate::connector::mysql::quote::{ident, text};
@@ -33,13 +33,13 @@ fn failure(what: impl Into<String>, fix: impl Into<String>) -> Failure {
 }
 
 /// See [`crate::connector::Followable::log_facts`].
-pub async fn log_facts(host: &Host, tables: &[TableSchema]) -> Result<LogFacts> {
+pub async fn log_facts(host: &Host, tables: &[TableSchema], spec: &JobSpec) -> Result<LogFacts> {
     let mut session = host.open(Role::Source, Duty::Read).await?;
     let mut found = match settings(&mut session).await? {
         Some(failure) => Some(failure),
         None => match rights(&mut session, host, tables).await? {
             Some(failure) => Some(failure),
-            None => of_tables(&mut session, host, tables).await?,
+            None => of_tables(&mut session, host, tables, spec).await?,
         },
     };
     if let Some(failure) = &mut found
@@ -193,20 +193,14 @@ fn may_not(failed: &Failed) -> bool {
 
 /// Whether tables that were altered can still be followed, and whether the log holds what foreign
 /// keys change by themselves.
-pub async fn altered(host: &Host, tables: Vec<TableSchema>) -> Result<(Option<Failure>, bool)> {
+pub async fn altered(host: &Host, tables: &[TableSchema]) -> Result<(Option<Failure>, bool)> {
     let mut session = host.open(Role::Source, Duty::Read).await?;
-    let mut keys = foreign_keys(&mut session, &host.database, &mut Vec::new()).await?;
-    let now = tables.into_iter().map(|table| TableSchema {
-        foreign_keys: keys.remove(&table.name).unwrap_or_default(),
-        ..table
-    });
-    let now: Vec<TableSchema> = now.collect();
-    let found = of_tables(&mut session, host, &now).await?;
+    let found = of_engines(&mut session, host, tables).await?.failure();
     Ok((found, logs_cascades(&mut session).await?))
 }
 
 /// Since 9.6 MySQL does above the storage engine what foreign keys ask for, and logs it.
-async fn logs_cascades(session: &mut Session) -> Result<bool> {
+pub async fn logs_cascades(session: &mut Session) -> Result<bool> {
     let native = global(session, "innodb_native_foreign_keys").await?;
     Ok(native.is_some_and(|native| native == "OFF"))
 }
@@ -216,7 +210,21 @@ pub async fn of_tables(
     session: &mut Session,
     host: &Host,
     tables: &[TableSchema],
+    spec: &JobSpec,
 ) -> Result<Option<Failure>> {
+    let mut found = of_engines(session, host, tables).await?;
+    if !logs_cascades(session).await? {
+        cascades(tables, spec, &mut found);
+    }
+    Ok(found.failure())
+}
+
+/// Tables whose way of keeping rows is in the way.
+async fn of_engines(
+    session: &mut Session,
+    host: &Host,
+    tables: &[TableSchema],
+) -> Result<Obstacles> {
     // A view that has a table's name by now has no engine.
     let sql = format!(
         "SELECT table_name, engine, table_type FROM information_schema.tables WHERE \
@@ -241,31 +249,23 @@ pub async fn of_tables(
             found.add_of(&name, what, None);
         }
     }
-    if !logs_cascades(session).await? {
-        cascades(tables, &mut found);
-    }
-    Ok(found.failure())
+    Ok(found)
 }
 
-/// Rows of a child that the storage engine changes by itself are in no log.
-fn cascades(tables: &[TableSchema], found: &mut Obstacles) {
-    let mut is_explained = false;
-    let acts = |rule: &str| {
-        let rule = rule.to_ascii_uppercase();
-        ["CASCADE", "SET NULL", "SET DEFAULT"].contains(&rule.as_str())
-    };
+/// Rows of a child that the storage engine changes by itself are in no log: keys of which the job can't do the like.
+fn cascades(tables: &[TableSchema], spec: &JobSpec, found: &mut Obstacles) {
+    let mut explained = BTreeSet::new();
     for table in tables {
         for key in &table.foreign_keys {
-            let rule = match (acts(&key.on_delete), acts(&key.on_update)) {
-                (true, _) => format!("ON DELETE {}", key.on_delete),
-                (false, true) => format!("ON UPDATE {}", key.on_update),
-                (false, false) => continue,
+            let obstacle = |rule| Some((rule, cascade::obstacle(spec, tables, table, key)?));
+            let Some((rule, why)) = cascade::acts(key).and_then(obstacle) else {
+                continue;
             };
             let name = &table.name;
             let mut what = format!("foreign key {} of {name} has {rule}", key.name);
-            if !std::mem::replace(&mut is_explained, true) {
+            if explained.insert(why) {
                 what.push_str(&format!(
-                    ": the server changes rows of {name} without logging it"
+                    ": the server changes rows of {name} without logging it, and {why}"
                 ));
             }
             let columns = |names: &[String]| {

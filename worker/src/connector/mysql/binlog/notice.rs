@@ -177,7 +177,7 @@ impl Stream {
             .iter()
             .map(|no| self.rows.source(*no))
             .collect();
-        let (found, logs_cascades) = facts::altered(&self.host, tables).await?;
+        let (found, logs_cascades) = facts::altered(&self.host, &tables).await?;
         if let Some(mut failure) = found {
             debug_assert_eq!(failure.code, Code::LogUnusable);
             failure.what = format!("{} (since {})", failure.what, self.here);
@@ -186,7 +186,8 @@ impl Stream {
         }
         if touched.cascades && !logs_cascades {
             (touched.effect, touched.added) = (Effect::Rows, None);
-            touched.why = "rows that a foreign key changed by itself aren't in the log".to_owned();
+            touched.why =
+                "it has a new foreign key that changes rows without logging it".to_owned();
         }
         Ok(())
     }

@@ -59,10 +59,7 @@ impl Programs {
                 uses: cell(3).map(|body| used(&body, &whole(2), dialect)),
             });
         }
-        // No table of MariaDB is followed that a cascade changes.
-        if !mariadb {
-            programs.extend(cascades(&mut session).await?);
-        }
+        programs.extend(cascades(&mut session).await?);
         let grants = session.rows("SHOW GRANTS").await?;
         let mut grants = grants.into_iter().flatten().flatten();
         let sees_all = |grant: &String| {

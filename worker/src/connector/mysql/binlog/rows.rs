@@ -27,6 +27,9 @@ use crate::connector::{Error, Result};
 /// Frame of our own: TRUNCATE of the table whose number it holds.
 pub const TRUNCATE: u8 = 255;
 
+/// Among the flags of a row event, which follow its table's number.
+const NO_FOREIGN_KEY_CHECKS: u8 = 0x02;
+
 /// What kind of event a type is, as far as rows go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -180,7 +183,7 @@ impl Rows {
             if self.skipped.contains(&table) {
                 return Ok(None);
             }
-            let finished = self.turn_to(table);
+            let finished = self.turn_to(table, false);
             if let Some(batch) = &mut self.batch {
                 batch.ops.push(Op::Truncate);
             }
@@ -206,7 +209,10 @@ impl Rows {
         if self.skipped.contains(&table) {
             return Ok(None);
         }
-        let finished = self.turn_to(table);
+        let unchecked = data
+            .get(6)
+            .is_some_and(|flags| flags & NO_FOREIGN_KEY_CHECKS != 0);
+        let finished = self.turn_to(table, unchecked);
         let rows = parse(fde, number, data)?;
         self.decoder(table)?;
         let (Some(mapped), Some(batch)) = (self.maps.get(&id), &mut self.batch) else {
@@ -224,14 +230,19 @@ impl Rows {
         batch.filter(|batch| !batch.ops.is_empty())
     }
 
-    fn turn_to(&mut self, table: TableNo) -> Option<ChangeBatch> {
-        let goes_on =
-            |batch: &ChangeBatch| batch.table == table && batch.rows.bytes() < limits::BATCH_BYTES;
+    fn turn_to(&mut self, table: TableNo, unchecked: bool) -> Option<ChangeBatch> {
+        let goes_on = |batch: &ChangeBatch| {
+            (batch.table, batch.unchecked) == (table, unchecked)
+                && batch.rows.bytes() < limits::BATCH_BYTES
+        };
         if self.batch.as_ref().is_some_and(goes_on) {
             return None;
         }
         let finished = self.finish();
-        self.batch = Some(self.empty(table));
+        self.batch = Some(ChangeBatch {
+            unchecked,
+            ..self.empty(table)
+        });
         finished
     }
 
@@ -244,6 +255,7 @@ impl Rows {
             old_is_key: false,
             unchanged: Vec::new(),
             unknown: Vec::new(),
+            unchecked: false,
         }
     }
 

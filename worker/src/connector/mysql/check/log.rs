@@ -110,9 +110,13 @@ async fn log_rights(ask: &mut Asker<'_>) -> Result<Check> {
 
 async fn log_tables(ask: &mut Asker<'_>) -> Result<Check> {
     let name = "log-tables";
-    let found = facts::of_tables(&mut ask.session, ask.host, &ask.request.tables).await?;
+    let (tables, spec) = (&ask.request.tables, &ask.request.spec);
+    let found = facts::of_tables(&mut ask.session, ask.host, tables, spec).await?;
     Ok(match found {
-        None => ask.passed(name, "every change of every table is in the log"),
+        None => ask.passed(
+            name,
+            "every change of every table is in the log, or follows from it",
+        ),
         Some(failure) => told(
             ask,
             name,

@@ -79,13 +79,21 @@ impl Rows {
     pub fn of(plan: &TablePlan, fields: &[Field], indexed: &[String]) -> Rows {
         let key = plan.change_key();
         let rows: Vec<&Column> = plan.rows().copied_columns().collect();
-        let columns: Vec<&Column> = plan.target.copied_columns().collect();
         let place = |name: &String| rows.iter().position(|column| column.name == *name);
         let places: Vec<usize> = if key.is_empty() {
-            (0..columns.len()).collect()
+            (0..plan.target.copied_columns().count()).collect()
         } else {
             key.iter().filter_map(place).collect()
         };
+        Rows {
+            keyed: !key.is_empty(),
+            ..Rows::by(plan, fields, indexed, places)
+        }
+    }
+
+    /// By the copied columns at these places, which needn't tell rows apart.
+    pub fn by(plan: &TablePlan, fields: &[Field], indexed: &[String], places: Vec<usize>) -> Rows {
+        let columns: Vec<&Column> = plan.target.copied_columns().collect();
         let part = |at: &usize| {
             Some(Part {
                 field: fields.get(*at)?.clone(),
@@ -96,7 +104,7 @@ impl Rows {
         Rows {
             table: plan.target.full_name(),
             parts: places.iter().filter_map(part).collect(),
-            keyed: !key.is_empty(),
+            keyed: true,
             places,
         }
     }

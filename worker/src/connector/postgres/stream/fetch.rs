@@ -51,6 +51,9 @@ impl Past for Transaction {
         let conditions = conditions(&request)?;
         let read = ReadRequest::source(&request.table, Vec::new(), Vec::new());
         self.session.run("SAVEPOINT sterna_rows").await?;
+        if read.form == CellForm::Canonical {
+            self.session.run(reader::OWN_LOCALE).await?;
+        }
         let rows = reader::rows_on(&mut self.session, &self.host, &read, conditions).await?;
         self.check(&request.table).await?;
         let end = "ROLLBACK TO SAVEPOINT sterna_rows; RELEASE SAVEPOINT sterna_rows";

@@ -189,6 +189,7 @@ impl Open {
             old_is_key: self.old_is_key.unwrap_or(false),
             unchanged: self.unchanged,
             unknown: Vec::new(),
+            unchecked: false,
         }
     }
 }

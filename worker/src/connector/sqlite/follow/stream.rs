@@ -20,7 +20,6 @@ use super::watch::{CHANGES, LOG, Watch};
 use super::window::{Filling, Gone, Sink, Span, Touched, keyed, touched};
 use super::{cookie, is_logged, last, lost, open, watch_of};
 use crate::connector::changes::{ALWAYS, Drift, Event};
-use crate::connector::sqlite::is_wide;
 use crate::connector::sqlite::session::{Access, Session, args, cell};
 use crate::connector::{ChangeStream, Error, Result, StreamRequest};
 
@@ -56,7 +55,7 @@ impl Stream {
     pub async fn start(path: &Path, request: StreamRequest) -> Result<Stream> {
         let place = Place::parse(&request.after.text)?;
         let mut session = open(path, Access::Read).await?;
-        let wide = is_wide(&mut session).await?;
+        let wide = session.is_wide().await?;
         let numbered = (0u32..).map(TableNo).zip(&request.tables);
         let watches = numbered.map(|(no, table)| {
             let followed = request.since.get(&no) != Some(&ALWAYS);

@@ -141,6 +141,7 @@ impl Filling {
             old_is_key: self.old_is_key,
             unchanged: Vec::new(),
             unknown: Vec::new(),
+            unchecked: false,
         }
     }
 }

@@ -31,10 +31,10 @@ pub struct Unknown {
 }
 
 impl Set<'_> {
-    /// Everything that V holds is in the target, or gathered for it.
+    /// Everything that was read ahead of the log, at V or otherwise, is in the target, or gathered for it.
     pub fn is_beyond_held(&self) -> bool {
         let is_beyond = |held: &Held| self.next.position.order >= held.end;
-        self.held.as_ref().is_none_or(is_beyond)
+        self.held.as_ref().is_none_or(is_beyond) && self.next.position.order >= self.read_until
     }
 
     /// Takes V, if what it is needed for isn't in one that is kept.

@@ -11,7 +11,7 @@ use common::id::TableNo;
 use common::plan::TablePlan;
 use common::schema::TableSchema;
 
-use super::{Set, session};
+use super::{Set, session, unlogged};
 use crate::connector::changes::{ALWAYS, Exchange};
 use crate::connector::{Result, StreamRequest};
 use crate::unit::TaskContext;
@@ -140,10 +140,11 @@ impl Set<'_> {
     }
 
     /// They are in place, and followed from here on.
-    pub async fn end_join(&mut self) -> Result<()> {
+    pub async fn end_join(&mut self, ctx: &TaskContext) -> Result<()> {
         let Some(mut joining) = self.next.joining.take() else {
             return Ok(());
         };
+        let copied: Vec<TableNo> = joining.tables.keys().copied().collect();
         for (no, table) in std::mem::take(&mut joining.tables) {
             self.next.apart.aside.remove(&no);
             self.next.apart.newcomers.remove(&table.source.full_name());
@@ -151,6 +152,10 @@ impl Set<'_> {
             self.next.since.insert(no, joining.at);
             self.next.altered.insert(no, table);
         }
+        let mut plans = self.plans();
+        as_altered(&mut plans, &self.next);
+        self.cascades = unlogged(ctx, &plans).await?;
+        self.note_orphaned(&copied);
         self.next.joining = Some(joining);
         self.write_mark().await
     }

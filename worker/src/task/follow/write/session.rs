@@ -1,10 +1,11 @@
 //! A session at the target that may write changes, and what the target knows by then.
 
-use common::change::{FollowMode, Mark};
+use common::change::{FollowMode, Mark, Secured};
 use common::code::Code;
 use common::epoch::Unit;
 use common::plan::TablePlan;
 
+use super::as_altered;
 use crate::connector::changes::{Marks, WATCHED, mark_of};
 use crate::connector::{ApplyWork, Error, Result, TargetApplier, WatchWork};
 use crate::unit::TaskContext;
@@ -40,6 +41,28 @@ pub async fn begin(
     let mut applier = ctx.target()?.writable()?.applier(work).await?;
     let marks = applier.begin().await?;
     Ok((applier, marks))
+}
+
+/// A session for the tables as they are where the target stands, which is at `from` until something was applied.
+pub async fn at_mark(
+    ctx: &TaskContext,
+    from: &Secured,
+) -> Result<(Box<dyn TargetApplier>, Marks, Mark, Vec<TablePlan>)> {
+    let mut plans = ctx.plan()?.tables.clone();
+    let (mut applier, mut marks) = begin(ctx, &plans).await?;
+    let mark = match marks.lanes.get(&0) {
+        Some(text) => mark_of(text)?,
+        None => Mark {
+            position: from.position.clone(),
+            ..Mark::default()
+        },
+    };
+    if !mark.altered.is_empty() {
+        as_altered(&mut plans, &mark);
+        drop(applier);
+        (applier, marks) = begin(ctx, &plans).await?;
+    }
+    Ok((applier, marks, mark, plans))
 }
 
 /// From where on the target tells who else writes to it, if that is to be noted anew: whoever cuts the job

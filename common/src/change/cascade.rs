@@ -1,0 +1,280 @@
+//! Foreign keys that change rows by themselves, where the source's log has the change of the parent only. What they do
+//! follows from that change and from the children as they are at that moment, which the target has.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::net::Row;
+use crate::id::TableNo;
+use crate::job::JobSpec;
+use crate::plan::TablePlan;
+use crate::rules::{ColumnRule, TableRule};
+use crate::schema::{CanonicalType, Column, ForeignKey, TableSchema};
+
+/// What a foreign key does to the children of a row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Action {
+    Cascade,
+    SetNull,
+}
+
+/// One such key between two tables of a plan.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Cascade {
+    pub parent: TableNo,
+    /// Places among the parent's [`TablePlan::rows`].
+    pub referenced: Vec<usize>,
+    pub child: TableNo,
+    /// Places among the child's.
+    pub columns: Vec<usize>,
+    /// As the source has it.
+    pub key: ForeignKey,
+}
+
+/// What becomes of children.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Fate {
+    Deleted,
+    /// The key's columns get these cells.
+    Set(Row),
+}
+
+impl Fate {
+    /// The children go on referring to their parent, by new values.
+    pub fn is_moved(&self) -> bool {
+        matches!(self, Fate::Set(cells) if cells.iter().all(Option::is_some))
+    }
+}
+
+/// What is to be done, by the number of a key and a fate: to the children that have one of these values.
+pub type Due = BTreeMap<(usize, Fate), BTreeSet<Row>>;
+
+/// All such keys of a plan, numbered.
+#[derive(Clone, Debug, Default)]
+pub struct Cascades {
+    keys: Vec<Cascade>,
+    by_parent: BTreeMap<TableNo, Vec<usize>>,
+}
+
+fn action(rule: &str) -> Option<Action> {
+    match rule {
+        "CASCADE" => Some(Action::Cascade),
+        "SET NULL" => Some(Action::SetNull),
+        _ => None,
+    }
+}
+
+/// The first rule by which the key changes rows, like `ON DELETE CASCADE`.
+pub fn acts(key: &ForeignKey) -> Option<String> {
+    let rules = [("DELETE", &key.on_delete), ("UPDATE", &key.on_update)];
+    let acting = |(_, rule): &(&str, &String)| action(rule).is_some() || *rule == "SET DEFAULT";
+    let (on, rule) = rules.into_iter().find(acting)?;
+    Some(format!("ON {on} {rule}"))
+}
+
+/// Whether other keys change the table's rows `now` than `before`.
+pub fn differ(before: &TableSchema, now: &TableSchema) -> bool {
+    let [before, now] = [before, now].map(|table| table.foreign_keys.iter());
+    let is_acting = |key: &&ForeignKey| acts(key).is_some();
+    before.filter(is_acting).ne(now.filter(is_acting))
+}
+
+/// Why the job can't do at its target what this key of `child` does; None = it can. `tables` are those that it copies.
+pub fn obstacle(
+    spec: &JobSpec,
+    tables: &[TableSchema],
+    child: &TableSchema,
+    key: &ForeignKey,
+) -> Option<&'static str> {
+    let parent = named(tables.iter(), &key.references_table).map(|at| &tables[at]);
+    let mut ends = vec![(child, &key.columns)];
+    ends.extend(parent.map(|parent| (parent, &key.references_columns)));
+    let is_changed = |(table, names): &(&TableSchema, &Vec<String>)| {
+        spec.rule_of(table).is_some_and(|rule| changes(rule, names))
+    };
+    let is_plain = |(table, names): &(&TableSchema, &Vec<String>)| {
+        let mut columns = table.columns.iter();
+        columns.all(|column| !is_among(&column.name, names) || is_found_alike(column))
+    };
+    if spec.target.is_archive() {
+        // A backup fails only if such a key does act meanwhile. Later ones would, at the first parent that goes.
+        let goes_on = spec.chain.is_some() && action(&key.on_delete).is_some();
+        (goes_on || spec.allow_changing_source).then_some("an archive can't do the same")
+    } else if spec.shares_tables() {
+        Some("the target's table has rows of others too")
+    } else if [&key.on_delete, &key.on_update].contains(&&"SET DEFAULT".to_owned()) {
+        Some("SET DEFAULT isn't done at the target")
+    } else if ends.iter().any(is_changed) {
+        Some("the job's rules leave out rows, or change or use the key's values")
+    } else if !ends.iter().all(is_plain) {
+        Some("the key's columns are generated, or no whole numbers, texts, bytes, uuids or dates")
+    } else {
+        None
+    }
+}
+
+fn changes(rule: &TableRule, names: &[String]) -> bool {
+    let is_changed =
+        |one: &ColumnRule| is_among(&one.column, names) && (one.drop || one.changes_values());
+    rule.filter.is_some() || !rule.computed.is_empty() || rule.columns.iter().any(is_changed)
+}
+
+/// Every engine gives its values back as they were written.
+fn is_found_alike(column: &Column) -> bool {
+    use CanonicalType as T;
+    let is_plain = matches!(
+        column.canonical,
+        T::Bool | T::Int { .. } | T::Text { .. } | T::Bytes { .. } | T::Uuid | T::Date
+    );
+    is_plain && column.generated.is_none()
+}
+
+/// A key spells columns as its statement did.
+fn is_among(column: &str, names: &[String]) -> bool {
+    names.iter().any(|name| name.eq_ignore_ascii_case(column))
+}
+
+/// Where the table of that name is; a server may take names without case.
+fn named<'a>(tables: impl Iterator<Item = &'a TableSchema> + Clone, name: &str) -> Option<usize> {
+    let exact = tables.clone().position(|table| table.name == name);
+    exact.or_else(|| { tables }.position(|table| table.name.eq_ignore_ascii_case(name)))
+}
+
+/// Where the source's columns are among the rows that are written.
+fn places(table: &TablePlan, names: &[String]) -> Option<Vec<usize>> {
+    let place = |name: &String| {
+        let mut columns = table.source.columns.iter();
+        let name = &columns
+            .find(|column| column.name.eq_ignore_ascii_case(name))?
+            .name;
+        let rule = table.rule.as_ref().and_then(|rule| rule.of(name));
+        let name = rule.map_or(name.as_str(), ColumnRule::name);
+        table
+            .rows()
+            .copied_columns()
+            .position(|column| column.name == name)
+    };
+    names.iter().map(place).collect()
+}
+
+/// The cells of a row at these places.
+pub fn cells(row: &Row, places: &[usize]) -> Row {
+    let cell = |place: &usize| row.get(*place).cloned().flatten();
+    places.iter().map(cell).collect()
+}
+
+impl Cascade {
+    /// The values that children refer to `row` by; None = one is NULL, and none does.
+    pub fn values(&self, row: &Row) -> Option<Row> {
+        Some(cells(row, &self.referenced)).filter(|values| values.iter().all(Option::is_some))
+    }
+
+    /// What becomes of children whose parent is deleted.
+    pub fn orphaned(&self) -> Option<Fate> {
+        action(&self.key.on_delete).map(|action| match action {
+            Action::Cascade => Fate::Deleted,
+            Action::SetNull => self.nulls(),
+        })
+    }
+
+    fn nulls(&self) -> Fate {
+        Fate::Set(vec![None; self.columns.len()])
+    }
+
+    /// What becomes of the children with which values when their parent becomes `new`, or is deleted.
+    pub fn after(&self, old: &Row, new: Option<&Row>) -> Option<(Fate, Row)> {
+        let values = self.values(old)?;
+        let fate = match new.map(|new| cells(new, &self.referenced)) {
+            None => self.orphaned()?,
+            Some(now) if now == values => return None,
+            Some(now) => match action(&self.key.on_update)? {
+                Action::Cascade => Fate::Set(now),
+                Action::SetNull => self.nulls(),
+            },
+        };
+        Some((fate, values))
+    }
+}
+
+impl Cascades {
+    /// Keys to a table or column that isn't among `tables` are left out.
+    pub fn of(tables: &[TablePlan]) -> Cascades {
+        let mut all = Cascades::default();
+        for (child, table) in (0u32..).map(TableNo).zip(tables) {
+            let found = |key: &ForeignKey| {
+                acts(key)?;
+                let sources = tables.iter().map(|table| &table.source);
+                let parent = named(sources, &key.references_table)?;
+                Some(Cascade {
+                    parent: TableNo(parent as u32),
+                    referenced: places(&tables[parent], &key.references_columns)?,
+                    child,
+                    columns: places(table, &key.columns)?,
+                    key: key.clone(),
+                })
+            };
+            for key in table.source.foreign_keys.iter().filter_map(found) {
+                let numbers = all.by_parent.entry(key.parent).or_default();
+                numbers.push(all.keys.len());
+                all.keys.push(key);
+            }
+        }
+        all
+    }
+
+    /// By their numbers.
+    pub fn keys(&self) -> &[Cascade] {
+        &self.keys
+    }
+
+    /// The keys that refer to a table, with their numbers.
+    pub fn to(&self, parent: TableNo) -> impl Iterator<Item = (usize, &Cascade)> {
+        let numbers = self.by_parent.get(&parent).into_iter().flatten();
+        numbers.map(|number| (*number, &self.keys[*number]))
+    }
+
+    /// Adds a table, and all whose rows may change with its rows, by however many steps.
+    pub fn reach(&self, table: TableNo, reached: &mut BTreeSet<TableNo>) {
+        let mut next = vec![table];
+        while let Some(table) = next.pop() {
+            if reached.insert(table) {
+                next.extend(self.to(table).map(|(_, key)| key.child));
+            }
+        }
+    }
+
+    /// The keys further down whose columns get a new value of this one too, as if they referred to its parent.
+    pub fn below(&self, key: &Cascade) -> Vec<Cascade> {
+        let (mut found, mut next) = (Vec::new(), vec![key.clone()]);
+        while let Some(above) = next.pop() {
+            for (_, own) in self.to(above.child) {
+                let holds = |column: &usize| own.referenced.iter().position(|one| one == column);
+                let is_passed_on = action(&own.key.on_update) == Some(Action::Cascade);
+                let parts: Option<Vec<usize>> = above.columns.iter().map(holds).collect();
+                let below = parts.filter(|_| is_passed_on).map(|parts| {
+                    let mut below = key.clone();
+                    below.child = own.child;
+                    below.columns = parts.iter().map(|at| own.columns[*at]).collect();
+                    below.key.columns = parts
+                        .iter()
+                        .map(|at| own.key.columns[*at].clone())
+                        .collect();
+                    below
+                });
+                if let Some(below) = below.filter(|below| !found.contains(below)) {
+                    found.push(below.clone());
+                    next.push(below);
+                }
+            }
+        }
+        found
+    }
+
+    /// Adds what follows from one change of a table's row.
+    pub fn follow(&self, table: TableNo, (old, new): (&Row, Option<&Row>), due: &mut Due) {
+        for (number, key) in self.to(table) {
+            if let Some((fate, values)) = key.after(old, new) {
+                due.entry((number, fate)).or_default().insert(values);
+            }
+        }
+    }
+}

@@ -1,0 +1,35 @@
+//! How an error of one table's changes is told.
+
+use common::code::{Code, ErrorClass};
+use common::plan::TablePlan;
+
+use crate::connector::Error;
+
+/// What stops a job for good because of one table names that table, and the way on.
+pub fn about(job: Option<&str>, plan: &TablePlan, mut error: Error) -> Error {
+    let Some(job) = job else {
+        return error;
+    };
+    let one_table = matches!(
+        error.failure.code,
+        Code::NotRepresentable
+            | Code::ValueChanged
+            | Code::RuleFailed
+            | Code::TargetRejected
+            | Code::ReplayMismatch
+            | Code::LogUnusable
+    );
+    if error.class != ErrorClass::Permanent || !one_table || error.failure.table.is_some() {
+        return error;
+    }
+    let table = plan.source.full_name();
+    if error.failure.fixes.is_empty() {
+        let own = error.failure.code.fix().to_owned();
+        error.failure.fixes.push(own);
+    }
+    error.failure = error.failure.fix(format!(
+        "sterna reload -j {job} -t '{table}': copies this table again, alone, and the job goes on"
+    ));
+    error.failure.table = Some(table);
+    error
+}
