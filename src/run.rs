@@ -12,7 +12,7 @@ use common::change::FollowMode;
 use common::code::{Code, Failure};
 use common::job::JobSpec;
 use common::state::Phase;
-use common::status::JobStatus;
+use common::status::{JobStatus, NO_WORKER};
 use tokio::time::{Instant, sleep, timeout};
 use worker::secret::Secrets;
 
@@ -149,11 +149,12 @@ async fn drive(
             _ => progress.say("completing: what the source's log holds now is the last"),
         }
     } else if spec.follow == FollowMode::Live {
-        progress.say(&elsewhere(
-            embedded,
-            "status|set|pause|resume|cutover|complete",
-            spec,
-        ));
+        let follow = client.job(&spec.name).await?.follow;
+        if follow.is_some_and(|follow| follow.completing) {
+            progress.say("completing, as an earlier run was asked to");
+        }
+        let verbs = "status|set|pause|resume|cutover|complete";
+        progress.say(&elsewhere(embedded, verbs, spec));
     }
     let told = elsewhere(embedded, "status|set|pause|resume", spec);
     let told = (spec.follow != FollowMode::Live).then_some(told);
@@ -249,7 +250,9 @@ async fn watch(
     let (began, mut in_sync) = (Instant::now(), false);
     loop {
         let asked = Instant::now();
-        let status = client.job(&spec.name).await?;
+        let mut status = client.job(&spec.name).await?;
+        // This process has its own, which are about to join.
+        status.limited_by.take_if(|why| why == NO_WORKER);
         progress.update(&status);
         let long = status.phase == Phase::Copying && began.elapsed() >= LONG;
         if let Some(told) = told.take_if(|_| long) {

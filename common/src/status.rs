@@ -13,6 +13,7 @@ mod throttle;
 pub use self::cutover::{CutoverStatus, ReverseStatus, StepTook, cutover_status};
 pub use self::event::event_line;
 pub use self::following::{FollowStage, FollowStatus, follow_status};
+pub use self::held_up::NO_WORKER;
 pub use self::proof::TableProof;
 pub use self::proving::{DifferingStatus, VerifyStatus};
 pub use self::throttle::ThrottleStatus;

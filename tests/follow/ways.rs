@@ -114,9 +114,12 @@ async fn a_key_that_cascades_unlogged_comes_and_goes_with_a_new_copy() {
         "DELETE FROM other WHERE id = 1",
     ];
     job.source.exec(&comes).await;
-    job.stops(&[], &["changes rows without logging", "--reload 't'"])
-        .await;
     let (source, target) = (&job.source, &job.target);
+    // Without --complete: it is to follow on afterwards.
+    let stopped = job.lab.follow(source, target, &[]).run().await;
+    for words in ["changes rows without logging", "--reload 't'"] {
+        assert!(stopped.stderr.contains(words), "{words}: {stopped}");
+    }
     job.lab
         .follow_a_while(source, target, &["--reload", "t"])
         .await;
@@ -127,6 +130,17 @@ async fn a_key_that_cascades_unlogged_comes_and_goes_with_a_new_copy() {
     ];
     source.exec(&goes).await;
     job.ends_equal(&APPLY).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_job_that_stopped_on_its_way_to_the_end_says_that_it_ends() {
+    let job = Stopped::new(Kind::Mariadb, &[]).await;
+    job.source.exec(&["ALTER TABLE t DROP v"]).await;
+    job.stops(&[], &["--reload 't'"]).await;
+    let ended = job.lab.follow(&job.source, &job.target, &APPLY).ok().await;
+    let said = |words| ended.stderr.contains(words);
+    assert!(said("as an earlier run was asked to"), "{ended}");
+    assert!(!said("no worker"), "{ended}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

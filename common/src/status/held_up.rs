@@ -9,6 +9,9 @@ use crate::status::FollowStatus;
 use crate::task::TaskKind;
 use crate::view::ClusterView;
 
+/// What limits a job while no worker has joined.
+pub const NO_WORKER: &str = "no worker: start one with `sterna worker`";
+
 /// Whom units of the job wait for, as their workers say; else what failed and is tried again.
 pub fn waits_for(id: JobId, job: &Job, view: Option<&ClusterView>) -> Option<String> {
     if job.phase.is_ended() {
@@ -44,7 +47,7 @@ pub fn limited_by(
         return None;
     }
     if state.slots() == 0 {
-        return Some("no worker: start one with `sterna worker`".to_owned());
+        return Some(NO_WORKER.to_owned());
     }
     if job.intent == Intent::Pause {
         return Some("paused".to_owned());
