@@ -107,6 +107,8 @@ pub const RELOAD_NEAR_MS: u64 = 1_500;
 pub const RELOAD_ROUNDS_MAX: usize = 8;
 /// Reloads of one job that may fail in a row because a table was altered again meanwhile.
 pub const RELOADS_IN_A_ROW_MAX: u32 = 5;
+/// Times that the proof of a job may find the source's tables changed before `--drift apply` stops too.
+pub const LAST_LOOKS_MAX: usize = 3;
 
 /// Bytes of tables, and tables, that are compared while writes stand for a cutover: about a second.
 pub const CUTOVER_PROVE_BYTES: u64 = 64 << 20;

@@ -13,7 +13,8 @@ use common::id::{JobId, TableNo, WorkerId};
 use common::job::Dropped;
 use common::schema::{InspectedTable, KeySample};
 use common::state::{Command, EventKind, Intent, Phase, TaskStage};
-use common::task::{FollowTo, TaskKind, TaskResult};
+use common::task::{FollowTo, Survey, TaskKind, TaskResult};
+use common::verify::SchemaDifference;
 use model::{JOB, Model, schema};
 
 /// What a test says in a worker's place; None = the honest answer.
@@ -427,4 +428,32 @@ fn a_table_that_the_source_dropped_goes_where_the_job_says_so() {
     let last = |name: &str| kinds.iter().rposition(|kind| *kind == name);
     let proven = last("compare").max(last("verify"));
     assert!(last("drop") > proven, "{kinds:?}");
+}
+
+/// The source has a table more than the target whenever the proof looks.
+const ONE_MORE: Said<'static> = &|_, task| {
+    let changed = vec![SchemaDifference {
+        object: "newer".to_owned(),
+        kind: "table".to_owned(),
+        name: "newer".to_owned(),
+        expected: Some("a table".to_owned()),
+        found: None,
+    }];
+    let unmoved = BTreeSet::new();
+    let found = TaskResult::Surveyed(Survey { changed, unmoved });
+    matches!(task, TaskKind::Catalogue { .. }).then_some(Ok(found))
+};
+
+#[test]
+fn tables_that_keep_coming_while_a_job_ends_stop_it_after_all() {
+    for (drift, looks) in [(DriftMode::Stop, 1), (DriftMode::Apply, 3)] {
+        let mut cluster = Cluster::following(drift);
+        cluster.complete(ONE_MORE);
+        let job = cluster.model.state.job(JOB).expect("it is there");
+        let code = job.failure.as_ref().map(|failure| failure.code);
+        assert_eq!((job.phase, code), (Phase::Failed, Some(Code::SchemaDrift)));
+        let is_look = |kind: &TaskKind| matches!(kind, TaskKind::Catalogue { .. });
+        let looked = job.tasks().filter(|(_, task)| is_look(&task.kind));
+        assert_eq!(looked.count(), looks, "{drift:?}");
+    }
 }

@@ -144,6 +144,44 @@ async fn a_job_that_stopped_on_its_way_to_the_end_says_that_it_ends() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_table_that_somebody_changed_at_the_target_is_copied_again_alone() {
+    for (kind, change, code) in [
+        (Kind::Postgres, "DROP TABLE t", "ST3003"),
+        (Kind::Postgres, "ALTER TABLE t DROP v", "ST3003"),
+        (Kind::Mariadb, "ALTER TABLE t DROP v", "ST3003"),
+        (Kind::Mariadb, "DELETE FROM t", "ST6001"),
+    ] {
+        let job = Stopped::new(kind, &[]).await;
+        job.target.exec(&[change]).await;
+        job.stops(&[], &[code, "--reload 't'"]).await;
+        job.ends_equal(&["--reload", "t"]).await;
+    }
+}
+
+/// Its counter is asked for after the replay, and before anybody follows.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_table_that_gets_another_name_while_indexes_are_made_is_copied_by_that() {
+    let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
+    let source = lab.database(Kind::Postgres, "counted").await;
+    let target = lab.database(Kind::Postgres, "counted_copy").await;
+    let tables =
+        "CREATE TABLE a (id int PRIMARY KEY, v int UNIQUE); CREATE TABLE t (id serial PRIMARY KEY)";
+    let rows = "INSERT INTO a VALUES (1, 1); INSERT INTO t DEFAULT VALUES";
+    source.exec(&[tables, rows]).await;
+    let hold = Hold::new();
+    let options = ["--drift=apply", "--dropped=drop", "--complete"];
+    let job = lab.follow(&source, &target, &options);
+    let job = job.args(&["--workers=1", "--slots=1"]);
+    let job = job.env("STERNA_FAULT", &hold.at("index-midway"));
+    let mut job = job.env("STERNA_LOG", "warn").spawn();
+    job.says("fault point stalls", soon()).await;
+    source.exec(&["ALTER TABLE t RENAME TO u"]).await;
+    hold.let_go();
+    job.finish(soon()).await.expect_ok();
+    values::assert_same(&source, &target, &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_new_table_without_a_key_says_what_it_needs() {
     let job = Stopped::new(Kind::Postgres, &APPLY).await;
     let new = ["CREATE TABLE w (v int)", "INSERT INTO w VALUES (1), (1)"];

@@ -65,6 +65,10 @@ fn way(line: &str) -> Option<Way> {
             None => Way::AtSource(line.to_owned()),
         });
     }
+    // Nobody here has: a new copy would hide why the target refuses.
+    if line.contains("if somebody has altered or dropped it at the target") {
+        return None;
+    }
     if let Some(tables) = value(line, "--reload ") {
         return Some(Way::Once(options(&["--reload", &tables])));
     }

@@ -134,7 +134,11 @@ impl Job {
              {found})",
             expected.rows, found.rows
         );
-        Failure::new(Code::Differences, what)
+        let mut failure = Failure::new(Code::Differences, what);
+        failure.fixes.extend(self.reload_command(table).map(|command| {
+            format!("{command}: copies it again, alone, and the job goes on; find out who wrote to the target")
+        }));
+        failure
     }
 }
 

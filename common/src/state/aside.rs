@@ -151,6 +151,32 @@ impl Job {
         }
     }
 
+    /// What copies the table again, alone; None = nothing does, in this job or at this time.
+    pub(super) fn reload_command(&self, table: TableNo) -> Option<String> {
+        let spec = &self.spec;
+        let is_own = spec.reload.is_none() && spec.reverse.is_none() && !spec.target.is_archive();
+        let may = is_own && spec.makes_tables() && self.is_followed() && !self.is_cutting_over();
+        let table = self.plan.as_ref()?.tables.get(table.0 as usize)?;
+        may.then(|| {
+            format!(
+                "sterna reload -j {} -t '{}'",
+                spec.name,
+                table.source.full_name()
+            )
+        })
+    }
+
+    /// A table that somebody has altered or dropped at the target refuses every attempt.
+    pub(super) fn with_reload(&self, table: TableNo, failure: Failure) -> Failure {
+        let is_bare = failure.code == Code::TargetRejected && failure.fixes.is_empty();
+        match self.reload_command(table).filter(|_| is_bare) {
+            Some(command) => failure.fix(Code::TargetRejected.fix()).fix(format!(
+                "{command}: if somebody has altered or dropped it at the target, copies it again, alone"
+            )),
+            None => failure,
+        }
+    }
+
     /// Those that the source has no more.
     pub(super) fn gone_tables(&self) -> BTreeSet<String> {
         let gone = { self.apart.aside.iter() }.filter(|(_, aside)| aside.gone);

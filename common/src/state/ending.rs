@@ -26,6 +26,13 @@ impl State {
             self.log(Some(id), EventKind::JobFailed { failure });
             return self.enter(id, Phase::Failed);
         }
+        if job.follows_again(&failure) {
+            // As one that is resumed there.
+            job.drop_tasks();
+            job.add_take_back();
+            self.enter(id, Phase::Following);
+            return self.advance(id);
+        }
         job.failure = Some(failure.clone());
         if job.spec.reload.is_some() {
             // It keeps nothing to go on with: another one begins anew.

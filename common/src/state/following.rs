@@ -9,8 +9,8 @@ use crate::code::{Code, Failure};
 use crate::cutover::definitions;
 use crate::epoch::{Epoch, Lease, Unit};
 use crate::id::{JobId, Millis, TableNo, WorkerId};
-use crate::job::FollowMode;
-use crate::limits::FOLLOW_STEADY_MS;
+use crate::job::{DriftMode, FollowMode};
+use crate::limits::{FOLLOW_STEADY_MS, LAST_LOOKS_MAX};
 use crate::plan::Plan;
 use crate::schema::SourceMark;
 use crate::state::{Applied, EventKind, Intent, Job, Phase, Rejected, State, Task, TaskStage};
@@ -98,18 +98,22 @@ impl State {
         self.log(Some(id), event);
     }
 
-    /// What a job is stopped by: of a release it says what stays behind.
+    /// What a job is stopped by: of work on one table it says what leads on, of a release what stays behind.
     pub(super) fn named(&self, lease: Lease, mut failure: Failure) -> Failure {
-        let Unit::Task(no) = lease.unit else {
-            return failure;
-        };
         let Some(job) = self.jobs.get(&lease.job) else {
             return failure;
         };
-        if job
-            .task(no)
-            .is_some_and(|task| task.kind == TaskKind::Release)
-        {
+        let (kind, table) = match lease.unit {
+            Unit::Partition(no) => (None, job.table_of(no)),
+            Unit::Task(no) => {
+                let kind = job.task(no).map(|task| &task.kind);
+                (kind, kind.and_then(TaskKind::table))
+            }
+        };
+        if let Some(table) = table.filter(|table| !job.apart.aside.contains_key(table)) {
+            return job.with_reload(table, failure);
+        }
+        if kind == Some(&TaskKind::Release) {
             failure.what = format!(
                 "what following made at the source for job {} (uid {}) is still there: {}",
                 job.spec.name, job.uid, failure.what
@@ -174,6 +178,19 @@ impl Job {
         let is_live = |plan: &&Arc<Plan>| plan.follow == FollowMode::Live;
         let plan = self.plan.as_ref().filter(is_live);
         plan.is_some_and(|plan| plan.surveyed || !self.has_firing_triggers())
+    }
+
+    /// Whether it goes on by itself: its proof has met tables that came, went or were altered since it followed last.
+    /// What couldn't be copied again is no better the next time.
+    pub(super) fn follows_again(&self, failure: &Failure) -> bool {
+        let is_look = |task: &&Task| matches!(task.kind, TaskKind::Catalogue { .. });
+        let looks = self.tasks.iter().filter(is_look).count();
+        failure.code == Code::SchemaDrift
+            && self.phase == Phase::Verifying
+            && self.spec.drift == DriftMode::Apply
+            && self.not_reloaded.is_empty()
+            && self.can_follow_on()
+            && (1..LAST_LOOKS_MAX).contains(&looks)
     }
 
     /// Among its objects are triggers that would fire on the changes that are applied.

@@ -39,6 +39,14 @@ impl Error {
         }
     }
 
+    /// Of a reader that reads the target: it takes every database for a source.
+    pub fn of_target(mut self) -> Error {
+        if self.failure.code == Code::SourceFailed {
+            self.failure.code = Code::TargetRejected;
+        }
+        self
+    }
+
     /// A target that isn't there can be made: `name` is the database's as its engine quotes it.
     pub fn or_make(mut self, role: Role, name: &str) -> Error {
         if role == Role::Target && self.failure.code == Code::NoSuchDatabase {

@@ -70,8 +70,8 @@ pub trait Connector: Send + Sync {
         Ok(Vec::new())
     }
 
-    /// What the column of `table` that counts by itself would give next; None = it has none, or has
-    /// given nothing yet.
+    /// What the column of `table` that counts by itself would give next; None = it has none, has
+    /// given nothing yet, or the table is gone: that is for whoever follows it to find.
     async fn next_value(&self, table: &TableSchema) -> Result<Option<u64>>;
 
     /// The accounts that have rights in this database, as statements that make them at another server of

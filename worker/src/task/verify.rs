@@ -46,7 +46,8 @@ pub async fn run(
             (vec![PARTITIONS.to_owned()], vec![KeyRange { from, until }])
         }
     };
-    let digest = digest_of(ctx, &table, at_source, columns, ranges).await?;
+    let digest = digest_of(ctx, &table, at_source, columns, ranges).await;
+    let digest = digest.map_err(|error| if at_source { error } else { error.of_target() })?;
     Ok(TaskResult::Digested(digest))
 }
 

@@ -168,9 +168,9 @@ fn steps(column: &ColumnRow, names: &BTreeMap<u32, String>) -> Option<String> {
     ))
 }
 
-/// The columns of one table as the server has them, for comparison.
+/// The columns of one table as the server has them, for comparison; none if there is no such table.
 pub async fn columns_of(session: &mut Session, relation: &str) -> Result<Vec<ColumnRow>> {
-    let relation = format!("{}::regclass", super::quote::text(relation));
+    let relation = format!("to_regclass({})", super::quote::text(relation));
     ask(session, &inspect_sql::columns(Some(&relation))).await
 }
 

@@ -116,7 +116,15 @@ impl<'a> Range<'a> {
     }
 
     /// Every row of one end, batch by batch, at the pace that is allowed.
-    pub async fn batches(&self, end: End, mut visit: impl FnMut(&RowBatch)) -> Result<()> {
+    pub async fn batches(&self, end: End, visit: impl FnMut(&RowBatch)) -> Result<()> {
+        let read = self.read(end, visit).await;
+        match end {
+            End::Source => read,
+            End::Target => read.map_err(Error::of_target),
+        }
+    }
+
+    async fn read(&self, end: End, mut visit: impl FnMut(&RowBatch)) -> Result<()> {
         let wait = match end {
             End::Source => Wait::Source,
             End::Target => Wait::Target,
