@@ -4,7 +4,9 @@
 use crate::harness::hold::Hold;
 use crate::harness::lab::{Database, Kind, Lab};
 use crate::harness::oracle::values::{self, View};
-use crate::harness::wait::secs;
+use crate::harness::process::{Finished, Sterna};
+use crate::harness::wait::{secs, until};
+use crate::harness::workload::link::Link;
 
 async fn altered(from: Kind, to: Kind, alter: &[&str]) {
     let Some(lab) = Lab::new(&[from, to]).await else {
@@ -58,6 +60,101 @@ async fn a_label_of_postgres_comes_before_its_rows_were_copied() {
     altered(Kind::Postgres, Kind::Postgres, &alter).await;
 }
 
+/// The target is sent too few bytes for its integer.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_number_of_postgres_becomes_a_text_before_it_was_copied() {
+    altered(
+        Kind::Postgres,
+        Kind::Postgres,
+        &["ALTER TABLE day ALTER n TYPE text"],
+    )
+    .await;
+}
+
+/// The statements run at the source while the job stands at the fault point.
+async fn meanwhile(job: Sterna, point: &str, source: &Database, statements: &[&str]) -> Finished {
+    let (job, hold) = (job.env("STERNA_LOG", "warn"), Hold::new());
+    let mut job = job.env("STERNA_FAULT", &hold.at(point)).spawn();
+    job.says("fault point stalls", secs(60)).await;
+    source.exec(statements).await;
+    hold.let_go();
+    job.finish(secs(150)).await
+}
+
+/// Read as what it was, it is wrong in the same way for the copy and for its proof.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_column_of_another_type_is_not_verified_where_no_log_is_read() {
+    let lab = Lab::new(&[Kind::Postgres, Kind::Mariadb])
+        .await
+        .expect("never off");
+    let float = (Kind::Postgres, "int", "1", "ALTER v TYPE real");
+    let latin = "varchar(9) CHARSET latin1";
+    let wider = (
+        Kind::Mariadb,
+        latin,
+        "'é'",
+        "MODIFY v varchar(9) CHARSET utf8mb4",
+    );
+    let allowed = ["--no-replay", "--allow-changing-source"];
+    for ((kind, declared, value, change), options) in [
+        (float, &allowed[..1]),
+        (float, &allowed),
+        (wider, &allowed[..1]),
+    ] {
+        let source = lab.database(kind, "retyped").await;
+        let target = lab.database(kind, "retyped_copy").await;
+        let table = format!("CREATE TABLE t (id int PRIMARY KEY, v {declared})");
+        let row = format!("INSERT INTO t VALUES (1, {value})");
+        source.exec(&[&table, &row]).await;
+        let state = lab.dir.file(&target.name);
+        let clone = ["clone", &source.url, &target.url, "--state-dir", &state];
+        let job = || Sterna::new(lab.dir.path(), &clone).args(options);
+        let change = format!("ALTER TABLE t {change}");
+        let ended = meanwhile(job(), "worker-before-begin", &source, &[&change]).await;
+        let named = ended.stderr.contains("column t.v got another type");
+        assert!(ended.code == 1 && named, "{ended}");
+        job().args(&["--target-mode", "recreate"]).ok().await;
+        values::assert_same(&source, &target, &[]).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_column_of_another_type_is_not_copied_into_a_table_that_was_there() {
+    let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
+    let source = lab.database(Kind::Postgres, "retyped").await;
+    let target = lab.database(Kind::Postgres, "retyped_copy").await;
+    let table = "CREATE TABLE t (id int PRIMARY KEY, v int)";
+    source.exec(&[table, "INSERT INTO t VALUES (1, 1)"]).await;
+    target.exec(&[table]).await;
+    let job = || lab.follow(&source, &target, &["--target-mode", "append"]);
+    let change = ["ALTER TABLE t ALTER v TYPE real"];
+    let ended = meanwhile(job(), "inspect-midway", &source, &change).await;
+    let named = ended.stderr.contains("column t.v got another type");
+    assert!(ended.code == 1 && named, "{ended}");
+    assert_eq!(target.says("SELECT count(*) = 0 FROM t").await, Ok(true));
+    job().args(&["--cancel"]).ok().await;
+    lab.no_leftovers(&target).await;
+}
+
+/// The size of a table is asked under a lock, and is NULL once that is given.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_table_that_is_dropped_while_the_catalogue_is_read_is_not_there() {
+    let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
+    let source = lab.database(Kind::Postgres, "dropping").await;
+    let target = lab.database(Kind::Postgres, "dropping_copy").await;
+    let tables = "CREATE TABLE t (id int PRIMARY KEY); CREATE TABLE going (id int PRIMARY KEY)";
+    source.exec(&[tables]).await;
+    let mut other = Link::open(&source).await.expect("it answers");
+    other.run("BEGIN; DROP TABLE going").await.expect("it may");
+    let job = lab.clone(&source, &target, &[]).spawn();
+    let waits = "SELECT count(*) > 0 FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'";
+    let is_waiting = || async { source.says(waits).await.ok().filter(|waits| *waits) };
+    until("the job waits for the lock", secs(60), is_waiting).await;
+    other.run("COMMIT").await.expect("it may");
+    job.finish(secs(150)).await.expect_ok();
+    values::assert_same(&source, &target, &[]).await;
+}
+
 /// Before the source keeps its log for the job, which isn't told to go on by itself.
 /// The copy, which has the source's rows.
 async fn swapped_after_the_plan(lab: &Lab, kind: Kind, columns: &str) -> Database {
@@ -72,22 +169,16 @@ async fn swapped_after_the_plan(lab: &Lab, kind: Kind, columns: &str) -> Databas
             "INSERT INTO day VALUES (1, 2, 3)",
         ])
         .await;
-    let (command, hold) = (lab.follow(&source, &target, &["--complete"]), Hold::new());
-    let mut job = { command.env("STERNA_LOG", "warn") }
-        .env("STERNA_FAULT", &hold.at("inspect-midway"))
-        .spawn();
-    job.says("fault point stalls", secs(60)).await;
-    source
-        .exec(&[
-            &format!("CREATE TABLE next (id int PRIMARY KEY, {columns})"),
-            "INSERT INTO next (id, a, b) VALUES (1, 4, 5)",
-            "ALTER TABLE day RENAME TO former",
-            "ALTER TABLE next RENAME TO day",
-            "DROP TABLE former",
-        ])
-        .await;
-    hold.let_go();
-    job.finish(secs(150)).await.expect_ok();
+    let swap = [
+        &format!("CREATE TABLE next (id int PRIMARY KEY, {columns})"),
+        "INSERT INTO next (id, a, b) VALUES (1, 4, 5)",
+        "ALTER TABLE day RENAME TO former",
+        "ALTER TABLE next RENAME TO day",
+        "DROP TABLE former",
+    ];
+    let job = lab.follow(&source, &target, &["--complete"]);
+    let ended = meanwhile(job, "inspect-midway", &source, &swap).await;
+    ended.expect_ok();
     values::assert_same(&source, &target, &[]).await;
     target
 }
@@ -107,4 +198,22 @@ async fn a_table_that_is_swapped_after_the_plan_gets_its_new_definition() {
     let copy = swapped_after_the_plan(&lab, Kind::Postgres, "a int, b int").await;
     let renamed = "SELECT to_regclass('day_pkey') IS NULL AND to_regclass('next_pkey') IS NOT NULL";
     assert_eq!(copy.says(renamed).await, Ok(true));
+}
+
+/// The first table is being compared, and the second can't be read any more as the job knows it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_column_that_goes_during_the_last_proof_has_its_table_copied_again() {
+    let lab = Lab::new(&[Kind::Mariadb]).await.expect("never off");
+    let source = lab.database(Kind::Mariadb, "proving").await;
+    let target = lab.database(Kind::Mariadb, "proving_copy").await;
+    let tables = ["a", "t"].map(|name| format!("CREATE TABLE {name} (id int PRIMARY KEY, v int)"));
+    source.exec(&[&tables[0], &tables[1]]).await;
+    lab.follow_a_while(&source, &target, &[]).await;
+    let rows = ["INSERT INTO a VALUES (1, 1)", "INSERT INTO t VALUES (1, 1)"];
+    source.exec(&rows).await;
+    let options = ["--drift=apply", "--complete", "--workers=1", "--slots=1"];
+    let job = lab.follow(&source, &target, &options);
+    let ended = meanwhile(job, "verify-midway", &source, &["ALTER TABLE t DROP v"]).await;
+    ended.expect_ok();
+    values::assert_same(&source, &target, &[]).await;
 }

@@ -20,6 +20,7 @@ use self::log::Stand;
 use crate::connector::changes::ALWAYS;
 use crate::connector::{Error, Result};
 use crate::faults;
+use crate::task::altered;
 use crate::task::examine::range::Range;
 use crate::task::examine::{Comparison, list};
 use crate::task::follow::as_altered;
@@ -50,7 +51,12 @@ pub async fn run(
     };
     let (columns, ranges) = part.map_or_else(Default::default, |part| (part.columns, part.ranges));
     let range = Range::new(ctx, table, columns, ranges, None)?;
-    let mut comparison = Comparison::begin(&range).await?;
+    let mut comparison = match Comparison::begin(&range).await {
+        Err(error) if error.failure.code == Code::SourceFailed && !still => {
+            return Err(altered::if_changed(ctx, &range.table, error, false).await);
+        }
+        begun => begun?,
+    };
     faults::point(Fault::VerifyMidway).await?;
     let mut compared = Compared {
         at_source: comparison.examined.at_source,

@@ -8,13 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use common::change::FollowMode;
-use common::code::{Code, ErrorClass, Failure};
+use common::code::{Code, ErrorClass};
 use common::directive::Outcome;
 use common::epoch::{Epoch, Unit};
 use common::fault::Fault;
 use common::id::TableNo;
 use common::plan::{Loaded, PartitionSpec};
-use common::schema::{Column, TableSchema};
 use common::value::RowBatch;
 use common::{limits, retry};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -22,13 +21,13 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::connector::{
-    Error, Portion, ReadRequest, Recovered, Result, Role, SourceReader, TargetWriter,
+    Error, Portion, ReadRequest, Recovered, Result, SourceReader, TargetWriter,
 };
 use crate::faults;
 use crate::meter::Wait;
 use crate::metrics::Side;
 use crate::task::fingerprint::Fingerprint;
-use crate::task::shaped;
+use crate::task::{altered, shaped};
 use crate::unit::{Ended, TaskContext, failed};
 use crate::word::{Stop, Word, stopped};
 
@@ -63,75 +62,16 @@ pub async fn run(ctx: &TaskContext, spec: PartitionSpec, decided: Option<Epoch>)
         }
         Err(error) => {
             roll_back(ctx, &mut *writer).await;
-            if left_out {
-                // Nothing was read of it: that isn't why.
-                failed(error)
-            } else {
-                let is_duplicate = writer.met_duplicate(&error);
-                failed(if_changed(ctx, table, error, is_duplicate).await)
+            match ctx.table(table) {
+                // Of one that is left out nothing was read: that isn't why.
+                Ok(plan) if !left_out => {
+                    let is_duplicate = writer.met_duplicate(&error);
+                    failed(altered::if_changed(ctx, &plan, error, is_duplicate).await)
+                }
+                _ => failed(error),
             }
         }
     }
-}
-
-/// A table that was altered since the job was planned fails in many words, and for good; so does one of which two
-/// partitions saw the same unique value. Where the source's changes are followed that costs this table alone.
-async fn if_changed(ctx: &TaskContext, table: TableNo, error: Error, is_duplicate: bool) -> Error {
-    let (Ok(plan), Ok(source)) = (ctx.table(table), ctx.source()) else {
-        return error;
-    };
-    if error.class != ErrorClass::Permanent {
-        return error;
-    }
-    let Ok(seen) = source.inspect(Role::Source, &ctx.job.spec).await else {
-        return error;
-    };
-    let name = plan.source.full_name();
-    let mut tables = seen.tables.iter();
-    let follows = ctx.plan().is_ok_and(|plan| plan.follow != FollowMode::Off);
-    // The source has the same key, and its values arrive as they are: it never had both rows at once.
-    let has_moved = is_duplicate
-        && follows
-        && ctx.job.spec.makes_tables()
-        && plan.rule.is_none()
-        && declares_alike(&plan.source, &plan.target);
-    let what = match tables.find(|table| table.full_name() == name) {
-        Some(now) if !declares_alike(now, &plan.source) => "was altered",
-        Some(_) if has_moved => "gave a unique value to another row",
-        Some(_) => return error,
-        None => "was dropped, or got another name,",
-    };
-    let what = format!(
-        "table {name} {what} after the job was planned: {}",
-        error.failure.what
-    );
-    let failure = if follows {
-        let job = &ctx.job.spec.name;
-        let mut failure = Failure::new(Code::SchemaDrift, what)
-            .fix(format!(
-                "sterna reload -j {job} -t '{name}': copies this table again, alone, and the job \
-                     goes on"
-            ))
-            .fix("or --drift apply (`drift = \"apply\"` in the job file): does so by itself");
-        failure.table = Some(name);
-        failure
-    } else {
-        let fix = "run again with --target-mode recreate: the job is planned anew";
-        Failure::new(Code::SourceChanged, what).fix(fix)
-    };
-    Error {
-        class: ErrorClass::Permanent,
-        failure,
-    }
-}
-
-/// Whether both have the same columns. An enum type gets labels without a word in its column's type.
-fn declares_alike(one: &TableSchema, two: &TableSchema) -> bool {
-    let same = |(one, two): (&Column, &Column)| {
-        (&one.name, &one.native_type, &one.canonical, &one.charset)
-            == (&two.name, &two.native_type, &two.canonical, &two.charset)
-    };
-    one.columns.len() == two.columns.len() && one.columns.iter().zip(&two.columns).all(same)
 }
 
 async fn give_up(ctx: &TaskContext, writer: &mut dyn TargetWriter, error: Error) -> Ended {

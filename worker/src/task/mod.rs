@@ -1,6 +1,7 @@
 //! The units of work: one file per task, each a straight line from the lease to what came of it.
 //! Here: what each needs before it begins, and which file runs it.
 
+mod altered;
 mod catalogue;
 mod chain;
 mod compare;

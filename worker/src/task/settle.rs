@@ -2,13 +2,14 @@
 //! target's own server moves by our writes: that reads as unknown, never as unmoved.
 //!
 //! What has moved may have been altered too. Reading the rows again proves the columns that were
-//! copied; of one that was added meanwhile nothing else would tell.
+//! copied; of one that was added meanwhile, or has another type, nothing else would tell.
 
 use common::code::Code;
 use common::schema::{SourceMark, TableSchema};
 use common::task::{Settled, TaskResult};
 
-use crate::connector::{Connector, Error, Result, Role};
+use crate::connector::{Error, Result, Role};
+use crate::task::altered;
 use crate::task::catalogue::covered;
 use crate::unit::TaskContext;
 
@@ -24,20 +25,21 @@ pub async fn run(ctx: &TaskContext, before: Option<SourceMark>) -> Result<TaskRe
     if before.is_some() && now == before && covers_all {
         return Ok(TaskResult::Settled(Settled::Unmoved));
     }
+    let found = source.inspect(Role::Source, &ctx.job.spec).await?.tables;
     if !ctx.job.spec.allow_changing_source {
-        refuse_altered(ctx, &*source).await?;
+        refuse_altered(ctx, &found)?;
     }
+    altered::refuse_retyped(ctx, &found)?;
     Ok(TaskResult::Settled(Settled::Unknown))
 }
 
 /// An error that names a table whose columns aren't those of the plan any more.
-async fn refuse_altered(ctx: &TaskContext, source: &dyn Connector) -> Result<()> {
-    let found = source.inspect(Role::Source, &ctx.job.spec).await?;
+fn refuse_altered(ctx: &TaskContext, found: &[TableSchema]) -> Result<()> {
     for table in &ctx.plan()?.tables {
         let planned = &table.source;
         let same =
             |other: &&TableSchema| other.name == planned.name && other.schema == planned.schema;
-        let now = found.tables.iter().find(same);
+        let now = found.iter().find(same);
         let kept = now.is_some_and(|now| {
             let names = |table: &TableSchema| -> Vec<String> {
                 table

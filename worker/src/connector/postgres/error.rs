@@ -260,6 +260,12 @@ fn of_sqlstate(sqlstate: &str, message: &str, role: Role) -> (ErrorClass, Code) 
         "55000" | "0A000" if target && message.contains("recovery") => {
             (Transient, Code::TargetReadOnly)
         }
+        // A binary cell that is too short for its column's type.
+        "08P01" if message.contains("insufficient data left") => (Permanent, failed(role)),
+        // What a question is about was dropped under it.
+        "XX000" if message.contains("cache lookup failed") || message.contains("with OID") => {
+            (Transient, failed(role))
+        }
         _ if sqlstate.starts_with("08") => (Transient, Code::Unreachable),
         _ if sqlstate.starts_with("28") => (Permanent, Code::AccessDenied),
         // The value has no place in the column's type.

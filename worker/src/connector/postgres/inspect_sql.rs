@@ -14,22 +14,27 @@ pub const NOTED: &str = "pg_catalog.pg_publication p CROSS JOIN LATERAL (SELECT 
     pg_catalog.obj_description(p.oid, 'pg_publication') AS comment) d CROSS JOIN LATERAL \
     pg_catalog.json_array_elements(CASE WHEN d.comment ~ '^\\[\\[' THEN d.comment::json ELSE '[]' END) noted";
 
+/// Of one question whose answer has gaps.
+const ATTEMPTS_MAX: u32 = 5;
+
 /// Asks and reads each row as a `T` by its columns' names.
 pub async fn ask<T: DeserializeOwned>(session: &mut Session, sql: &str) -> Result<Vec<T>> {
     let sql = format!("SELECT pg_catalog.row_to_json(answer)::text FROM ({sql}) AS answer");
-    let rows = session
-        .rows_within(&sql, limits::CATALOG_DEADLINE_MS)
-        .await?;
-    let mut read = Vec::with_capacity(rows.len());
-    for row in rows {
-        let json = row.into_iter().next().flatten().unwrap_or_default();
-        let item = serde_json::from_str(&json).map_err(|error| {
-            let what = format!("an answer of the catalogue is not as expected: {error}");
-            Error::permanent(Code::Internal, what)
-        })?;
-        read.push(item);
+    let mut attempt = 1;
+    loop {
+        let rows = session.rows_within(&sql, limits::CATALOG_DEADLINE_MS);
+        let texts = { rows.await?.into_iter() }.map(|row| row.into_iter().next().flatten());
+        let read = texts.map(|json| serde_json::from_str(&json.unwrap_or_default()));
+        match read.collect::<serde_json::Result<Vec<T>>>() {
+            Ok(read) => return Ok(read),
+            // The server's functions say NULL of what was dropped since the statement began.
+            Err(_) if attempt < ATTEMPTS_MAX => attempt += 1,
+            Err(error) => {
+                let what = format!("an answer of the catalogue is not as expected: {error}");
+                return Err(Error::permanent(Code::Internal, what));
+            }
+        }
     }
-    Ok(read)
 }
 
 /// Which schemas are looked at, as a condition on `n.nspname`.

@@ -7,16 +7,20 @@ use common::mapping;
 use common::schema::{Column, TableSchema};
 
 use crate::connector::{Connector, Result, Role};
+use crate::task::altered;
 use crate::unit::TaskContext;
 
-/// The planned tables whose copy would not be what the source has now. None are looked for where the job couldn't
-/// make them otherwise: its last proof names what differs.
+/// The planned tables whose copy would not be what the source has now. Where the job couldn't make them
+/// otherwise a column of another type is an error, and its last proof names what else differs.
 pub async fn tables(ctx: &TaskContext, source: &dyn Connector) -> Result<BTreeSet<TableNo>> {
     let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
-    if !spec.makes_tables() || spec.target.is_archive() || spec.reverse.is_some() {
+    if spec.reverse.is_some() {
         return Ok(BTreeSet::new());
     }
     let seen = source.inspect(Role::Source, spec).await?.tables;
+    if !spec.makes_tables() || spec.target.is_archive() {
+        return altered::refuse_retyped(ctx, &seen).map(|()| BTreeSet::new());
+    }
     let named = seen.into_iter().map(|table| (table.full_name(), table));
     let mut present: BTreeMap<String, TableSchema> = named.collect();
     let mut outdated = BTreeSet::new();

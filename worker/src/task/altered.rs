@@ -1,0 +1,119 @@
+//! A table at the source that isn't the planned one any more, found by a failure or by a look at the catalogue.
+
+use std::collections::BTreeMap;
+
+use common::change::FollowMode;
+use common::code::{Code, ErrorClass, Failure};
+use common::plan::TablePlan;
+use common::schema::{CanonicalType, Column, TableSchema};
+
+use crate::connector::{Error, Result, Role};
+use crate::unit::TaskContext;
+
+const PLAN_ANEW: &str = "run again with --target-mode recreate: the job is planned anew";
+
+/// A table that was altered since the job was planned fails in many words, and for good; so does one of which two
+/// partitions saw the same unique value. Where the source's changes are followed that costs this table alone.
+pub async fn if_changed(
+    ctx: &TaskContext,
+    plan: &TablePlan,
+    error: Error,
+    is_duplicate: bool,
+) -> Error {
+    let Ok(source) = ctx.source() else {
+        return error;
+    };
+    if error.class != ErrorClass::Permanent {
+        return error;
+    }
+    let Ok(seen) = source.inspect(Role::Source, &ctx.job.spec).await else {
+        return error;
+    };
+    let name = plan.source.full_name();
+    let mut tables = seen.tables.iter();
+    let follows = ctx.plan().is_ok_and(|plan| plan.follow != FollowMode::Off);
+    // The source has the same key, and its values arrive as they are: it never had both rows at once.
+    let has_moved = is_duplicate
+        && follows
+        && ctx.job.spec.makes_tables()
+        && plan.rule.is_none()
+        && declares_alike(&plan.source, &plan.target);
+    let what = match tables.find(|table| table.full_name() == name) {
+        Some(now) if !declares_alike(now, &plan.source) => "was altered",
+        Some(_) if has_moved => "gave a unique value to another row",
+        Some(_) => return error,
+        None => "was dropped, or got another name,",
+    };
+    let what = format!(
+        "table {name} {what} after the job was planned: {}",
+        error.failure.what
+    );
+    let failure = if follows {
+        let job = &ctx.job.spec.name;
+        let mut failure = Failure::new(Code::SchemaDrift, what)
+            .fix(format!(
+                "sterna reload -j {job} -t '{name}': copies this table again, alone, and the job \
+                     goes on"
+            ))
+            .fix("or --drift apply (`drift = \"apply\"` in the job file): does so by itself");
+        failure.table = Some(name);
+        failure
+    } else {
+        Failure::new(Code::SourceChanged, what).fix(PLAN_ANEW)
+    };
+    Error {
+        class: ErrorClass::Permanent,
+        failure,
+    }
+}
+
+/// Whether both have the same columns. An enum type gets labels without a word in its column's type.
+fn declares_alike(one: &TableSchema, two: &TableSchema) -> bool {
+    let same = |(one, two): (&Column, &Column)| {
+        (&one.name, &one.native_type, &one.canonical, &one.charset)
+            == (&two.name, &two.native_type, &two.canonical, &two.charset)
+    };
+    one.columns.len() == two.columns.len() && one.columns.iter().zip(&two.columns).all(same)
+}
+
+/// An error that names a column to which the source's `tables` give another type than the plan. Such a column is still
+/// read and written as the planned one, for the proof too: the bytes of a float become an integer, a time loses its
+/// fraction, and both ends look equal.
+pub fn refuse_retyped(ctx: &TaskContext, tables: &[TableSchema]) -> Result<()> {
+    let present: BTreeMap<String, &TableSchema> = { tables.iter() }
+        .map(|table| (table.full_name(), table))
+        .collect();
+    let retyped = ctx.plan()?.tables.iter().find_map(|plan| {
+        let name = plan.source.full_name();
+        let now = present.get(&name)?;
+        plan.source.copied_columns().find_map(|before| {
+            let now = now.column(&before.name)?;
+            (!reads_alike(before, now, plan.binary)).then(|| format!("{name}.{}", before.name))
+        })
+    });
+    let Some(column) = retyped else {
+        return Ok(());
+    };
+    let what = format!(
+        "column {column} got another type or character set after the job was planned: what is copied of it may be wrong"
+    );
+    let spec = &ctx.job.spec;
+    let fix = if spec.makes_tables() && !spec.target.is_archive() {
+        PLAN_ANEW
+    } else {
+        "give the job up (the same command with --cancel), remove the rows that it has written, and begin anew"
+    };
+    let mut error = Error::permanent(Code::SourceChanged, what);
+    error.failure = error.failure.fix(fix);
+    Err(error)
+}
+
+/// A text that is too long for the target, or a whole number in digits, is refused there.
+fn reads_alike(before: &Column, now: &Column, binary: bool) -> bool {
+    let is_alike = match (&before.canonical, &now.canonical) {
+        (CanonicalType::Text { .. }, CanonicalType::Text { .. }) => true,
+        (CanonicalType::Int { .. }, CanonicalType::Int { .. }) if !binary => true,
+        _ => before.native_type == now.native_type,
+    };
+    is_alike && before.charset == now.charset
+}
