@@ -119,6 +119,35 @@ async fn a_column_of_another_type_is_not_verified_where_no_log_is_read() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_column_of_another_type_is_not_verified_where_the_log_is_silent() {
+    let lab = Lab::new(&[Kind::Mariadb]).await.expect("never off");
+    for (declared, value, change) in [
+        (
+            "varchar(9) CHARSET latin1",
+            "'é'",
+            "varchar(9) CHARSET utf8mb4",
+        ),
+        ("float", "1", "double"),
+    ] {
+        let source = lab.database(Kind::Mariadb, "unlogged").await;
+        let target = lab.database(Kind::Mariadb, "unlogged_copy").await;
+        let table = format!("CREATE TABLE t (id int PRIMARY KEY, v {declared})");
+        let row = format!("INSERT INTO t VALUES (1, {value})");
+        source.exec(&[&table, &row]).await;
+        let job = || lab.follow(&source, &target, &["--complete"]);
+        let change = [
+            "SET sql_log_bin = 0",
+            &format!("ALTER TABLE t MODIFY v {change}"),
+        ];
+        let ended = meanwhile(job(), "worker-before-begin", &source, &change).await;
+        let named = ended.stderr.contains("column t.v got another type");
+        assert!(named && ended.stderr.contains("--reload 't'"), "{ended}");
+        job().args(&["--reload", "t"]).ok().await;
+        values::assert_same(&source, &target, &[]).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_column_of_another_type_is_not_copied_into_a_table_that_was_there() {
     let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
     let source = lab.database(Kind::Postgres, "retyped").await;

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use common::change::FollowMode;
+use common::change::{Apart, FollowMode};
 use common::code::{Code, ErrorClass, Failure};
+use common::id::TableNo;
 use common::plan::TablePlan;
 use common::schema::{CanonicalType, Column, TableSchema};
 
@@ -49,12 +50,8 @@ pub async fn if_changed(
         error.failure.what
     );
     let failure = if follows {
-        let job = &ctx.job.spec.name;
         let mut failure = Failure::new(Code::SchemaDrift, what)
-            .fix(format!(
-                "sterna reload -j {job} -t '{name}': copies this table again, alone, and the job \
-                     goes on"
-            ))
+            .fix(reload(ctx, &name))
             .fix("or --drift apply (`drift = \"apply\"` in the job file): does so by itself");
         failure.table = Some(name);
         failure
@@ -76,27 +73,11 @@ fn declares_alike(one: &TableSchema, two: &TableSchema) -> bool {
     one.columns.len() == two.columns.len() && one.columns.iter().zip(&two.columns).all(same)
 }
 
-/// An error that names a column to which the source's `tables` give another type than the plan. Such a column is still
-/// read and written as the planned one, for the proof too: the bytes of a float become an integer, a time loses its
-/// fraction, and both ends look equal.
+/// An error that names a column to which the source's `tables` give another type than the plan: see [`retyped`].
 pub fn refuse_retyped(ctx: &TaskContext, tables: &[TableSchema]) -> Result<()> {
-    let present: BTreeMap<String, &TableSchema> = { tables.iter() }
-        .map(|table| (table.full_name(), table))
-        .collect();
-    let retyped = ctx.plan()?.tables.iter().find_map(|plan| {
-        let name = plan.source.full_name();
-        let now = present.get(&name)?;
-        plan.source.copied_columns().find_map(|before| {
-            let now = now.column(&before.name)?;
-            (!reads_alike(before, now, plan.binary)).then(|| format!("{name}.{}", before.name))
-        })
-    });
-    let Some(column) = retyped else {
+    let Some((_, what)) = retyped(&ctx.plan()?.tables, tables) else {
         return Ok(());
     };
-    let what = format!(
-        "column {column} got another type or character set after the job was planned: what is copied of it may be wrong"
-    );
     let spec = &ctx.job.spec;
     let fix = if spec.makes_tables() && !spec.target.is_archive() {
         PLAN_ANEW
@@ -106,6 +87,55 @@ pub fn refuse_retyped(ctx: &TaskContext, tables: &[TableSchema]) -> Result<()> {
     let mut error = Error::permanent(Code::SourceChanged, what);
     error.failure = error.failure.fix(fix);
     Err(error)
+}
+
+/// The same in the last proof of a job that has read the log, which need not have told of it.
+pub fn refuse_unlogged(ctx: &TaskContext, tables: &[TableSchema], apart: &Apart) -> Result<()> {
+    let spec = &ctx.job.spec;
+    if spec.shares_tables() || spec.target.is_archive() {
+        return refuse_retyped(ctx, tables);
+    }
+    let planned = (0u32..).map(TableNo).zip(&ctx.plan()?.tables);
+    let followed = planned.filter(|(no, _)| !apart.aside.contains_key(no));
+    let Some((name, what)) = retyped(followed.map(|(_, plan)| plan), tables) else {
+        return Ok(());
+    };
+    let mut error = Error::permanent(Code::SchemaDrift, what);
+    error.failure = error.failure.fix(reload(ctx, &name));
+    Err(error)
+}
+
+fn reload(ctx: &TaskContext, table: &str) -> String {
+    let job = &ctx.job.spec.name;
+    format!(
+        "sterna reload -j {job} -t '{table}': copies this table again, alone, and the job goes on"
+    )
+}
+
+/// A table with a column of another type than planned, and words for it. Such a column is still read and written as the
+/// planned one, for the proof too: the bytes of a float become an integer, those of a text another text, and both ends
+/// look equal.
+fn retyped<'a>(
+    plans: impl IntoIterator<Item = &'a TablePlan>,
+    tables: &[TableSchema],
+) -> Option<(String, String)> {
+    let present: BTreeMap<String, &TableSchema> = { tables.iter() }
+        .map(|table| (table.full_name(), table))
+        .collect();
+    plans.into_iter().find_map(|plan| {
+        let name = plan.source.full_name();
+        let now = present.get(&name)?;
+        let is_other = |before: &&Column| {
+            let now = now.column(&before.name);
+            now.is_some_and(|now| !reads_alike(before, now, plan.binary))
+        };
+        let column = &plan.source.copied_columns().find(is_other)?.name;
+        let what = format!(
+            "column {name}.{column} got another type or character set after the job was planned: what is copied of \
+             it may be wrong"
+        );
+        Some((name, what))
+    })
 }
 
 /// A text that is too long for the target, or a whole number in digits, is refused there.

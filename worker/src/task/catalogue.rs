@@ -18,11 +18,19 @@ use common::task::{Survey, TaskResult};
 use common::verify::{SchemaDifference, since};
 
 use crate::connector::{Error, Inspection, Result, Role};
-use crate::task::inspect;
+use crate::task::{altered, inspect};
 use crate::unit::TaskContext;
 
 pub async fn run(ctx: &TaskContext, before: Option<SourceMark>) -> Result<TaskResult> {
-    let changed = changed(ctx).await?;
+    let seen = ctx.source()?.inspect(Role::Source, &ctx.job.spec).await?;
+    let mark = followed(ctx).await?;
+    let (tables, apart) = (seen.tables.clone(), mark.apart.clone());
+    let changed = changed_since(ctx, seen, mark).await?;
+    // Without a log it was asked when the copy was whole. What is lost is named first, all of it at once.
+    let plan = ctx.plan()?;
+    if plan.follow != FollowMode::Off && since::lost(&changed, plan, &ctx.job.spec).is_empty() {
+        altered::refuse_unlogged(ctx, &tables, &apart)?;
+    }
     // After the catalogue was read: a table that became another one since moves it.
     let now = match &before {
         Some(_) => ctx.source()?.mark().await?,
@@ -119,16 +127,26 @@ pub fn replan(ctx: &TaskContext, mut seen: Inspection) -> Result<(Plan, JobSpec)
 
 /// What the target has otherwise than the source's catalogue asks for by now.
 pub async fn changed(ctx: &TaskContext) -> Result<Vec<SchemaDifference>> {
-    let (plan, source) = (ctx.plan()?, ctx.source()?);
-    let (now, spec) = replan(ctx, source.inspect(Role::Source, &ctx.job.spec).await?)?;
+    let seen = ctx.source()?.inspect(Role::Source, &ctx.job.spec).await?;
+    changed_since(ctx, seen, followed(ctx).await?).await
+}
+
+async fn followed(ctx: &TaskContext) -> Result<Mark> {
+    if ctx.plan()?.follow == FollowMode::Off {
+        return Ok(Mark::default());
+    }
     let target = ctx.target()?;
-    let Mark { altered, apart, .. } = match plan.follow {
-        FollowMode::Off => Mark::default(),
-        _ => {
-            let mark = target.writable()?.follow_mark(&ctx.job.uid).await?;
-            mark.unwrap_or_default()
-        }
-    };
+    let mark = target.writable()?.follow_mark(&ctx.job.uid).await?;
+    Ok(mark.unwrap_or_default())
+}
+
+async fn changed_since(
+    ctx: &TaskContext,
+    seen: Inspection,
+    Mark { altered, apart, .. }: Mark,
+) -> Result<Vec<SchemaDifference>> {
+    let (plan, source, target) = (ctx.plan()?, ctx.source()?, ctx.target()?);
+    let (now, spec) = replan(ctx, seen)?;
     let changed = since::changed(plan, &altered, &now);
     for table in &absent(plan, &apart, &changed) {
         source.confirm_gone(table).await?;
