@@ -7,6 +7,8 @@ use super::living::Set;
 use crate::faults::hands::Holder;
 use crate::faults::pool::Engine;
 use crate::faults::statements::books;
+use crate::harness::lab::{Kind, Lab};
+use crate::harness::process::soon;
 
 fn lags(status: &Value, ms: u64) -> bool {
     status["follow"]["lag_ms"]
@@ -78,4 +80,41 @@ async fn who_locks_a_mysql9_is_named() {
 #[tokio::test(flavor = "multi_thread")]
 async fn who_locks_a_postgres_is_named() {
     Box::pin(locked(Engine::PostgresPrepared)).await;
+}
+
+/// A writer of the source before its log is kept; then a reader of the target, which has no log.
+#[tokio::test(flavor = "multi_thread")]
+async fn who_locks_an_sqlite_file_is_named() {
+    let lab = Lab::new(&[Kind::Sqlite]).await.expect("always there");
+    let source = lab.database(Kind::Sqlite, "src").await;
+    let target = lab.database(Kind::Sqlite, "tgt").await;
+    source
+        .exec(&[
+            "PRAGMA journal_mode = WAL",
+            "CREATE TABLE t (id INTEGER PRIMARY KEY)",
+        ])
+        .await;
+    let program = std::fs::read_to_string("/proc/self/comm").expect("Linux");
+    let us = format!("process {} ({})", std::process::id(), program.trim());
+    let locked = |file: &str| format!("{us}, which has locked {file}");
+
+    let mut writer = Holder::of(&source).await;
+    for statement in ["BEGIN", "INSERT INTO t VALUES (1)"] {
+        writer.run(statement).await.expect("the lock is had");
+    }
+    let mut follows = lab.follow(&source, &target, &[]).spawn();
+    follows.says(&locked(&source.name), soon()).await;
+    writer.run("COMMIT").await.expect("it is let go");
+    follows.says("in sync", soon()).await;
+
+    let mut reader = Holder::of(&target).await;
+    for statement in ["BEGIN", "SELECT count(*) FROM t"] {
+        reader.run(statement).await.expect("the lock is had");
+    }
+    source.exec(&["INSERT INTO t VALUES (2)"]).await;
+    follows.says(&locked(&target.name), soon()).await;
+    reader.run("COMMIT").await.expect("it is let go");
+    follows.kill().await;
+    lab.follow(&source, &target, &["--complete"]).ok().await;
+    assert_eq!(target.says("SELECT count(*) = 2 FROM t").await, Ok(true));
 }

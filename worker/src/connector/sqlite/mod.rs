@@ -31,6 +31,7 @@ mod survey;
 mod triggers;
 mod types;
 mod virtuals;
+mod waits;
 mod writer;
 
 use std::path::{Path, PathBuf};
@@ -53,7 +54,8 @@ use common::task::TaskKind;
 use self::session::{Access, Session, args, cell, quote};
 use super::{
     CheckRequest, Connector, DefineWork, Error, Followable, Guardable, Inspection, Kind, Occupied,
-    ReadRequest, ResolveWork, Result, Role, Sign, Signs, SourceReader, TargetWriter, Writable,
+    ReadRequest, ResolveWork, Result, Role, Sign, Signs, SourceReader, TargetWriter, Waiting,
+    Writable,
 };
 use crate::faults;
 
@@ -307,6 +309,10 @@ impl Connector for Sqlite {
 
     async fn sees(&self, sign: &Sign) -> Result<bool> {
         Ok(Sign::of_file(&self.path).is_file_of(sign))
+    }
+
+    async fn waits_for(&self, _: Waiting) -> Result<Option<String>> {
+        Ok(waits::waits_for(&self.path).await)
     }
 
     fn writable(&self) -> Result<&dyn Writable> {

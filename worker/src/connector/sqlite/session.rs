@@ -24,6 +24,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::error::{classify, is_busy};
 use super::row::Value;
 pub use super::row::{Arguments, Row, args, bind, cell};
+use super::waits::Refused;
 use crate::connector::{Error, Result, Role};
 
 /// How long SQLite itself waits for a lock inside one call. Short, so that a session whose unit was
@@ -118,9 +119,10 @@ impl Session {
             path: path.to_owned(),
         };
         let doing = "opening it";
+        let mut refused = None;
         loop {
-            let path = path.to_owned();
-            let opening = tokio::task::spawn_blocking(move || connect(&path, access));
+            let file = path.to_owned();
+            let opening = tokio::task::spawn_blocking(move || connect(&file, access));
             let left = deadline.saturating_duration_since(Instant::now());
             match timeout(left, opening).await {
                 Ok(Ok(Ok(conn))) => {
@@ -133,6 +135,7 @@ impl Session {
                 }
                 // Somebody opens or closes a file in WAL mode, or recovers it.
                 Ok(Ok(Err(error))) if is_busy(&error) && Instant::now() < deadline => {
+                    refused.get_or_insert_with(|| Refused::of(path));
                     sleep(Duration::from_millis(RETRY_PAUSE_MS)).await;
                 }
                 Ok(Ok(Err(error))) => return Err(place.error(doing, &error)),
@@ -306,6 +309,7 @@ impl Session {
     /// Repeats a statement that only fails because somebody else holds a lock.
     async fn patiently(&mut self, sql: &'static str, wait_ms: u64) -> Result<()> {
         let deadline = Instant::now() + Duration::from_millis(wait_ms);
+        let mut refused = None;
         loop {
             let ran = self.call(move |conn| execute(conn, sql, &[]));
             let error = match ran.await? {
@@ -315,6 +319,7 @@ impl Session {
             if !is_busy(&error) || Instant::now() >= deadline {
                 return Err(self.place.error(sql, &error));
             }
+            refused.get_or_insert_with(|| Refused::of(&self.place.path));
             sleep(Duration::from_millis(RETRY_PAUSE_MS)).await;
         }
     }
