@@ -241,7 +241,11 @@ pub fn transaction(kind: Kind, tables: &mut [Table], id: u64, random: &mut Rando
         if random.below(8) == 0 {
             let back = random.below(3) > 0;
             said.insert(0, ("savepoint", "SAVEPOINT a".to_owned()));
-            said.push(if back {
+            said.push(if back && kind == Kind::Sqlite {
+                // Outside a transaction the savepoint has begun one, whose lock would stay.
+                let back = "ROLLBACK TO SAVEPOINT a; RELEASE SAVEPOINT a";
+                ("savepoint", back.to_owned())
+            } else if back {
                 ("savepoint", "ROLLBACK TO SAVEPOINT a".to_owned())
             } else {
                 ("savepoint", "RELEASE SAVEPOINT a".to_owned())
