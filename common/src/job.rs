@@ -1,5 +1,6 @@
 //! What the user asks for: one migration.
 
+mod advice;
 pub mod archive;
 mod changes;
 mod choice;

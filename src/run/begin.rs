@@ -58,12 +58,8 @@ fn decide(before: Option<&JobStatus>, known: Option<&JobSpec>, spec: &JobSpec) -
     let same = known.is_some_and(|known| changes(known, &wanted(known, spec)).is_empty());
     // The plan comes with the change to Creating: without one the target is untouched.
     let untouched = before.tables.is_empty();
-    // Rows that are wrong already don't get right by going on.
-    let spoiled = before.phase == Phase::Failed
-        && before
-            .failure
-            .as_ref()
-            .is_some_and(|failure| is_spoiled(failure.code));
+    let failure = { before.failure.as_ref() }.filter(|_| before.phase == Phase::Failed);
+    let spoiled = failure.is_some_and(Failure::spoils_rows);
     // What another comparison or repair has done is of no harm to the next.
     let compares = !spec.purpose.is_migration();
     let other_mode = known.is_none_or(|known| known.target_mode != spec.target_mode);
@@ -78,6 +74,7 @@ fn decide(before: Option<&JobStatus>, known: Option<&JobSpec>, spec: &JobSpec) -
         {
             Next::Replace
         }
+        _ if failure.is_some_and(|failure| spec.is_lost_backup(failure)) => Next::Replace,
         _ if !same && (untouched || compares) => Next::Replace,
         _ if spoiled && (destroys(spec) || compares) => Next::Replace,
         (Phase::Failed, _) | (_, Intent::Pause) if same => Next::Resume,
@@ -87,12 +84,6 @@ fn decide(before: Option<&JobStatus>, known: Option<&JobSpec>, spec: &JobSpec) -
         _ if known.is_none() => Next::Refuse(unknown_options(before)),
         _ => Next::Amend,
     }
-}
-
-/// What going on doesn't mend.
-fn is_spoiled(code: Code) -> bool {
-    use Code::{Differences, LogLost, SourceChanged, SourceOther};
-    matches!(code, SourceChanged | Differences | LogLost | SourceOther)
 }
 
 fn unknown_options(before: &JobStatus) -> Failure {

@@ -1,6 +1,7 @@
 //! Backups as their users have them: made, listed, checked, pruned and restored by command, in a folder
 //! and in a bucket behind a line that breaks; and read by others, without Sterna.
 
+mod altered;
 mod bucket;
 mod chain;
 mod commands;

@@ -160,6 +160,7 @@ async fn a_column_of_another_type_is_not_copied_into_a_table_that_was_there() {
     let ended = meanwhile(job(), "inspect-midway", &source, &change).await;
     let named = ended.stderr.contains("column t.v got another type");
     assert!(ended.code == 1 && named, "{ended}");
+    assert!(ended.stderr.contains("the rows of others"), "{ended}");
     assert_eq!(target.says("SELECT count(*) = 0 FROM t").await, Ok(true));
     job().args(&["--cancel"]).ok().await;
     lab.no_leftovers(&target).await;

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Endpoint, FollowMode, JobSpec, Purpose, TargetMode};
+use super::{DriftMode, Endpoint, FollowMode, JobSpec, Purpose, TargetMode};
 use crate::engine::archive::{self, Until};
 use crate::id::JobUid;
 
@@ -80,6 +80,10 @@ pub fn problems(spec: &JobSpec) -> Vec<(&'static str, &'static str)> {
         let why = "an archive can't be followed, nor be one that follows: it is of one moment";
         problems.push(("follow.mode", why));
     }
+    if target && spec.drift == DriftMode::Apply {
+        let why = "a backup is of one moment, and no table of it is copied again: leave it out";
+        problems.push(("follow.drift", why));
+    }
     if spec.chain.is_some() && !(target && spec.follow == FollowMode::PointInTime) {
         let why = "the source's log is kept for backups in an archive, and read for them: leave --no-replay out";
         problems.push(("follow.mode", why));
@@ -119,7 +123,8 @@ mod tests {
             let problems = spec.problems().into_iter();
             problems.map(|problem| problem.path).collect()
         };
-        assert_eq!(paths(&spec), ["target.mode", "follow.mode"]);
+        spec.drift = DriftMode::Apply;
+        assert_eq!(paths(&spec), ["target.mode", "follow.mode", "follow.drift"]);
         std::mem::swap(&mut spec.source, &mut spec.target);
         assert_eq!(paths(&spec), ["follow.mode"]);
     }

@@ -135,8 +135,8 @@ impl Job {
     /// A failure that names a value the log holds for ever, or a table that became another one while it
     /// was copied: only a new copy of the table helps.
     pub(super) fn reload_after(&mut self, failure: &Failure, failed_in: Phase) {
-        if self.spec.reverse.is_some() {
-            // The tables there are the application's own: the way back stays closed.
+        if self.spec.reverse.is_some() || self.spec.target.is_archive() {
+            // The way back leads to the application's own tables, and stays closed; a backup is of one moment.
             return;
         }
         let value = matches!(
@@ -157,13 +157,7 @@ impl Job {
         let is_own = spec.reload.is_none() && spec.reverse.is_none() && !spec.target.is_archive();
         let may = is_own && spec.makes_tables() && self.is_followed() && !self.is_cutting_over();
         let table = self.plan.as_ref()?.tables.get(table.0 as usize)?;
-        may.then(|| {
-            format!(
-                "sterna reload -j {} -t '{}'",
-                spec.name,
-                table.source.full_name()
-            )
-        })
+        may.then(|| spec.reload_command(&table.source.full_name()))
     }
 
     /// A table that somebody has altered or dropped at the target refuses every attempt.
@@ -217,7 +211,7 @@ impl Job {
         let mut failure = Failure::new(Code::SchemaDrift, what);
         failure.fixes = match self.not_reloaded.get(&first) {
             Some(why) => self.ways_on(&first, why),
-            None => vec![format!("sterna reload -j {} -t '{first}'", self.spec.name)],
+            None => vec![self.spec.reload_command(&first)],
         };
         Some(failure)
     }
@@ -240,7 +234,7 @@ impl Job {
 
     /// For a table whose copy has failed: to try the same again is none.
     fn ways_on(&self, table: &str, why: &Failure) -> Vec<String> {
-        let again = format!("sterna reload -j {} -t '{table}'", self.spec.name);
+        let again = self.spec.reload_command(table);
         let mut fixes = match why.code {
             // It was altered again and again, and its advice is about the copy's own job.
             Code::SchemaDrift => vec![again],

@@ -15,6 +15,10 @@ impl State {
             return;
         }
         let job = self.jobs.get_mut(&id).expect("callers hold the id");
+        let failure = match job.plan {
+            Some(_) => job.spec.advised(failure),
+            None => failure,
+        };
         if let Some(ending) = job.ending {
             // The cleaning itself fails for good: say so, the next resume or cancel tries again.
             job.unfinished = Some(ending).filter(|ending| *ending != Ending::Failed);

@@ -34,6 +34,10 @@ impl State {
             let what = "only a job that follows its source copies tables again by themselves";
             return refused(what.to_owned());
         }
+        if job.spec.target.is_archive() {
+            let what = "a backup is of one moment: no table of it is copied again, make a new one";
+            return refused(what.to_owned());
+        }
         if job.spec.shares_tables() {
             return Err(Rejected::Refused(Job::shared()));
         }

@@ -157,7 +157,6 @@ pub(super) fn apart(job: &Job) -> Vec<String> {
     let Some(plan) = &job.plan else {
         return Vec::new();
     };
-    let name = &job.spec.name;
     let failed = |table: &str| job.not_reloaded.get(table);
     let mut notes = Vec::new();
     let mut tasks = job.tasks().map(|(_, task)| &task.kind);
@@ -192,9 +191,9 @@ pub(super) fn apart(job: &Job) -> Vec<String> {
             }
             (true, _) => "is gone at the source, the target's stays as it was".to_owned(),
             (false, Some(failure)) => format!(
-                "could not be copied again: {}; after that is mended: sterna reload -j {name} -t \
-                 '{table}'",
-                failure.what
+                "could not be copied again: {}; after that is mended: {}",
+                failure.what,
+                job.spec.reload_command(&table)
             ),
             (false, None) => "is copied again, and followed after that".to_owned(),
         };
@@ -210,17 +209,23 @@ pub(super) fn apart(job: &Job) -> Vec<String> {
             "{table} could not be copied again, and is as it was: {why}"
         ));
     }
-    for table in &job.apart.newcomers {
-        let state = match failed(table) {
-            Some(failure) => format!("could not be copied: {}", failure.what),
-            None => "is not copied".to_owned(),
-        };
-        notes.push(format!(
-            "{table} was made at the source after the job was planned, and {state}; with `--drift \
-             apply`, or by `sterna reload -j {name} -t '{table}'` while the job follows, it is"
-        ));
-    }
+    notes.extend(job.apart.newcomers.iter().map(|table| newcomer(job, table)));
     notes
+}
+
+/// Of a table that came to the source.
+fn newcomer(job: &Job, table: &str) -> String {
+    let state = match job.not_reloaded.get(table) {
+        Some(failure) => format!("could not be copied: {}", failure.what),
+        None => "is not copied".to_owned(),
+    };
+    let way = if job.spec.shares_tables() {
+        "a job of its own copies it".to_owned()
+    } else {
+        let command = job.spec.reload_command(table);
+        format!("with `--drift apply`, or by `{command}` while the job follows, it is")
+    };
+    format!("{table} was made at the source after the job was planned, and {state}; {way}")
 }
 
 /// Foreign keys to a table that stands still at the target: newer rows may break them.

@@ -215,11 +215,8 @@ pub fn failure(lost: &[SchemaDifference], spec: &JobSpec, followed: bool) -> Fai
 
 /// What copies tables anew, whose names have commas between.
 fn again(tables: &str, spec: &JobSpec, followed: bool) -> String {
-    let job = &spec.name;
     if followed {
-        return format!(
-            "sterna reload -j {job} -t '{tables}': copies it again, alone, and the job goes on"
-        );
+        return spec.reload_advice(tables);
     }
     // There a comma is a name's own, but in a pattern.
     let tables = if tables.contains(',') {

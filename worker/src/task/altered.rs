@@ -51,7 +51,7 @@ pub async fn if_changed(
     );
     let failure = if follows {
         let mut failure = Failure::new(Code::SchemaDrift, what)
-            .fix(reload(ctx, &name))
+            .fix(ctx.job.spec.reload_advice(&name))
             .fix("or --drift apply (`drift = \"apply\"` in the job file): does so by itself");
         failure.table = Some(name);
         failure
@@ -73,19 +73,31 @@ fn declares_alike(one: &TableSchema, two: &TableSchema) -> bool {
     one.columns.len() == two.columns.len() && one.columns.iter().zip(&two.columns).all(same)
 }
 
+/// An error that names a table whose columns aren't those of the plan any more.
+pub fn refuse_other_columns(ctx: &TaskContext, tables: &[TableSchema]) -> Result<()> {
+    let names = |table: &TableSchema| -> Vec<String> {
+        { table.columns.iter().map(|column| column.name.clone()) }.collect()
+    };
+    for planned in ctx.plan()?.tables.iter().map(|table| &table.source) {
+        let same = |now: &&TableSchema| now.name == planned.name && now.schema == planned.schema;
+        if tables.iter().find(same).map(names) != Some(names(planned)) {
+            let what = format!(
+                "table {} was altered at the source while it was copied: its columns are not those of the plan",
+                planned.full_name()
+            );
+            return Err(Error::permanent(Code::SourceChanged, what));
+        }
+    }
+    Ok(())
+}
+
 /// An error that names a column to which the source's `tables` give another type than the plan: see [`retyped`].
 pub fn refuse_retyped(ctx: &TaskContext, tables: &[TableSchema]) -> Result<()> {
     let Some((_, what)) = retyped(&ctx.plan()?.tables, tables) else {
         return Ok(());
     };
-    let spec = &ctx.job.spec;
-    let fix = if spec.makes_tables() && !spec.target.is_archive() {
-        PLAN_ANEW
-    } else {
-        "give the job up (the same command with --cancel), remove the rows that it has written, and begin anew"
-    };
     let mut error = Error::permanent(Code::SourceChanged, what);
-    error.failure = error.failure.fix(fix);
+    error.failure = error.failure.fix(PLAN_ANEW);
     Err(error)
 }
 
@@ -101,15 +113,8 @@ pub fn refuse_unlogged(ctx: &TaskContext, tables: &[TableSchema], apart: &Apart)
         return Ok(());
     };
     let mut error = Error::permanent(Code::SchemaDrift, what);
-    error.failure = error.failure.fix(reload(ctx, &name));
+    error.failure = error.failure.fix(ctx.job.spec.reload_advice(&name));
     Err(error)
-}
-
-fn reload(ctx: &TaskContext, table: &str) -> String {
-    let job = &ctx.job.spec.name;
-    format!(
-        "sterna reload -j {job} -t '{table}': copies this table again, alone, and the job goes on"
-    )
 }
 
 /// A table with a column of another type than planned, and words for it. Such a column is still read and written as the

@@ -4,11 +4,10 @@
 //! What has moved may have been altered too. Reading the rows again proves the columns that were
 //! copied; of one that was added meanwhile, or has another type, nothing else would tell.
 
-use common::code::Code;
-use common::schema::{SourceMark, TableSchema};
+use common::schema::SourceMark;
 use common::task::{Settled, TaskResult};
 
-use crate::connector::{Error, Result, Role};
+use crate::connector::{Result, Role};
 use crate::task::altered;
 use crate::task::catalogue::covered;
 use crate::unit::TaskContext;
@@ -27,37 +26,8 @@ pub async fn run(ctx: &TaskContext, before: Option<SourceMark>) -> Result<TaskRe
     }
     let found = source.inspect(Role::Source, &ctx.job.spec).await?.tables;
     if !ctx.job.spec.allow_changing_source {
-        refuse_altered(ctx, &found)?;
+        altered::refuse_other_columns(ctx, &found)?;
     }
     altered::refuse_retyped(ctx, &found)?;
     Ok(TaskResult::Settled(Settled::Unknown))
-}
-
-/// An error that names a table whose columns aren't those of the plan any more.
-fn refuse_altered(ctx: &TaskContext, found: &[TableSchema]) -> Result<()> {
-    for table in &ctx.plan()?.tables {
-        let planned = &table.source;
-        let same =
-            |other: &&TableSchema| other.name == planned.name && other.schema == planned.schema;
-        let now = found.iter().find(same);
-        let kept = now.is_some_and(|now| {
-            let names = |table: &TableSchema| -> Vec<String> {
-                table
-                    .columns
-                    .iter()
-                    .map(|column| column.name.clone())
-                    .collect()
-            };
-            names(now) == names(planned)
-        });
-        if !kept {
-            let what = format!(
-                "table {} was altered at the source while it was copied: its columns are not \
-                 those of the plan",
-                planned.full_name()
-            );
-            return Err(Error::permanent(Code::SourceChanged, what));
-        }
-    }
-    Ok(())
 }

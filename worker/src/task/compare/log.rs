@@ -128,14 +128,12 @@ pub async fn explain(
 }
 
 fn unproven(ctx: &TaskContext, table: &TablePlan, statement: &str) -> Error {
-    let (job, name) = (&ctx.job.spec.name, table.source.full_name());
+    let name = table.source.full_name();
     let what = format!(
         "{name} can't be proven, it was changed at the source after the target's position: {statement}"
     );
     let mut error = Error::permanent(Code::SchemaDrift, what);
-    let fix =
-        format!("sterna reload -j {job} -t '{name}': copies it again, alone, and the job goes on");
-    error.failure.fixes.push(fix);
+    error.failure.fixes.push(ctx.job.spec.reload_advice(&name));
     error
 }
 

@@ -309,16 +309,15 @@ fn stopped(
          position is kept)"
     );
     let mut error = Error::permanent(Code::SchemaDrift, what);
-    let job = &ctx.job.spec.name;
     let mut tables: Vec<&str> = name.split(", ").collect();
     let more: Vec<&str> = { came.iter().map(String::as_str) }
         .filter(|new| !tables.contains(new))
         .collect();
     tables.extend(more);
-    let tables = tables.join(",");
-    error.failure = { error.failure }
-        .fix(format!("sterna reload -j {job} -t '{tables}': {then}"))
-        .fix("or --drift apply (`drift = \"apply\"` in the job file): does so by itself, now and later");
+    let command = ctx.job.spec.reload_command(&tables.join(","));
+    error.failure = { error.failure }.fix(format!("{command}: {then}")).fix(
+        "or --drift apply (`drift = \"apply\"` in the job file): does so by itself, now and later",
+    );
     error
 }
 

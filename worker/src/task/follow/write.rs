@@ -19,6 +19,7 @@ use common::change::{Apart, ChangeBatch, ChangeCounts, LogOrder, Mark, Position,
 use common::code::{Code, ErrorClass};
 use common::fault::Fault;
 use common::id::{Millis, TableNo};
+use common::job::JobSpec;
 use common::limits;
 use common::plan::TablePlan;
 
@@ -41,8 +42,8 @@ type Key = Vec<Vec<u8>>;
 
 /// One lane: its session at the target and what is to go there next.
 pub struct Set<'a> {
-    /// The job's name, if it may copy a table again.
-    job: Option<&'a str>,
+    /// The job, if it may copy a table again.
+    job: Option<&'a JobSpec>,
     meter: &'a Meter,
     applier: Box<dyn TargetApplier>,
     tables: Tables,
@@ -116,7 +117,7 @@ impl<'a> Set<'a> {
         // A way back writes to the application's own tables, of which none is copied again.
         let spec = &ctx.job.spec;
         let mut set = Set {
-            job: Some(spec.name.as_str()).filter(|_| spec.reverse.is_none()),
+            job: Some(spec).filter(|_| spec.reverse.is_none()),
             meter: &ctx.meter,
             applier,
             tables,

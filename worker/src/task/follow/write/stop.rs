@@ -1,12 +1,13 @@
 //! How an error of one table's changes is told.
 
 use common::code::{Code, ErrorClass};
+use common::job::JobSpec;
 use common::plan::TablePlan;
 
 use crate::connector::Error;
 
 /// What stops a job for good because of one table names that table, and the way on.
-pub fn about(job: Option<&str>, plan: &TablePlan, mut error: Error) -> Error {
+pub fn about(job: Option<&JobSpec>, plan: &TablePlan, mut error: Error) -> Error {
     let Some(job) = job else {
         return error;
     };
@@ -27,9 +28,7 @@ pub fn about(job: Option<&str>, plan: &TablePlan, mut error: Error) -> Error {
         let own = error.failure.code.fix().to_owned();
         error.failure.fixes.push(own);
     }
-    error.failure = error.failure.fix(format!(
-        "sterna reload -j {job} -t '{table}': copies this table again, alone, and the job goes on"
-    ));
+    error.failure = error.failure.fix(job.reload_advice(&table));
     error.failure.table = Some(table);
     error
 }

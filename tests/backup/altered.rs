@@ -1,0 +1,45 @@
+//! A deployment alters the source while it is backed up: that backup is lost, and the next night's isn't.
+
+use crate::archived::archive;
+use crate::harness::hold::Hold;
+use crate::harness::lab::{Kind, Lab};
+use crate::harness::oracle::values;
+use crate::harness::process::Sterna;
+use crate::harness::wait::secs;
+
+async fn altered(kind: Kind, point: &str, statement: &str) {
+    let lab = Lab::new(&[kind]).await.expect("never off");
+    let source = lab.database(kind, "src").await;
+    let (archive, target) = (archive(&lab, kind), lab.database(kind, "copy").await);
+    source
+        .exec(&[
+            "CREATE TABLE t (id int PRIMARY KEY, v int)",
+            "CREATE TABLE u (id int PRIMARY KEY)",
+            "INSERT INTO t VALUES (1, 1)",
+        ])
+        .await;
+    let state = lab.dir.file("state");
+    let create = ["backup", "create", &source.url, &archive.url];
+    let backup = || Sterna::new(lab.dir.path(), &create).args(&["--state-dir", &state]);
+    let (first, hold) = (backup().env("STERNA_LOG", "warn"), Hold::new());
+    let mut first = first.env("STERNA_FAULT", &hold.at_each(point)).spawn();
+    first.says("fault point stalls", secs(60)).await;
+    source.exec(&[statement]).await;
+    hold.let_go();
+    let lost = first.finish(secs(150)).await;
+    let is_told = lost.stderr.contains("begins a new backup") && !lost.stderr.contains("reload");
+    assert!(lost.code == 1 && is_told, "{lost}");
+    backup().ok().await;
+    lab.copy(&archive, &target, &[]).await;
+    values::assert_same(&source, &target, &[]).await;
+    let has_table = target.says("SELECT count(*) = 1 FROM t").await.is_ok();
+    assert_eq!(has_table, !statement.starts_with("DROP"));
+    lab.no_leftovers(&source).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_same_command_makes_a_new_backup_after_a_table_was_altered() {
+    let wider = "ALTER TABLE t ADD w int DEFAULT 5";
+    altered(Kind::Mariadb, "worker-before-begin", "DROP TABLE t").await;
+    altered(Kind::Postgres, "worker-before-commit", wider).await;
+}
