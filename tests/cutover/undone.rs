@@ -1,8 +1,9 @@
-//! Cutovers that are given up when writers stand: without the target, and with the source's triggers made there.
+//! Cutovers that are given up when writers stand: without the target, with the source's triggers made there, and
+//! for what came to the source and is in no log.
 
 use serde_json::Value;
 
-use super::pairs::{FIRST, Pair};
+use super::pairs::{FIRST, GIVEN_UP, Pair};
 use super::scene::Scene;
 use crate::faults::hands::{Holder, texts};
 use crate::faults::pool::Engine;
@@ -93,4 +94,34 @@ async fn with_triggers() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_source_s_triggers_act_at_the_target_only_when_it_has_the_authority() {
     Box::pin(with_triggers()).await;
+}
+
+async fn came_late(engine: Engine) {
+    let dir = Dir::new();
+    let pair = Pair::new([engine; 2], &dir).await.expect("never off");
+    let (source, target) = (&pair.source, &pair.target);
+    let hold = Hold::new();
+    let held = [("STERNA_FAULT", hold.at("cutover-sealed"))];
+    let scene = Scene::follow(dir, &source.url, &target.url, "reverse = false\n", &held).await;
+    let meanwhile = async {
+        until_step(&scene, "sealing").await;
+        let table = "CREATE TABLE late (id int PRIMARY KEY)";
+        source.exec(&[table, "INSERT INTO late VALUES (1)"]).await;
+        hold.let_go();
+    };
+    let (undone, ()) = tokio::join!(scene.ask(&["cutover", "--yes", "--wait"]), meanwhile);
+    let is_named = undone.stderr.contains("table late is at the source by now");
+    assert!(undone.code == GIVEN_UP && is_named, "{undone}");
+    scene.ask(&["reload", "-t", "late"]).await.expect_ok();
+    let dir = scene.complete().await;
+    let copied = texts(target, "SELECT CAST(id AS text) FROM late").await;
+    assert_eq!(copied, ["1"]);
+    pair.end().await;
+    drop(dir);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_table_that_comes_during_a_cutover_is_not_left_behind() {
+    Box::pin(came_late(Engine::PostgresPrepared)).await;
+    Box::pin(came_late(Engine::Sqlite)).await;
 }

@@ -6,14 +6,14 @@
 //! takes milliseconds and outlives every crash. Each engine's part is in its `gate`.
 //!
 //! What no guard sees: DDL, tables that are made meanwhile, TRUNCATE where an engine has no trigger for
-//! it. The source's log has these, and whoever reads it to its end finds them.
+//! it. Whoever reads the source's log to its end finds them, or [`Guardable::columns`] does.
 
 use async_trait::async_trait;
 use common::check::{Check, End};
 use common::code::{Code, ErrorClass, Failure};
 use common::cutover::{Number, Stop};
 use common::id::JobUid;
-use common::schema::TableSchema;
+use common::schema::{TableRef, TableSchema};
 
 use super::error::{Error, Result};
 use super::others::Others;
@@ -45,6 +45,13 @@ pub trait Guardable: Send + Sync {
     /// [`super::Followable::log_end`], asked after it, is beyond everything that applications wrote. Where others
     /// stop the writers ([`GuardWork::stop`]) it waits for those who had written, and that is all.
     async fn close(&self, work: &GuardWork) -> Result<()>;
+
+    /// The names of the columns of every table, the job's or not, where the log doesn't tell when one comes; else
+    /// none. One quick question: writers stand meanwhile.
+    async fn columns(&self, work: &GuardWork) -> Result<Vec<(TableRef, String)>> {
+        let _ = work;
+        Ok(Vec::new())
+    }
 
     /// Lets writers go on; Ok if there is no gate.
     async fn open(&self, work: &GuardWork) -> Result<()>;

@@ -1,7 +1,7 @@
 //! One step of a cutover at one end or both. What the steps are for, and in which order they come, is in
 //! the core's `state/cutover.rs`; how writers are stopped is each connector's `guard.rs`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use common::check::{Check, Grade};
 use common::code::{Code, ErrorClass};
@@ -15,7 +15,7 @@ use common::id::TableNo;
 use common::job::JobSpec;
 use common::naming;
 use common::plan::{self, Plan, TablePlan};
-use common::schema::TableSchema;
+use common::schema::{TableRef, TableSchema};
 use common::task::TaskResult;
 
 use crate::checks::{self, kin};
@@ -135,17 +135,18 @@ async fn look(ctx: &TaskContext, step: &Move) -> Result<Vec<Check>> {
 
 /// What came to the source's catalogue since the copy. Whatever is led back to has been an applications' database.
 async fn definitions(ctx: &TaskContext, step: &Move) -> Option<Check> {
-    let plan = ctx
-        .plan()
-        .ok()
-        .filter(|plan| plan.surveyed && step.is_first)?;
-    Some(match catalogue::changed(ctx).await {
-        Ok(changed) => {
-            let changed = definitions::beside_dropped(changed, plan, &step.dropped);
-            definitions::foreseen(&changed, plan, &ctx.job.spec)
-        }
-        Err(error) => definitions::unknown(error.failure),
-    })
+    let plan = ctx.plan().ok()?;
+    if !(plan.surveyed && step.is_first) {
+        return None;
+    }
+    let found = defined_since(ctx, step).await;
+    Some(found.unwrap_or_else(|error| definitions::unknown(error.failure)))
+}
+
+async fn defined_since(ctx: &TaskContext, step: &Move) -> Result<Check> {
+    let (plan, changed) = (ctx.plan()?, catalogue::changed(ctx).await?);
+    let changed = definitions::beside_dropped(changed, plan, &step.dropped);
+    Ok(definitions::foreseen(&changed, plan, &ctx.job.spec))
 }
 
 /// What is read-only as a whole may have the new side in it.
@@ -278,11 +279,33 @@ async fn bring_counters(ctx: &TaskContext, step: &Move, (old, new): (&End, &End)
 async fn settle(ctx: &TaskContext, step: &Move) -> Result<TaskResult> {
     let old = End::open(ctx, step, step.to.other())?;
     let new = End::open(ctx, step, step.to)?;
-    bring_counters(ctx, step, (&old, &new)).await?;
+    let counters = bring_counters(ctx, step, (&old, &new));
+    tokio::try_join!(counters, Box::pin(refuse_late(ctx, step, &old)))?;
     faults::point(Fault::CutoverSettleMidway).await?;
     Ok(TaskResult::Placed(
         new.connector.followable()?.log_end().await?,
     ))
+}
+
+/// An error where a table or a column has come to the source since the cutover looked: its values would stay
+/// behind. The whole catalogue, which may take seconds, is read only where the names give reason to.
+async fn refuse_late(ctx: &TaskContext, step: &Move, old: &End) -> Result<()> {
+    if !(ctx.plan()?.surveyed && step.is_first) {
+        return Ok(());
+    }
+    let mut columns = old.connector.guardable()?.columns(&old.work).await?;
+    let tables = old.work.tables.iter();
+    let known: BTreeMap<TableRef, &TableSchema> = tables.map(|one| (one.place(), one)).collect();
+    columns.retain(|(table, column)| {
+        { known.get(table) }.is_none_or(|known| known.column(column).is_none())
+    });
+    let names: BTreeSet<String> = columns.iter().map(|(table, _)| table.to_string()).collect();
+    let names: Vec<&str> = names.iter().map(String::as_str).collect();
+    if ctx.job.spec.select(&names).0.is_empty() {
+        return Ok(());
+    }
+    let found = defined_since(ctx, step).await?;
+    checks::in_the_way(&[found]).map_or(Ok(()), Err)
 }
 
 async fn call(ctx: &TaskContext, step: &Move, kind: HookKind, authority: Side) -> Result<()> {

@@ -6,6 +6,7 @@
 //! these are waited for, as the server itself does for an index that is made CONCURRENTLY. LOCK TABLE
 //! would do too, but also waits for VACUUM, be it for hours.
 
+mod columns;
 mod findings;
 mod numbers;
 pub mod others;
@@ -19,7 +20,7 @@ use common::check::{Check, End};
 use common::cutover::{Number, Stop};
 use common::fault::Fault;
 use common::limits;
-use common::schema::TableSchema;
+use common::schema::{TableRef, TableSchema};
 use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 
@@ -387,6 +388,11 @@ impl Guardable for Postgres {
 
     async fn close(&self, work: &GuardWork) -> Result<()> {
         close(&self.host, work).await
+    }
+
+    async fn columns(&self, work: &GuardWork) -> Result<Vec<(TableRef, String)>> {
+        let mut session = open(&self.host, work).await?;
+        columns::read(&mut session, &self.host).await
     }
 
     async fn open(&self, work: &GuardWork) -> Result<()> {

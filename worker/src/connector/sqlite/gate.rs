@@ -10,8 +10,9 @@ use common::code::{Code, ErrorClass};
 use common::cutover::{Number, Stop};
 use common::id::TableNo;
 use common::limits;
-use common::schema::TableSchema;
+use common::schema::{TableRef, TableSchema};
 
+use super::fence::is_bookkeeping;
 use super::session::{Access, Row, Session, args, cell, literal, quote};
 use super::virtuals::is_virtual;
 use super::{Sqlite, ddl, inspect};
@@ -365,6 +366,22 @@ impl Guardable for Sqlite {
         } else {
             Err(work.unguarded())
         }
+    }
+
+    async fn columns(&self, work: &GuardWork) -> Result<Vec<(TableRef, String)>> {
+        let mut session = open(&self.path, work).await?;
+        let sql = "SELECT t.name, c.name FROM pragma_table_list t, pragma_table_xinfo(t.name) c WHERE \
+                   t.schema = 'main' AND t.type = 'table'";
+        let rows = session.rows(sql, args([])).await;
+        session.close().await;
+        let mut columns = Vec::new();
+        for row in rows? {
+            let name: String = cell(&row, 0)?;
+            if !is_bookkeeping(&name) {
+                columns.push((TableRef { schema: None, name }, cell(&row, 1)?));
+            }
+        }
+        Ok(columns)
     }
 
     async fn open(&self, work: &GuardWork) -> Result<()> {

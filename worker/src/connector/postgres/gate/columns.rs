@@ -1,0 +1,26 @@
+//! The tables that there are, and their columns, by name alone.
+
+use common::schema::TableRef;
+
+use super::super::inspect_sql::{SCHEMAS, own};
+use super::super::session::{Host, Session};
+use crate::connector::Result;
+
+/// See [`crate::connector::Guardable::columns`]. A partition has its table's, and its rows are in the log.
+pub async fn read(session: &mut Session, host: &Host) -> Result<Vec<(TableRef, String)>> {
+    let sql = format!(
+        "SELECT n.nspname::text, c.relname::text, a.attname::text FROM pg_catalog.pg_class c JOIN \
+         pg_catalog.pg_namespace n ON n.oid = c.relnamespace JOIN pg_catalog.pg_attribute a ON a.attrelid = \
+         c.oid AND a.attnum > 0 AND NOT a.attisdropped WHERE c.relkind IN ('r', 'p') AND NOT c.relispartition \
+         AND {SCHEMAS} AND {}",
+        own("pg_class", "c.oid")
+    );
+    let column = |row: Vec<Option<String>>| {
+        let mut cells = row.into_iter().flatten();
+        let schema = Some(cells.next()?).filter(|schema| *schema != host.schema);
+        let name = cells.next()?;
+        Some((TableRef { schema, name }, cells.next()?))
+    };
+    let rows = session.rows(&sql).await?;
+    Ok(rows.into_iter().filter_map(column).collect())
+}
