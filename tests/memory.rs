@@ -116,6 +116,31 @@ async fn a_row_of_64_mib_goes_through_an_archive_in_256_mib() {
     }
 }
 
+/// Each slot has a table, whose estimate says nothing of its rows: PostgreSQL has compressed them.
+#[tokio::test(flavor = "multi_thread")]
+async fn long_rows_of_several_tables_take_turns() {
+    let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
+    let source = lab.database(Kind::Postgres, "src").await;
+    let archive = archive(&lab, Kind::Postgres);
+    let target = lab.database(Kind::Postgres, "tgt").await;
+    let tables = ["a", "b", "c", "d"];
+    for table in tables {
+        let long = format!("repeat('{table}', 40 << 20)");
+        source
+            .exec(&[
+                format!("CREATE TABLE {table} (id int PRIMARY KEY, v text)"),
+                format!("INSERT INTO {table} VALUES (1, {long})"),
+            ])
+            .await;
+    }
+    let peak = peak_of_jobs(&[&source.url, &archive.url, &target.url], "").await;
+    assert!(peak < PEAK_MAX, "{} MiB", peak >> 20);
+    for table in tables {
+        let whole = format!("SELECT v = repeat('{table}', 40 << 20) FROM {table}");
+        assert_eq!(target.says(&whole).await, Ok(true));
+    }
+}
+
 /// Of a transaction that MySQL has compressed, no more is unpacked at a time than a row, also where it
 /// comes encrypted.
 #[tokio::test(flavor = "multi_thread")]

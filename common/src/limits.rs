@@ -167,6 +167,12 @@ pub const PREPARED_QUEUE: usize = 64;
 /// Row batches of one unit in memory: one being read, the queue, one being written. A batch of n
 /// MiB counts as n, and one of this many or more is in flight alone.
 pub const BATCHES_IN_FLIGHT: usize = BATCH_QUEUE + 2;
+/// A longer row needs room beside the batches.
+pub const LONG_ROW_BYTES: usize = BATCHES_IN_FLIGHT * BATCH_BYTES;
+/// The room for such rows, of all slots of a worker. Each is held three times: 192 of the worker's 256 MiB.
+pub const LONG_ROWS_BYTES: usize = 64 << 20;
+/// So long a row waits for room; then it is read without. MySQL waits 600 s for a reader of ours.
+pub const LONG_ROW_WAIT_MS: u64 = 120_000;
 /// How long an owner goes on trying to commit what was decided before it gives the unit back.
 pub const COMMIT_DEADLINE_MS: u64 = 60_000;
 /// A unit that was told to stop has this long to roll back; then its connections are cut.

@@ -8,6 +8,7 @@
 //! Every statement has a deadline; every error is classified once, in the engine's `error.rs`;
 //! a password never reaches an error, a log line or a metric.
 
+mod ahead;
 mod answers;
 pub mod archive;
 mod broken;
@@ -30,6 +31,7 @@ pub mod postgres;
 mod read;
 mod recovery;
 mod replaced;
+mod room;
 pub mod search;
 mod spelling;
 pub mod sqlite;
@@ -57,6 +59,7 @@ pub use self::identity::{Sign, Signs};
 pub use self::look::{CheckRequest, Connector, Inspection};
 pub use self::others::Others;
 pub use self::read::{Portion, ReadRequest, SourceReader};
+pub use self::room::Room;
 use self::spelling::Archived;
 pub use self::sqlite::demo;
 pub use self::tls::ClientCertificate;

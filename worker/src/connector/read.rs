@@ -12,6 +12,7 @@ use common::schema::{CellForm, KeyRange, TableSchema};
 use common::value::RowBatch;
 
 use super::error::Result;
+use super::room::Room;
 
 /// How many bytes of cells make a batch now: where others are to be spared, many small ones are felt less
 /// than a large one now and then.
@@ -83,6 +84,8 @@ pub struct ReadRequest {
     pub binary: bool,
     /// Databases are read in such portions; archives in larger ones.
     pub portion: Portion,
+    /// Asked before a long row is read. The caller keeps it while it has rows.
+    pub room: Room,
 }
 
 impl ReadRequest {
@@ -98,6 +101,7 @@ impl ReadRequest {
             pinned: false,
             binary: false,
             portion: Portion::default(),
+            room: Room::default(),
         }
     }
 
@@ -113,6 +117,7 @@ impl ReadRequest {
             pinned: false,
             binary: false,
             portion: Portion::default(),
+            room: Room::default(),
         }
     }
 }

@@ -14,6 +14,7 @@ use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
 
+use super::room::Room;
 use super::tls::Trusted;
 use super::within::within;
 
@@ -29,6 +30,8 @@ type Socket = Either<Either<TcpStream, UnixStream>, Box<TlsStream<TcpStream>>>;
 pub struct Wire {
     socket: Socket,
     arrived: BytesMut,
+    /// For a message that is a long row.
+    pub room: Room,
 }
 
 impl Wire {
@@ -58,7 +61,12 @@ impl Wire {
 
     fn of(socket: Socket) -> Wire {
         let arrived = BytesMut::with_capacity(READ_BYTES);
-        Wire { socket, arrived }
+        let room = Room::default();
+        Wire {
+            socket,
+            arrived,
+            room,
+        }
     }
 
     /// What is there and wasn't taken yet.
@@ -69,14 +77,16 @@ impl Wire {
     /// The first `bytes` of what arrived aren't needed any more.
     pub fn took(&mut self, bytes: usize) {
         self.arrived.advance(bytes);
-        if self.arrived.is_empty() && self.arrived.capacity() > KEPT_BYTES {
-            self.arrived = BytesMut::with_capacity(READ_BYTES);
+        // What was taken counts no more to the capacity, and is kept all the same.
+        if bytes > KEPT_BYTES || (self.arrived.is_empty() && self.arrived.capacity() > KEPT_BYTES) {
+            self.arrived = BytesMut::from(&self.arrived[..]);
         }
     }
 
     /// Waits until at least `bytes` are there, each time for [`limits::TRANSFER_DEADLINE_MS`].
     pub async fn wait_for(&mut self, bytes: usize) -> Result<()> {
         let deadline = Duration::from_millis(limits::TRANSFER_DEADLINE_MS);
+        self.room.make(bytes).await;
         while self.arrived.len() < bytes {
             let missing = bytes - self.arrived.len();
             self.arrived.reserve(missing.max(READ_BYTES));

@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::connector::{
-    Error, Portion, ReadRequest, Recovered, Result, SourceReader, TargetWriter,
+    Error, Portion, ReadRequest, Recovered, Result, Room, SourceReader, TargetWriter,
 };
 use crate::faults;
 use crate::meter::Wait;
@@ -113,10 +113,13 @@ async fn prepare(
         Recovered::Absent => {}
     }
     faults::point(Fault::WorkerAfterBegin).await?;
+    // The writer may hold a row until it has prepared.
+    let room;
     let loaded = if spec.left_out {
         Some(Loaded::default())
     } else {
-        load(ctx, writer, spec).await?
+        room = Room::for_rows_of(&ctx.table(spec.table)?.source);
+        load(ctx, writer, spec, room.clone()).await?
     };
     let Some(loaded) = loaded else {
         return Ok(Voted::Stopped);
@@ -142,12 +145,14 @@ async fn load(
     ctx: &TaskContext,
     writer: &mut dyn TargetWriter,
     spec: PartitionSpec,
+    room: Room,
 ) -> Result<Option<Loaded>> {
     let table = ctx.table(spec.table)?;
     let fingerprint = Fingerprint::new(&table);
     let mut request = ReadRequest::source(&table, spec.columns, spec.ranges);
     request.binary = table.binary;
     request.portion = ctx.pace.portion.clone();
+    request.room = room;
     writer.keep_to(ctx.pace.portion.clone());
     request.pinned = ctx.plan()?.follow != FollowMode::Off && table.change_key().is_empty();
     let transform = shaped::transform(ctx, &table)?;

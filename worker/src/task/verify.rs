@@ -13,7 +13,7 @@ use common::task::{self, TaskResult};
 use common::throttle::End;
 use tokio::time::Instant;
 
-use crate::connector::{ReadRequest, Result};
+use crate::connector::{ReadRequest, Result, Room};
 use crate::faults;
 use crate::meter::Wait;
 use crate::metrics::Side;
@@ -65,12 +65,14 @@ async fn digest_of(
     } else {
         Wait::Target
     };
+    let room = Room::for_rows_of(&table.source);
     let mut reader = if at_source {
         let transform = shaped::transform(ctx, table)?;
         let source = ctx.source()?;
         let mut request = ReadRequest::source(table, columns, ranges);
         request.binary = table.binary;
         request.portion = ctx.pace.portion.clone();
+        request.room = room.clone();
         // How many are left out was told when they were copied.
         let pace = Arc::clone(&ctx.pace);
         let left_out = move |(rows, bytes)| pace.left_out(rows, bytes);
@@ -81,6 +83,7 @@ async fn digest_of(
         let mut request = at_target(ctx, table, &columns, &ranges);
         request.binary = table.binary;
         request.portion = ctx.pace.portion.clone();
+        request.room = room.clone();
         let opening = target.read(request);
         ctx.meter.timed(wait, opening).await?
     };

@@ -42,8 +42,8 @@ use super::writer::Writer;
 use crate::connector::answers::unasked;
 use crate::connector::{
     ApplyWork, CheckRequest, Connector, DefineWork, Error, Inspection, Occupied, Portion,
-    ReadRequest, ResolveWork, Result, Role, Sign, Signs, SourceReader, TargetApplier, TargetWriter,
-    Writable, archived,
+    ReadRequest, ResolveWork, Result, Role, Room, Sign, Signs, SourceReader, TargetApplier,
+    TargetWriter, Writable, archived,
 };
 use crate::faults;
 use crate::secret::Secrets;
@@ -304,6 +304,7 @@ fn whole(table: &TableSchema, form: CellForm) -> ReadRequest {
         pinned: false,
         binary: false,
         portion: Portion::default(),
+        room: Room::default(),
     }
 }
 
@@ -364,7 +365,12 @@ impl Connector for Archive {
             request.form = CellForm::Native;
         }
         let files = self.files(&backup, &request).await?;
-        Ok(Box::new(Reader::start(backup.folder, files, reshape)))
+        Ok(Box::new(Reader::start(
+            backup.folder,
+            files,
+            reshape,
+            request.room,
+        )))
     }
 
     async fn refresh(&self, _: &mut Vec<SchemaObject>, _: &JobSpec) -> Result<()> {

@@ -11,6 +11,7 @@ use parquet::data_type::{ByteArray, FixedLenByteArray};
 use parquet::errors::{ParquetError, Result as Parquet};
 use parquet::file::reader::{FileReader, SerializedFileReader};
 
+use super::encode::GROUP_BYTES;
 use super::exact::Exact;
 use super::layout::{Kept, Layout};
 use super::typed::{Shape, Value};
@@ -57,6 +58,20 @@ pub fn rows(
             Error::permanent(Code::NotRepresentable, what)
         }
     })
+}
+
+/// Bytes that the longest row of a file has at least, decoded; 0 of a file that can't be read.
+pub fn longest_row(data: &Bytes) -> usize {
+    let Ok(file) = SerializedFileReader::new(data.clone()) else {
+        return 0;
+    };
+    let longest = file.metadata().row_groups().iter().map(|group| {
+        let bytes = usize::try_from(group.total_byte_size()).unwrap_or_default();
+        let rows = usize::try_from(group.num_rows()).unwrap_or_default();
+        // A group ends with the batch that fills it.
+        (bytes / rows.max(1)).max(bytes.saturating_sub(GROUP_BYTES + BATCH_BYTES))
+    });
+    longest.max().unwrap_or_default()
 }
 
 /// A cell of the column at `place` as it is wanted, of one that is as it is kept.

@@ -20,7 +20,7 @@ use super::typed::{Shape, Value};
 use crate::connector::{Error, Result};
 
 /// Cells of a row group: what a reader has to hold, and a writer.
-const GROUP_BYTES: usize = 8 << 20;
+pub const GROUP_BYTES: usize = 8 << 20;
 /// A file is in memory until it is stored: none gets longer, but for one whose first group is.
 const FILE_BYTES: usize = 16 << 20;
 /// Long rows gain nothing by standing together, and cost most: each is held several times while it is encoded. Their

@@ -14,7 +14,6 @@ use common::plan::TablePlan;
 use common::schema::Engine;
 use common::value::RowBatch;
 use serde::{Deserialize, Serialize};
-use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
 use super::books::Books;
@@ -302,16 +301,10 @@ async fn encode(
     path: String,
     batches: Vec<RowBatch>,
 ) -> Result<Vec<DataObject>> {
-    let (sender, waiting) = mpsc::channel(batches.len());
     let broken = |what: String| Error::transient(Code::Internal, format!("{path}: {what}"));
-    for batch in batches {
-        // There is room for all of them.
-        let sent = sender.try_send(batch);
-        sent.map_err(|error| broken(error.to_string()))?;
-    }
-    drop(sender);
+    let mut batches = batches.into_iter();
     let (work, storing) = (Arc::clone(work), Storing::new(books, path.clone()));
-    let encoding = spawn_blocking(move || encode_all(&work, &storing, waiting));
+    let encoding = spawn_blocking(move || encode_all(&work, &storing, || batches.next()));
     encoding.await.map_err(|error| broken(error.to_string()))?
 }
 

@@ -124,13 +124,14 @@ impl Merging {
         mut fold: Fold,
         no: u32,
     ) -> Result<Vec<DataObject>> {
-        let (sender, batches) = mpsc::channel(1);
+        let (sender, mut batches) = mpsc::channel(1);
         let storing = Storing::new(
             &self.books,
             format!("data/{}/{}-{no}", self.folder, self.owner),
         );
         let work = Arc::clone(&self.work);
-        let encoding = spawn_blocking(move || encode_all(&work, &storing, batches));
+        let encoding =
+            spawn_blocking(move || encode_all(&work, &storing, || batches.blocking_recv()));
         let mut stay = Vec::new();
         for object in objects {
             let data = self.books.0.read(&object.stored).await?;

@@ -2,10 +2,9 @@
 
 use common::code::Code;
 use common::value::RowBatch;
-use tokio::sync::mpsc;
 
 use crate::connector::spelling::Reshape;
-use crate::connector::{Error, Result};
+use crate::connector::{Error, Result, ahead};
 
 /// Does it off the async threads.
 pub async fn blocking<T: Send + 'static>(
@@ -17,7 +16,7 @@ pub async fn blocking<T: Send + 'static>(
 
 /// Where rows go. Not for async threads.
 pub struct Sink {
-    sender: mpsc::Sender<RowBatch>,
+    sender: ahead::Sender,
     reshape: Option<Reshape>,
     refused: Option<Error>,
     is_heard: bool,
@@ -25,7 +24,7 @@ pub struct Sink {
 
 impl Sink {
     /// `reshape` is done to every batch.
-    pub fn new(sender: mpsc::Sender<RowBatch>, reshape: Option<Reshape>) -> Sink {
+    pub fn new(sender: ahead::Sender, reshape: Option<Reshape>) -> Sink {
         Sink {
             sender,
             reshape,
@@ -44,7 +43,9 @@ impl Sink {
             None => Ok(batch),
         };
         match batch {
-            Ok(batch) => self.is_heard = self.sender.blocking_send(batch).is_ok(),
+            Ok(batch) => {
+                self.is_heard = self.sender.blocking_send(batch) && self.sender.blocking_wait();
+            }
             Err(error) => self.refused = Some(error),
         }
         self.is_open()

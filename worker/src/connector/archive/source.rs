@@ -6,7 +6,6 @@ use async_trait::async_trait;
 use common::archive::DataObject;
 use common::code::Code;
 use common::value::RowBatch;
-use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::bucket::Bucket;
@@ -15,10 +14,7 @@ use super::later::{Later, Merging};
 use super::layout::Layout;
 use super::sink::{Sink, blocking};
 use crate::connector::spelling::Reshape;
-use crate::connector::{Error, Result, SourceReader};
-
-/// Batches between the decoder and the caller: one waits while the next is made.
-const BATCHES_WAITING: usize = 1;
+use crate::connector::{Error, Result, Room, SourceReader, ahead};
 
 /// Files of one table, and how they are read.
 pub struct Files {
@@ -44,16 +40,21 @@ impl Files {
 
 /// See [`SourceReader`]. The task dies with it.
 pub struct Reader {
-    batches: mpsc::Receiver<RowBatch>,
+    batches: ahead::Receiver,
     task: Option<AbortOnDropHandle<Result<()>>>,
 }
 
 impl Reader {
     /// Reads all files of each, one after another. `reshape` is done to every batch.
-    pub fn start(backup: Bucket, files: Vec<Files>, reshape: Option<Reshape>) -> Reader {
-        let (sender, batches) = mpsc::channel(BATCHES_WAITING);
+    pub fn start(
+        backup: Bucket,
+        files: Vec<Files>,
+        reshape: Option<Reshape>,
+        room: Room,
+    ) -> Reader {
+        let (sender, batches) = ahead::channel();
         let sink = Sink::new(sender, reshape);
-        let task = tokio::spawn(read(backup, files, sink));
+        let task = tokio::spawn(read(backup, files, sink, room));
         Reader {
             batches,
             task: Some(AbortOnDropHandle::new(task)),
@@ -80,7 +81,9 @@ impl SourceReader for Reader {
     }
 }
 
-async fn read(backup: Bucket, files: Vec<Files>, mut sink: Sink) -> Result<()> {
+async fn read(backup: Bucket, files: Vec<Files>, mut sink: Sink, room: Room) -> Result<()> {
+    // A file is as long as its row, unless that is compressed well: then the estimate may be of few bytes too.
+    room.make_as_estimated().await;
     // What changed in a table isn't gathered for parts of others, such as partitions of one root.
     for table in files.into_iter().filter(|table| table.parts() > 0) {
         let mut merging = match &table.later {
@@ -90,6 +93,7 @@ async fn read(backup: Bucket, files: Vec<Files>, mut sink: Sink) -> Result<()> {
         let is_emptied = merging.as_ref().is_some_and(Merging::is_emptied);
         for object in table.objects.iter().filter(|_| !is_emptied) {
             let data = backup.read(&object.stored).await?;
+            room.make(decode::longest_row(&data)).await;
             let (layout, wanted) = (Arc::clone(&table.layout), Arc::clone(&table.wanted));
             let path = object.stored.path.clone();
             let rows;

@@ -14,7 +14,6 @@ use common::plan::{Loaded, TablePlan};
 use common::schema::{CanonicalType, CellForm, Column, Engine, SchemaObject};
 use common::value::{DigestColumn, RowBatch};
 use tokio::runtime::Handle;
-use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::books::{Books, Record, data};
@@ -22,11 +21,8 @@ use super::encode;
 use super::kept;
 use super::layout::{CHANGE_COLUMNS, Layout};
 use super::noted;
-use crate::connector::{Error, Recovered, Result, TargetWriter};
+use crate::connector::{Error, Recovered, Result, TargetWriter, ahead};
 use crate::faults;
-
-/// Batches between the loader and the encoder.
-const BATCHES_WAITING: usize = 1;
 
 /// How far the partition is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +47,7 @@ pub struct Writer {
     stage: Stage,
     /// It has ended the epochs before its own, so that it may end that.
     begun: bool,
-    batches: Option<mpsc::Sender<RowBatch>>,
+    batches: Option<ahead::Sender>,
     encoding: Option<AbortOnDropHandle<Result<Vec<DataObject>>>>,
     snapshot: Option<String>,
 }
@@ -140,11 +136,13 @@ impl Writer {
     }
 
     fn start(&mut self, work: Work) {
-        let (sender, batches) = mpsc::channel(BATCHES_WAITING);
+        let (sender, mut batches) = ahead::channel();
         let (partition, epoch) = (self.txn.partition, self.txn.epoch);
         let mut storing = Storing::new(&self.books, data(&self.table, partition, epoch));
         storing.knows_sum = true;
-        let encoding = tokio::task::spawn_blocking(move || encode_all(&work, &storing, batches));
+        let encoding = tokio::task::spawn_blocking(move || {
+            encode_all(&work, &storing, || batches.blocking_recv())
+        });
         self.batches = Some(sender);
         self.encoding = Some(AbortOnDropHandle::new(encoding));
     }
@@ -217,7 +215,7 @@ impl TargetWriter for Writer {
     async fn load(&mut self, batch: RowBatch) -> Result<()> {
         self.expect_stage(Stage::Loading, "load")?;
         let sent = match &self.batches {
-            Some(batches) => batches.send(batch).await.is_ok(),
+            Some(batches) => batches.send(batch).await,
             None => false,
         };
         if sent {
@@ -311,15 +309,15 @@ impl Storing {
     }
 }
 
-/// Encodes and stores every batch that comes.
+/// Encodes and stores the batches that `more` gives, until it says None.
 pub fn encode_all(
     work: &Work,
     storing: &Storing,
-    mut batches: mpsc::Receiver<RowBatch>,
+    mut more: impl FnMut() -> Option<RowBatch>,
 ) -> Result<Vec<DataObject>> {
     let mut objects = Vec::new();
     let mut hasher = RowHasher::default();
-    let mut next = batches.blocking_recv();
+    let mut next = more();
     while let Some(first) = next.take() {
         let mut digest = Digest::default();
         let is_digested = !objects.is_empty() || !storing.knows_sum;
@@ -330,12 +328,12 @@ pub fn encode_all(
         };
         look(&first);
         let file = encode::file(&work.layout, first, &mut || {
-            let batch = batches.blocking_recv()?;
+            let batch = more()?;
             look(&batch);
             Some(batch)
         })?;
         objects.push(storing.store(objects.len() as u32, file, digest)?);
-        next = batches.blocking_recv();
+        next = more();
     }
     Ok(objects)
 }

@@ -85,9 +85,11 @@ impl Reader {
             && let Some(rows) = Rows::open(host, Role::Source).await
         {
             tracing::debug!(table = %request.table.name, "reads in bulk");
-            return Reader::new(Link::Rows(Box::new(rows)), &host.database, request);
+            let rows = Box::new(rows.within(request.room.clone()));
+            return Reader::new(Link::Rows(rows), &host.database, request);
         }
         tracing::debug!(table = %request.table.name, "reads through the driver");
+        request.room.make_as_estimated().await;
         let mut session = host.open(Role::Source, Duty::Read).await?;
         let snapshot = if request.pinned {
             Some(pinned::pin(host, &mut session, &request.table).await?)

@@ -24,7 +24,7 @@ use super::error::{Failed, classify};
 use super::session::member;
 use super::session::{Duty, Host, pinned};
 use crate::connector::wire::Wire;
-use crate::connector::{Result, Role, own};
+use crate::connector::{Result, Role, Room, own};
 
 const COM_QUIT: u8 = 1;
 const COM_QUERY: u8 = 3;
@@ -71,6 +71,12 @@ impl Rows {
             let _ = rows.start(member::IN_TIME).await;
         }
         Some(rows)
+    }
+
+    /// Long rows wait for this `room`.
+    pub fn within(mut self, room: Room) -> Rows {
+        self.wire.room = room;
+        self
     }
 
     /// Sends a statement and reads its answer up to the first row.
@@ -139,6 +145,8 @@ impl Rows {
                 self.wire.wait_for(HEADER + length).await?;
                 return Ok(None);
             }
+            // Its length is known at its end.
+            self.wire.room.make(usize::MAX).await;
             packet(&mut self.wire).await.map(Some)
         };
         let waited = waited.await;

@@ -109,6 +109,7 @@ impl Reader {
             && let Some(rows) = Rows::open(host, Role::Source).await
         {
             tracing::debug!(table = %request.table.name, "reads in bulk");
+            let rows = rows.within(request.room.clone());
             let mut copies = Copies::new(rows, lines, selects, own_locale).await?;
             copies.portion = request.portion.clone();
             return Ok(Reader {
@@ -117,6 +118,7 @@ impl Reader {
             });
         }
         tracing::debug!(table = %request.table.name, "reads through the driver");
+        request.room.make_as_estimated().await;
         let session = host.open(Role::Source, Duty::Read).await?;
         let work = Work {
             lines,

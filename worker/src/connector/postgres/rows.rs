@@ -22,7 +22,7 @@ use super::session::{Duty, Host, Link};
 use super::settings::{OWN_PATH, pinned, pinned_of};
 use super::tls::Wanted;
 use crate::connector::wire::Wire;
-use crate::connector::{Result, Role, own};
+use crate::connector::{Result, Role, Room, own};
 
 /// Kind and length of a message.
 const HEADER: usize = 5;
@@ -69,6 +69,12 @@ impl Rows {
         more.push(OWN_PATH);
         rows.run(&more.join("; ")).await.ok()?;
         Some(rows)
+    }
+
+    /// Long rows wait for this `room`.
+    pub fn within(mut self, room: Room) -> Rows {
+        self.wire.room = room;
+        self
     }
 
     /// Runs statements whose answers don't matter.

@@ -5,7 +5,6 @@ use common::code::Code;
 use common::schema::{KeyBound, KeyRange};
 use common::value::RowBatch;
 use rusqlite::{Connection, params_from_iter};
-use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
 use async_trait::async_trait;
@@ -14,14 +13,11 @@ use super::cells::read_any;
 use super::layout::Layout;
 use super::row::{Arguments, Stored, Value};
 use super::session::{Place, Session, quote};
-use crate::connector::{Error, Portion, ReadRequest, Result, SourceReader};
-
-/// Batches between the reading task and the caller: one waits while the next is filled.
-const BATCHES_WAITING: usize = 1;
+use crate::connector::{Error, Portion, ReadRequest, Result, SourceReader, ahead};
 
 /// See [`SourceReader`]. The task dies with it.
 pub struct Reader {
-    batches: mpsc::Receiver<RowBatch>,
+    batches: ahead::Receiver,
     snapshot: Option<String>,
     task: Option<AbortOnDropHandle<Result<()>>>,
 }
@@ -35,6 +31,7 @@ impl Reader {
         wide_text: bool,
     ) -> Result<Reader> {
         let plan = Plan::new(&request, wide_text)?;
+        request.room.make_as_estimated().await;
         let mut snapshot = None;
         if request.pinned || session.has_log().await? {
             session.begin_read().await?;
@@ -42,7 +39,7 @@ impl Reader {
         if request.pinned {
             snapshot = Some(super::follow::snapshot(&mut session).await?);
         }
-        let (sender, batches) = mpsc::channel(BATCHES_WAITING);
+        let (sender, batches) = ahead::channel();
         let task = tokio::spawn(read(session, plan, sender));
         Ok(Reader {
             batches,
@@ -114,12 +111,7 @@ impl Plan {
 
 impl Plan {
     /// Reads everything into `sender`, on SQLite's thread; ends early when nobody listens.
-    fn pump(
-        &self,
-        conn: &Connection,
-        place: &Place,
-        sender: &mpsc::Sender<RowBatch>,
-    ) -> Result<()> {
+    fn pump(&self, conn: &Connection, place: &Place, sender: &mut ahead::Sender) -> Result<()> {
         let empty = || RowBatch::up_to(self.layout.width(), self.portion.bytes());
         let mut batch = empty();
         for (sql, arguments) in &self.selects {
@@ -128,10 +120,14 @@ impl Plan {
             let rows = statement.query(params_from_iter(arguments));
             let mut rows = rows.map_err(failed)?;
             while let Some(row) = rows.next().map_err(failed)? {
+                // Not before: SQLite keeps a long row until it has the next one, or has none.
+                if !sender.blocking_wait() {
+                    return Ok(());
+                }
                 self.layout.append(row, &mut batch)?;
                 if batch.is_full() {
                     let full = std::mem::replace(&mut batch, empty());
-                    if sender.blocking_send(full).is_err() {
+                    if !sender.blocking_send(full) {
                         return Ok(());
                     }
                 }
@@ -139,15 +135,15 @@ impl Plan {
         }
         if !batch.is_empty() {
             // The caller is gone if this fails, and then nobody wants the rows.
-            let _ = sender.blocking_send(batch);
+            sender.blocking_send(batch);
         }
         Ok(())
     }
 }
 
-async fn read(mut session: Session, plan: Plan, sender: mpsc::Sender<RowBatch>) -> Result<()> {
+async fn read(mut session: Session, plan: Plan, mut sender: ahead::Sender) -> Result<()> {
     let place = session.place();
-    let read = session.call(move |conn| plan.pump(conn, &place, &sender));
+    let read = session.call(move |conn| plan.pump(conn, &place, &mut sender));
     read.await??;
     session.close().await;
     Ok(())

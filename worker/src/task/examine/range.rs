@@ -15,20 +15,14 @@ use common::value::RowBatch;
 use common::verify::Difference;
 use common::verify::fold::{Folder, Hashes, Words, words_of};
 use common::verify::pair::{self, Shown, Suspect};
-use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep_until};
 
-use crate::connector::{Error, ReadRequest, Result, SourceReader};
+use crate::connector::{Error, ReadRequest, Result, Room, SourceReader};
 use crate::faults;
 use crate::meter::Wait;
 use crate::metrics::Side;
 use crate::task::shaped;
 use crate::unit::TaskContext;
-
-/// Rows of a table that are longer on average are read by one reader of the process at a time: a
-/// reader holds a row a few times over, and there are two ends and several slots.
-const LONG_ROW_BYTES: u64 = 1 << 20;
-static LONG_ROWS: Mutex<()> = Mutex::const_new(());
 
 /// Which end is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,19 +84,14 @@ impl<'a> Range<'a> {
         rows.saturating_mul(source.bytes_estimate / source.rows_estimate.max(1))
     }
 
-    /// Whether a row is so long that one at a time must be enough, by what the source estimates.
-    fn has_long_rows(&self) -> bool {
-        let source = &self.table.source;
-        source.bytes_estimate / source.rows_estimate.max(1) > LONG_ROW_BYTES
-    }
-
-    async fn open(&self, end: End) -> Result<Box<dyn SourceReader>> {
+    async fn open(&self, end: End, room: &Room) -> Result<Box<dyn SourceReader>> {
         let (columns, ranges) = (self.columns.clone(), self.ranges.clone());
         match end {
             End::Source => {
                 let transform = shaped::transform(self.ctx, &self.table)?;
                 let mut request = ReadRequest::source(&self.table, columns, ranges);
                 request.portion = self.ctx.pace.portion.clone();
+                request.room = room.clone();
                 let (source, pace) = (self.ctx.source()?, Arc::clone(&self.ctx.pace));
                 let left_out = move |(rows, bytes)| pace.left_out(rows, bytes);
                 shaped::read(&*source, request, transform, left_out).await
@@ -110,6 +99,7 @@ impl<'a> Range<'a> {
             End::Target => {
                 let mut request = at_target(self.ctx, &self.table, &columns, &ranges);
                 request.portion = self.ctx.pace.portion.clone();
+                request.room = room.clone();
                 self.ctx.target()?.read(request).await
             }
         }
@@ -129,12 +119,8 @@ impl<'a> Range<'a> {
             End::Source => Wait::Source,
             End::Target => Wait::Target,
         };
-        let _turn = if self.has_long_rows() {
-            Some(LONG_ROWS.lock().await)
-        } else {
-            None
-        };
-        let mut reader = self.ctx.meter.timed(wait, self.open(end)).await?;
+        let room = Room::for_rows_of(&self.table.source);
+        let mut reader = self.ctx.meter.timed(wait, self.open(end, &room)).await?;
         let at = match end {
             End::Source => throttle::End::Source,
             End::Target => throttle::End::Target,

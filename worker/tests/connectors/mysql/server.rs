@@ -223,6 +223,7 @@ pub fn whole(table: &TableSchema, canonical: &TableSchema, form: CellForm) -> Re
         pinned: false,
         binary: false,
         portion: Default::default(),
+        room: Default::default(),
     }
 }
 

@@ -150,6 +150,7 @@ pub fn whole(table: &TableSchema, form: CellForm) -> ReadRequest {
         losses: Vec::new(),
         pinned: false,
         portion: Default::default(),
+        room: Default::default(),
     }
 }
 
