@@ -6,9 +6,11 @@ use common::code::Code;
 use common::limits::BATCH_BYTES;
 use common::schema::CellForm;
 use common::value::RowBatch;
+use parquet::basic::Type;
 use parquet::column::reader::ColumnReader;
 use parquet::data_type::{ByteArray, FixedLenByteArray};
 use parquet::errors::{ParquetError, Result as Parquet};
+use parquet::file::metadata::ColumnChunkMetaData;
 use parquet::file::reader::{FileReader, SerializedFileReader};
 
 use super::encode::GROUP_BYTES;
@@ -66,7 +68,10 @@ pub fn longest_row(data: &Bytes) -> usize {
         return 0;
     };
     let longest = file.metadata().row_groups().iter().map(|group| {
-        let bytes = usize::try_from(group.total_byte_size()).unwrap_or_default();
+        // Short numbers may take several times their text.
+        let texts = { group.columns().iter() }.filter(|one| one.column_type() == Type::BYTE_ARRAY);
+        let bytes: i64 = texts.map(ColumnChunkMetaData::uncompressed_size).sum();
+        let bytes = usize::try_from(bytes).unwrap_or_default();
         let rows = usize::try_from(group.num_rows()).unwrap_or_default();
         // A group ends with the batch that fills it.
         (bytes / rows.max(1)).max(bytes.saturating_sub(GROUP_BYTES + BATCH_BYTES))

@@ -82,8 +82,6 @@ impl SourceReader for Reader {
 }
 
 async fn read(backup: Bucket, files: Vec<Files>, mut sink: Sink, room: Room) -> Result<()> {
-    // A file is as long as its row, unless that is compressed well: then the estimate may be of few bytes too.
-    room.make_as_estimated().await;
     // What changed in a table isn't gathered for parts of others, such as partitions of one root.
     for table in files.into_iter().filter(|table| table.parts() > 0) {
         let mut merging = match &table.later {
@@ -92,6 +90,10 @@ async fn read(backup: Bucket, files: Vec<Files>, mut sink: Sink, room: Room) -> 
         };
         let is_emptied = merging.as_ref().is_some_and(Merging::is_emptied);
         for object in table.objects.iter().filter(|_| !is_emptied) {
+            // How long its rows are that were compressed well, only the file itself says.
+            let stored = object.stored.bytes / object.rows.max(1);
+            room.make(usize::try_from(stored).unwrap_or(usize::MAX))
+                .await;
             let data = backup.read(&object.stored).await?;
             room.make(decode::longest_row(&data)).await;
             let (layout, wanted) = (Arc::clone(&table.layout), Arc::clone(&table.wanted));
