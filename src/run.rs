@@ -84,8 +84,22 @@ pub async fn run(ask: Ask<'_>, global: &Global, mut signals: Signals) -> Result<
         Embedded::start(&dir.data(), ask.workers, ask.slots, ask.secrets.clone()).await?;
     // What is said meanwhile can be typed elsewhere.
     hint::reach(Some(embedded.addresses().join(",")));
+    let driving = async {
+        let earlier = dir.submitted().map(|submitted| submitted.uid.clone());
+        let end = drive(&embedded, &mut dir, &ask, &mut progress, &mut signals).await?;
+        let Some(lost) = end.lost_backup(ask.spec, earlier.as_deref()) else {
+            return Ok(end);
+        };
+        progress.finish();
+        progress = Progress::new(ask.progress, global);
+        progress.say(&format!(
+            "the earlier run's backup can't be finished: {}",
+            lost.what
+        ));
+        drive(&embedded, &mut dir, &ask, &mut progress, &mut signals).await
+    };
     let end = tokio::select! {
-        end = drive(&embedded, &mut dir, &ask, &mut progress, &mut signals) => end,
+        end = Box::pin(driving) => end,
         failure = embedded.failed() => Err(failure),
     };
     hint::reach(None);
@@ -122,6 +136,20 @@ pub fn completed(status: &JobStatus) -> Result<()> {
 enum Watched {
     Stopped(Stop, Option<String>),
     Done(Box<JobStatus>),
+}
+
+impl Watched {
+    /// Why a full backup that an `earlier` run had begun came to nothing. This run was asked for a backup, not for
+    /// that one.
+    fn lost_backup(&self, spec: &JobSpec, earlier: Option<&str>) -> Option<&Failure> {
+        let Watched::Done(status) = self else {
+            return None;
+        };
+        let has_failed = status.phase == Phase::Failed && earlier == Some(&status.uid);
+        let failure = status.failure.as_ref();
+        failure
+            .filter(|failure| has_failed && spec.since().is_none() && spec.is_lost_backup(failure))
+    }
 }
 
 /// Starts or continues the job and watches it.

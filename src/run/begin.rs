@@ -144,7 +144,7 @@ pub async fn begin(
         Next::Replace | Next::Submit => {}
     }
     if next == Next::Replace {
-        progress.say("ending the earlier run's job, which had other options");
+        progress.say("ending the earlier run's job: a new one takes its place");
         cancel(client, before.as_ref().map_or(&spec.name, |job| &job.job)).await?;
     }
     let uid = new_uid();

@@ -1,13 +1,13 @@
 //! Backups as their users have them: made, listed, checked, pruned and restored by command, in a folder
 //! and in a bucket behind a line that breaks; and read by others, without Sterna.
 
-mod altered;
 mod bucket;
 mod chain;
 mod commands;
 mod encrypted;
 mod increments;
 mod living;
+mod lost;
 mod others;
 
 use crate::harness::dataset::sqlite_exec;

@@ -35,14 +35,21 @@ impl JobSpec {
         let of_one_table = failure.table.is_some()
             || matches!(failure.code, Code::SchemaDrift | Code::ReplayMismatch);
         let is_backup = self.target.is_archive() && self.purpose.is_migration();
-        is_backup && (of_one_table || failure.spoils_rows())
+        is_backup && (of_one_table || failure.spoils_rows() || self.misses_own_files(failure))
+    }
+
+    /// Of a backup: what it had written was pruned, removed or damaged.
+    fn misses_own_files(&self, failure: &Failure) -> bool {
+        matches!(failure.code, Code::NoSuchBackup | Code::ArchiveDamaged)
+            && !self.source.is_archive()
     }
 
     /// Codes and tasks advise as for a database whose tables the job has made. A backup isn't mended, an
     /// application's tables aren't to be dropped unawares, and one that holds rows of others can't be copied again.
     pub fn advised(&self, mut failure: Failure) -> Failure {
         let mut fixes = failure.fixes.clone();
-        if fixes.is_empty() {
+        // These two codes advise whoever restores.
+        if fixes.is_empty() && !self.misses_own_files(&failure) {
             fixes.push(failure.code.fix().to_owned());
         }
         let has = |word: &str| fixes.iter().any(|fix| fix.contains(word));
@@ -121,6 +128,8 @@ mod tests {
         let lost = spec.advised(Failure::new(Code::LogLost, "gone"));
         let more = "keep more of the log at the source, and copy again";
         assert_eq!(lost.fixes, [more, NEW_BACKUP]);
+        let pruned = spec.advised(Failure::new(Code::NoSuchBackup, "pruned"));
+        assert_eq!(pruned.fixes, [NEW_BACKUP]);
         assert!(!spec.is_lost_backup(&Failure::new(Code::Unreachable, "away")));
     }
 }

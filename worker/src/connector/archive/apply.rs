@@ -229,10 +229,7 @@ impl Applier {
 #[async_trait]
 impl TargetApplier for Applier {
     async fn begin(&mut self) -> Result<Marks> {
-        let Some(opened) = self.books.opened().await? else {
-            let what = format!("{}: the job has ended here", self.books.0.url());
-            return Err(Error::permanent(Code::TargetRejected, what));
-        };
+        let opened = self.books.at_work().await?;
         faults::point(Fault::TargetBeforeFence).await?;
         self.forget();
         self.next = commits(&self.books).await?;

@@ -136,6 +136,17 @@ impl Books {
         self.get(OPEN).await
     }
 
+    /// The same for whoever is to write here: an error if there is none.
+    pub async fn at_work(&self) -> Result<Opened> {
+        self.opened().await?.ok_or_else(|| {
+            let what = format!(
+                "{} isn't being written any more: it was pruned or removed, or its job has ended",
+                self.0.url()
+            );
+            Error::permanent(Code::NoSuchBackup, what)
+        })
+    }
+
     /// Notes it, unless somebody did before.
     pub async fn open(&self, opened: &Opened) -> Result<()> {
         self.0.create(OPEN, written(opened)?).await.map(drop)

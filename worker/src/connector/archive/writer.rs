@@ -193,10 +193,7 @@ impl Writer {
 impl TargetWriter for Writer {
     async fn begin(&mut self, decided: Option<Epoch>) -> Result<Recovered> {
         self.expect_stage(Stage::Idle, "begin")?;
-        let Some(opened) = self.books.opened().await? else {
-            let what = format!("{}: the job has ended here", self.books.0.url());
-            return Err(Error::permanent(Code::TargetRejected, what));
-        };
+        let opened = self.books.at_work().await?;
         faults::point(Fault::TargetBeforeFence).await?;
         let (partition, epoch) = (self.txn.partition, self.txn.epoch);
         let closing = self.books.close_before(partition, epoch, decided);

@@ -1,5 +1,7 @@
-//! A deployment alters the source while it is backed up: that backup is lost, and the next night's isn't.
+//! A deployment alters the source while it is backed up, or somebody removes what was begun: that backup is lost, and
+//! the next night's isn't.
 
+use super::Scene;
 use crate::archived::archive;
 use crate::harness::hold::Hold;
 use crate::harness::lab::{Kind, Lab};
@@ -42,4 +44,22 @@ async fn the_same_command_makes_a_new_backup_after_a_table_was_altered() {
     let wider = "ALTER TABLE t ADD w int DEFAULT 5";
     altered(Kind::Mariadb, "worker-before-begin", "DROP TABLE t").await;
     altered(Kind::Postgres, "worker-before-commit", wider).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_whose_beginning_was_removed_is_made_anew_in_the_same_run() {
+    for point in ["worker-before-begin", "verify-midway"] {
+        let (scene, hold) = (Scene::new().await, Hold::new());
+        let first = scene.copy(&["backup", "create", &scene.source, &scene.archive]);
+        let first = first.env("STERNA_LOG", "warn");
+        let mut first = first.env("STERNA_FAULT", &hold.at_each(point)).spawn();
+        first.says("fault point stalls", secs(60)).await;
+        first.kill().await;
+        for begun in std::fs::read_dir(scene.dir.file("archive")).expect("it is there") {
+            std::fs::remove_dir_all(begun.expect("listed").path()).expect("removed");
+        }
+        scene.back_up().await;
+        let same = ["verify", &scene.source, &scene.archive];
+        scene.sterna(&same).ok().await;
+    }
 }
