@@ -151,15 +151,6 @@ impl Failure {
         matches!(self.code, Code::NotRepresentable | Code::ValueChanged)
     }
 
-    /// Rows that are at the target may be wrong: they don't get right by going on.
-    pub fn spoils_rows(&self) -> bool {
-        use Code::{Differences, LogLost, SourceChanged, SourceOther};
-        matches!(
-            self.code,
-            SourceChanged | Differences | LogLost | SourceOther
-        )
-    }
-
     /// Adds a statement or command that mends it.
     pub fn fix(mut self, fix: impl Into<String>) -> Failure {
         self.fixes.push(fix.into());

@@ -59,7 +59,7 @@ fn decide(before: Option<&JobStatus>, known: Option<&JobSpec>, spec: &JobSpec) -
     // The plan comes with the change to Creating: without one the target is untouched.
     let untouched = before.tables.is_empty();
     let failure = { before.failure.as_ref() }.filter(|_| before.phase == Phase::Failed);
-    let spoiled = failure.is_some_and(Failure::spoils_rows);
+    let spoiled = failure.is_some_and(|failure| spec.is_spoiled_by(failure));
     // What another comparison or repair has done is of no harm to the next.
     let compares = !spec.purpose.is_migration();
     let other_mode = known.is_none_or(|known| known.target_mode != spec.target_mode);

@@ -63,3 +63,23 @@ async fn a_backup_whose_beginning_was_removed_is_made_anew_in_the_same_run() {
         scene.sterna(&same).ok().await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_whose_backup_was_removed_begins_anew() {
+    let (scene, hold) = (Scene::new().await, Hold::new());
+    let old = scene.back_up().await;
+    let target = format!("sqlite:{}", scene.dir.file("copy.db"));
+    let words = ["restore", &scene.archive, &target];
+    let restore = || scene.copy(&words).args(&["--target-mode", "recreate"]);
+    let (first, held) = (restore().env("STERNA_LOG", "warn"), "worker-before-begin");
+    let mut first = first.env("STERNA_FAULT", &hold.at_each(held)).spawn();
+    first.says("fault point stalls", secs(60)).await;
+    first.kill().await;
+    scene.back_up().await;
+    std::fs::remove_dir_all(scene.dir.file(&format!("archive/{old}"))).expect("removed");
+    let lost = restore().run().await;
+    let is_told = lost.stderr.contains("ST5003") && lost.stderr.contains("begins anew");
+    assert!(is_told, "{lost}");
+    restore().ok().await;
+    scene.sterna(&["verify", &scene.source, &target]).ok().await;
+}

@@ -29,13 +29,28 @@ impl JobSpec {
         format!("{command}: copies it again, alone, and the job goes on")
     }
 
+    /// Whether only a new beginning helps: rows at the target may be wrong, or the backup that they come from is gone.
+    pub fn is_spoiled_by(&self, failure: &Failure) -> bool {
+        use Code::{Differences, LogLost, SourceChanged, SourceOther};
+        matches!(
+            failure.code,
+            SourceChanged | Differences | LogLost | SourceOther
+        ) || self.misses_its_backup(failure)
+    }
+
+    fn misses_its_backup(&self, failure: &Failure) -> bool {
+        failure.code == Code::NoSuchBackup
+            && self.source.is_archive()
+            && self.purpose.is_migration()
+    }
+
     /// Whether it is a backup that can't go on after this failure: it is of one moment, and no table of it is
     /// copied again.
     pub fn is_lost_backup(&self, failure: &Failure) -> bool {
         let of_one_table = failure.table.is_some()
             || matches!(failure.code, Code::SchemaDrift | Code::ReplayMismatch);
         let is_backup = self.target.is_archive() && self.purpose.is_migration();
-        is_backup && (of_one_table || failure.spoils_rows() || self.misses_own_files(failure))
+        is_backup && (of_one_table || self.is_spoiled_by(failure) || self.misses_own_files(failure))
     }
 
     /// Of a backup: what it had written was pruned, removed or damaged.
@@ -47,6 +62,11 @@ impl JobSpec {
     /// Codes and tasks advise as for a database whose tables the job has made. A backup isn't mended, an
     /// application's tables aren't to be dropped unawares, and one that holds rows of others can't be copied again.
     pub fn advised(&self, mut failure: Failure) -> Failure {
+        if self.misses_its_backup(&failure) {
+            let anew =
+                format!("run again with {RECREATE}: begins anew, from a backup that is there");
+            failure = failure.fix(anew);
+        }
         let mut fixes = failure.fixes.clone();
         // These two codes advise whoever restores.
         if fixes.is_empty() && !self.misses_own_files(&failure) {
