@@ -166,6 +166,29 @@ async fn a_column_of_another_type_is_not_copied_into_a_table_that_was_there() {
     lab.no_leftovers(&target).await;
 }
 
+/// The triggers that keep SQLite's log are made by the plan.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_column_of_sqlite_that_is_renamed_before_its_log_is_kept_is_named() {
+    let lab = Lab::new(&[Kind::Sqlite]).await.expect("never off");
+    let source = lab.database(Kind::Sqlite, "src").await;
+    let target = lab.database(Kind::Sqlite, "tgt").await;
+    let table = [
+        "PRAGMA journal_mode = WAL",
+        "CREATE TABLE t (id int, v int)",
+        "INSERT INTO t VALUES (1, 1)",
+    ];
+    source.exec(&table).await;
+    let job = || lab.follow(&source, &target, &["--complete"]);
+    let change = ["ALTER TABLE t RENAME COLUMN v TO w"];
+    let ended = meanwhile(job(), "inspect-midway", &source, &change).await;
+    let named = ended.stderr.contains("column t.v was dropped, or got");
+    assert!(ended.code == 1 && named, "{ended}");
+    // Its tables are made by now, and no obstacle to whoever mends the source.
+    source.exec(&["ALTER TABLE t RENAME COLUMN w TO v"]).await;
+    job().ok().await;
+    values::assert_same(&source, &target, &[]).await;
+}
+
 /// The size of a table is asked under a lock, and is NULL once that is given.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_table_that_is_dropped_while_the_catalogue_is_read_is_not_there() {

@@ -40,7 +40,7 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
     let securing = source.followable()?.secure(work);
     let secured = match ctx.meter.timed(Wait::Source, securing).await {
         Err(error) if error.class == ErrorClass::Permanent => {
-            return Err(if_gone(ctx, &*source, error).await);
+            return Err(if_changed(ctx, &*source, error).await);
         }
         secured => secured?,
     };
@@ -62,19 +62,27 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
     })
 }
 
-/// A table went between the plan and now: no attempt mends that, and nothing is copied yet.
-async fn if_gone(ctx: &TaskContext, source: &dyn Connector, error: Error) -> Error {
+/// A table or a column went between the plan and now: no attempt mends that, and nothing is copied yet.
+async fn if_changed(ctx: &TaskContext, source: &dyn Connector, error: Error) -> Error {
     let spec = &ctx.job.spec;
     let (Ok(plan), Ok(seen)) = (ctx.plan(), source.inspect(Role::Source, spec).await) else {
         return error;
     };
-    let mut planned = plan.tables.iter().map(|table| table.source.full_name());
-    let Some(gone) =
-        planned.find(|name| seen.tables.iter().all(|table| table.full_name() != *name))
-    else {
+    // Only triggers name columns; whatever else is in the way may be mended.
+    let is_of_column = error.failure.code == Code::SourceFailed;
+    let gone = plan.tables.iter().find_map(|table| {
+        let name = table.source.full_name();
+        let Some(now) = seen.tables.iter().find(|now| now.full_name() == name) else {
+            return Some(format!("table {name}"));
+        };
+        let mut columns = table.source.columns.iter().filter(|_| is_of_column);
+        let column = columns.find(|column| now.column(&column.name).is_none())?;
+        Some(format!("column {name}.{}", column.name))
+    });
+    let Some(gone) = gone else {
         return error;
     };
-    let what = format!("table {gone} was dropped, or got another name, after the job was planned");
+    let what = format!("{gone} was dropped, or got another name, after the job was planned");
     if spec.reload.is_some() {
         return Error::permanent(Code::SchemaDrift, what);
     }

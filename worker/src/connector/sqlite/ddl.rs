@@ -117,6 +117,16 @@ async fn drop_dropped(session: &mut Session, work: &DefineWork, name: &str) -> R
     change(session, work, &drop).await
 }
 
+/// Whether an earlier task of the job has made the table, which is empty: it failed beside that, at its source.
+async fn was_made_before(session: &mut Session, work: &DefineWork, name: &str) -> Result<bool> {
+    let sql = format!(
+        "SELECT EXISTS (SELECT 1 FROM sterna_fence WHERE job = ? AND unit LIKE 't%' AND n > 0) AND NOT EXISTS \
+         (SELECT 1 FROM {})",
+        quote(name)
+    );
+    Ok(session.number(&sql, args([&work.job.0])).await? == Some(1))
+}
+
 /// Makes a table. Returns what is to be changed of it once all are there.
 async fn make_table(
     session: &mut Session,
@@ -127,6 +137,9 @@ async fn make_table(
     let there = object_type(session, &table.name).await?;
     if there.is_some() {
         match mode {
+            TargetMode::RequireEmpty if was_made_before(session, work, &table.name).await? => {
+                change(session, work, &format!("DROP TABLE {}", quote(&table.name))).await?;
+            }
             TargetMode::RequireEmpty => {
                 let what = format!("the target has {} already", table.name);
                 return Err(Error::permanent(Code::TargetNotEmpty, what));
