@@ -70,7 +70,7 @@ async fn a_restore_whose_backup_was_removed_begins_anew() {
     let old = scene.back_up().await;
     let target = format!("sqlite:{}", scene.dir.file("copy.db"));
     let words = ["restore", &scene.archive, &target];
-    let restore = || scene.copy(&words).args(&["--target-mode", "recreate"]);
+    let restore = || scene.copy(&words);
     let (first, held) = (restore().env("STERNA_LOG", "warn"), "worker-before-begin");
     let mut first = first.env("STERNA_FAULT", &hold.at_each(held)).spawn();
     first.says("fault point stalls", secs(60)).await;
@@ -80,6 +80,6 @@ async fn a_restore_whose_backup_was_removed_begins_anew() {
     let lost = restore().run().await;
     let is_told = lost.stderr.contains("ST5003") && lost.stderr.contains("begins anew");
     assert!(is_told, "{lost}");
-    restore().ok().await;
+    restore().args(&["--target-mode", "recreate"]).ok().await;
     scene.sterna(&["verify", &scene.source, &target]).ok().await;
 }
