@@ -131,7 +131,8 @@ fn column_item(column: &ColumnRow, parts: &Parts<'_>) -> String {
             sql.push_str(&format!(" GENERATED {when} AS IDENTITY ({options})"));
         }
     }
-    if column.not_null {
+    // Said again by an heir, it would outlive its parent's. A partition is made alone, and attached.
+    if column.not_null && (parts.relation.partition || !column.not_null_inherited) {
         if let Some(name) = &column.not_null_name {
             sql.push_str(&format!(" CONSTRAINT {}", ident(name)));
         }
