@@ -233,6 +233,8 @@ async fn from_postgres_to_its_like() {
             // Its body is found by the search path only.
             "CREATE FUNCTION helper(text) RETURNS text LANGUAGE sql IMMUTABLE AS 'SELECT lower($1)'",
             "CREATE FUNCTION plain(text) RETURNS text LANGUAGE sql IMMUTABLE AS 'SELECT helper($1)'",
+            "DO $$ BEGIN IF current_setting('server_version_num')::int >= 170000 THEN ALTER FUNCTION plain SET \
+             search_path = public; END IF; END $$",
             "CREATE INDEX ON memo (plain(body))",
             "CREATE TABLE cup (id int PRIMARY KEY, v text)",
             "INSERT INTO cup VALUES (1, NULL)",

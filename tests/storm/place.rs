@@ -11,7 +11,7 @@ pub type Place = (u64, u64);
 
 /// Where the log ends now.
 pub async fn end(database: &Database) -> Option<Place> {
-    let ask = match database.kind {
+    match database.kind {
         Kind::Sqlite => return None,
         Kind::Postgres => {
             let mut conn = database.pg().await;
@@ -20,13 +20,14 @@ pub async fn end(database: &Database) -> Option<Place> {
             let _ = conn.close().await;
             return read(&told);
         }
-        Kind::Mariadb => "SHOW MASTER STATUS",
-        Kind::Mysql9 => "SHOW BINARY LOG STATUS",
-    };
+        Kind::Mariadb | Kind::Mysql9 => {}
+    }
     let mut conn = mysql(&database.url).await;
-    let told: Option<mysql_async::Row> = conn.query_first(ask).await.ok()?;
+    // The one spelling that all versions know.
+    let files = conn.query("SHOW BINARY LOGS").await;
+    let mut files: Vec<mysql_async::Row> = files.expect("it keeps a log");
     let _ = conn.disconnect().await;
-    let told = told?;
+    let told = files.pop()?;
     let (file, at): (Option<String>, Option<u64>) = (told.get(0), told.get(1));
     read(&format!("{}:{}", file?, at?))
 }
