@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use crate::change::cascade::Missed;
 use crate::change::{Apart, Mark, Position, Secured};
 use crate::check::Check;
 use crate::cutover::Move;
@@ -382,4 +383,7 @@ pub struct Compared {
     /// Some of them.
     #[serde(default)]
     pub listed: Vec<Difference>,
+    /// What may be why they differ.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub missed: Option<Missed>,
 }

@@ -209,6 +209,29 @@ async fn while_a_table_in_the_middle_is_copied_again() {
     }
 }
 
+/// Afterwards nothing tells a parent that has another key from one that went, nor one that came back from one that stayed.
+#[tokio::test(flavor = "multi_thread")]
+async fn children_are_copied_again_if_they_missed_what_their_parent_did() {
+    for drift in ["apply", "stop"] {
+        let forum = Forum::new(Kind::Postgres).await;
+        forum.follow_a_while().await;
+        let unseen = [
+            "ALTER TABLE member ADD seen date DEFAULT '2020-02-02'",
+            "UPDATE member SET id = 50, name = 'other' WHERE id = 4",
+            "REPLACE INTO member (id, name) VALUES (6, 'm6')",
+        ];
+        forum.source.exec(&unseen).await;
+        if drift == "stop" {
+            forum.complete(&[]).run().await;
+            let told = forum.complete(&["--reload", "member"]).run().await;
+            let why = "while member was copied again, to post, remark, tag, visit, vote";
+            assert!(told.stderr.contains(why), "{told}");
+        }
+        let ended = forum.complete(&["--drift", "apply"]).run().await;
+        forum.assert_same(&ended).await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn children_that_go_beyond_the_position_are_no_difference_and_not_verified() {
     let forum = Forum::new(Kind::Postgres).await;

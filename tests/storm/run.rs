@@ -277,7 +277,7 @@ impl Run<'_> {
             None => return wrong("no-code"),
             Some(name) if name == "ST9999" => return wrong(&name),
             // The proof has found a mistake of the job's own, unless nothing else can know of the change.
-            Some(name) if name == "ST6001" && !self.has_unseen_changes() => {
+            Some(name) if name == "ST6001" && !self.has_unseen_changes(said) => {
                 return wrong(&name);
             }
             Some(name) => name,
@@ -331,9 +331,12 @@ impl Run<'_> {
 }
 
 impl Run<'_> {
-    /// As docs/statements.md has them.
-    fn has_unseen_changes(&self) -> bool {
+    /// As docs/statements.md has them; and cascades during a reload, which only `--drift apply` mends by itself.
+    fn has_unseen_changes(&self, said: &str) -> bool {
         let script = self.script;
+        if script.way != Way::Apply && said.contains("no log has what foreign keys did") {
+            return true;
+        }
         script.has("not-logged") || (script.from == Kind::Sqlite && script.has("column-made-again"))
     }
 

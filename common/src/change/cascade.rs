@@ -3,9 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde::{Deserialize, Serialize};
+
 use super::net::Row;
 use crate::id::TableNo;
 use crate::job::JobSpec;
+use crate::partition::Split;
 use crate::plan::TablePlan;
 use crate::rules::{ColumnRule, TableRule};
 use crate::schema::{CanonicalType, Column, ForeignKey, TableSchema};
@@ -47,6 +50,15 @@ impl Fate {
 
 /// What is to be done, by the number of a key and a fate: to the children that have one of these values.
 pub type Due = BTreeMap<(usize, Fate), BTreeSet<Row>>;
+
+/// While a table is copied again its changes aren't seen. Children of rows that are gone are found afterwards; those of
+/// rows that got another key, or were deleted and given again, aren't.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Missed {
+    pub parent: TableNo,
+    /// All whose rows may change with its rows.
+    pub below: BTreeSet<TableNo>,
+}
 
 /// All such keys of a plan, numbered.
 #[derive(Clone, Debug, Default)]
@@ -240,6 +252,19 @@ impl Cascades {
                 next.extend(self.to(table).map(|(_, key)| key.child));
             }
         }
+    }
+
+    /// A table above `table` that was copied again; `tables` are as they are by now.
+    pub fn missed(&self, tables: &[TablePlan], table: TableNo) -> Option<Missed> {
+        let is_new = |no: &&TableNo| tables[no.0 as usize].split == Split::Elsewhere;
+        let missed = |parent: &TableNo| {
+            let mut below = BTreeSet::new();
+            self.reach(*parent, &mut below);
+            below.remove(parent);
+            let parent = *parent;
+            below.contains(&table).then_some(Missed { parent, below })
+        };
+        self.by_parent.keys().filter(is_new).find_map(missed)
     }
 
     /// The keys further down whose columns get a new value of this one too, as if they referred to its parent.

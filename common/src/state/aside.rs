@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::change::Aside;
+use crate::change::cascade::Missed;
 use crate::code::{Code, Failure};
 use crate::id::TableNo;
 use crate::job::{DriftMode, JobSpec, only};
@@ -149,6 +150,30 @@ impl Job {
             self.set_aside(&patterns, &failure.what);
             self.to_reload.extend(patterns);
         }
+    }
+
+    /// A table `differs` that may have missed cascades. A job that goes on by itself copies all such tables again.
+    pub(super) fn reload_below(&mut self, missed: &Missed, mut differs: Failure) -> Failure {
+        let name = |no: &TableNo| {
+            let table = self.plan.as_ref()?.tables.get(no.0 as usize)?;
+            Some(table.source.full_name())
+        };
+        let Some(parent) = name(&missed.parent) else {
+            return differs;
+        };
+        let below: Vec<String> = missed.below.iter().filter_map(name).collect();
+        let why = format!("no log has what foreign keys did while {parent} was copied again");
+        let drift = Failure::new(Code::SchemaDrift, why.clone());
+        if self.follows_again(&drift) {
+            let patterns: Vec<String> = below.iter().map(|name| only(name)).collect();
+            self.set_aside(&patterns, &why);
+            self.to_reload.extend(patterns);
+            return drift;
+        }
+        differs
+            .what
+            .push_str(&format!("; {why}, to {}", below.join(", ")));
+        differs
     }
 
     /// What copies the table again, alone; None = nothing does, in this job or at this time.

@@ -466,6 +466,10 @@ impl Job {
         }
         let plan = self.plan.as_ref().expect("verifying follows planning");
         let name = plan.table(table).source.full_name();
-        Err(since::differences(&name, &compared, &self.spec))
+        let failure = since::differences(&name, &compared, &self.spec);
+        Err(match compared.missed {
+            Some(missed) => self.reload_below(&missed, failure),
+            None => failure,
+        })
     }
 }

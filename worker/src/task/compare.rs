@@ -23,7 +23,7 @@ use crate::faults;
 use crate::task::altered;
 use crate::task::examine::range::Range;
 use crate::task::examine::{Comparison, list};
-use crate::task::follow::as_altered;
+use crate::task::follow::{as_altered, unlogged};
 use crate::unit::TaskContext;
 
 /// Rows that are told of.
@@ -78,7 +78,10 @@ pub async fn run(
         // What differed was equal when it was looked at again.
         (0, 0) => compared.at_source = compared.at_target,
         (0, _) => compared.written_since = true,
-        _ => {}
+        _ => {
+            let cascades = unlogged(ctx, &stand.tables).await?;
+            compared.missed = cascades.missed(&stand.tables, no);
+        }
     }
     compared.listed = list(&range, &told).await?;
     Ok(TaskResult::Compared(compared))
