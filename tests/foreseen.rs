@@ -1,6 +1,7 @@
 //! What would stop a job after its rows are copied is found by `check` and `plan`, or doesn't stop it; and what a
 //! refusal advises leads to no second one.
 
+use crate::faults::hands::texts;
 use crate::harness::lab::{Database, Kind, Lab};
 use crate::harness::oracle::values::{self, View};
 use crate::harness::process::Sterna;
@@ -288,4 +289,84 @@ async fn rows_that_break_their_own_constraints() {
             assert_eq!(said.contains("1 rows break the CHECK"), id < 0, "{said}");
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn definitions_that_another_server_of_the_kind_refuses() {
+    for (from, to, column) in [
+        (Kind::Mariadb, Kind::Mysql9, "c datetime AS (now())"),
+        (
+            Kind::Mysql9,
+            Kind::Mariadb,
+            "c int AS (json_value(j, '$.a' RETURNING signed))",
+        ),
+    ] {
+        let Some((lab, source, target)) = ends(from, to).await else {
+            return;
+        };
+        let odd = format!("CREATE TABLE odd (id int PRIMARY KEY, j json, {column})");
+        source.exec(&[odd]).await;
+        refused(
+            &lab,
+            &source,
+            &target,
+            &["definitions", "table odd: ", "-x odd"],
+        )
+        .await;
+        lab.copy(&source, &target, &["-x", "odd"]).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn objects_are_left_out_by_kind_and_name() {
+    let (lab, source, target) = ends(Kind::Postgres, Kind::Postgres)
+        .await
+        .expect("never off");
+    source
+        .exec(&[
+            "CREATE MATERIALIZED VIEW old_two AS SELECT 2",
+            "CREATE VIEW new_one AS SELECT 3",
+            "CREATE VIEW old_one AS TABLE new_one",
+        ])
+        .await;
+    let without = lab.clone(&source, &target, &["-x", "view new_one"]);
+    let needed = without.run().await;
+    assert!(
+        needed.code == 8 && needed.stderr.contains("-x 'view old_one'"),
+        "{needed}"
+    );
+    let args = [
+        "-x",
+        "view old_*",
+        "-x",
+        "materialized view *",
+        "-x",
+        "*_one",
+    ];
+    let said = lab.clone(&source, &target, &args).ok().await.to_string();
+    assert!(said.contains("view old_one is left out"), "{said}");
+    assert_eq!(said.matches("nothing is left out by").count(), 1, "{said}");
+    let views =
+        "SELECT string_agg(relname, ' ') FROM pg_class WHERE relname ~ '^(old|new)_(one|two)'";
+    assert_eq!(texts(&target, views).await, ["new_one"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_table_that_was_refused_is_planned_anew() {
+    let (lab, source, target) = ends(Kind::Postgres, Kind::Postgres)
+        .await
+        .expect("never off");
+    source.exec(&["ALTER TABLE t ADD odd int"]).await;
+    target
+        .exec(&[
+            "CREATE FUNCTION refuse() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN IF EXISTS (SELECT FROM \
+             pg_attribute WHERE attname = 'odd') THEN RAISE feature_not_supported; END IF; END $$",
+            "CREATE EVENT TRIGGER refuse ON ddl_command_end EXECUTE FUNCTION refuse()",
+        ])
+        .await;
+    let clone = || lab.clone(&source, &target, &["--target-mode", "recreate"]);
+    let refused = clone().run().await;
+    assert!(refused.stderr.contains("or change the source"), "{refused}");
+    source.exec(&["ALTER TABLE t DROP odd"]).await;
+    clone().ok().await;
 }

@@ -49,4 +49,5 @@ mod switch;
 mod torture;
 mod triggers;
 mod types;
+mod upgrade;
 mod zombie_create;

@@ -15,7 +15,7 @@ pub use self::archive::{Chain, Since};
 pub use self::changes::{Change, THROTTLE, changes, is_one_migration};
 use crate::cutover::{CutoverOptions, Reverse};
 pub use crate::endpoint::Endpoint;
-use crate::fidelity::Acceptance;
+use crate::fidelity::{Acceptance, Loss};
 use crate::id::{JobId, JobUid};
 use crate::limits;
 pub use crate::rules::SecretRef;
@@ -428,6 +428,18 @@ impl JobSpec {
         }
         problems.extend(self.throttle.problems(self));
         problems
+    }
+
+    /// The same job if every loss were accepted: what else is in its way shows then.
+    pub fn accepting_all(&self) -> JobSpec {
+        let everywhere = |loss: &Loss| Acceptance {
+            loss: *loss,
+            column: "*".to_owned(),
+        };
+        JobSpec {
+            accept: Loss::ALL.iter().map(everywhere).collect(),
+            ..self.clone()
+        }
     }
 
     /// The patterns that leave nothing out: with a slip in one, what was to stay behind is copied.

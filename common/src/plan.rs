@@ -2,6 +2,7 @@
 
 mod keyless;
 mod others;
+mod respell;
 
 use std::collections::BTreeSet;
 
@@ -300,7 +301,7 @@ pub fn plan_among(
         .collect();
     let copied = tables.iter_mut().zip(&generated);
     copied.for_each(|(table, generated)| table.note_generated(generated));
-    bounded(keyless::whole(Plan {
+    bounded(keyless::whole(respell::for_target(Plan {
         source: catalog.source,
         target: catalog.target,
         tables,
@@ -310,7 +311,7 @@ pub fn plan_among(
         follow,
         schema_differences: Vec::new(),
         surveyed: true,
-    }))
+    })))
 }
 
 /// Values are looked at on their way into a table that is `taken` as it is.

@@ -1,7 +1,10 @@
 //! What an endpoint holds: tables, columns, keys; and the canonical types between engines.
 
+mod object;
+
 use serde::{Deserialize, Serialize};
 
+pub use self::object::{ObjectStage, SchemaObject};
 pub use crate::bounds::{KeyBound, KeyRange, KeySample};
 use crate::code::Failure;
 
@@ -412,43 +415,6 @@ pub struct Catalog {
 pub struct There {
     pub tables: Vec<TableSchema>,
     pub objects: Vec<SchemaObject>,
-}
-
-/// A view, type, sequence, routine, trigger, …: whatever isn't a table's column, key or index.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SchemaObject {
-    /// `view`, `trigger`, `function`, …: lower case, for people.
-    pub kind: String,
-    /// As people write it, with schema or table where it belongs to one.
-    pub name: String,
-    pub stage: ObjectStage,
-    /// In the source's dialect, run one after another, names relative to the default schema.
-    /// Repeatable as a whole after `undo`.
-    pub statements: Vec<String>,
-    /// Removes it if it is there (`DROP … IF EXISTS …`).
-    #[serde(default)]
-    pub undo: Vec<String>,
-    /// It is made only if the target takes it: it needs what isn't carried, or came after the plan. A note says so.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub optional: bool,
-}
-
-impl SchemaObject {
-    /// It is where a sequence stands, which goes on with every row.
-    pub fn is_value(&self) -> bool {
-        self.kind.starts_with("value of") || self.kind.ends_with(" value")
-    }
-}
-
-/// When an object is made.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum ObjectStage {
-    /// Tables may need it: schemas, extensions, types, sequences, functions. What fails here for
-    /// want of a table is tried again once the tables are there.
-    BeforeTables,
-    /// It needs the data, or would act on it: views, triggers, rules, policies, sequence values.
-    AfterData,
 }
 
 /// A table with its cuts.

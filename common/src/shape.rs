@@ -154,6 +154,13 @@ pub fn objects(
         .collect();
     let mut kept = Vec::new();
     for object in objects {
+        if spec.excluding(&object).is_some() {
+            let note = format!("{} is left out", object.title());
+            if !notes.contains(&note) {
+                notes.push(note);
+            }
+            continue;
+        }
         let about = changed.iter().find(|table| {
             let mut texts = object.statements.iter();
             texts.any(|text| spelling::mentions(text, &table.name))

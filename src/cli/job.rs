@@ -23,7 +23,7 @@ pub struct JobArgs {
     /// Only tables that match (may be repeated)
     #[arg(short = 't', long = "table", value_name = "GLOB")]
     pub tables: Vec<String>,
-    /// No tables that match (may be repeated)
+    /// No tables that match, or objects by kind and name: 'view old_*' (may be repeated)
     #[arg(short = 'x', long = "exclude", value_name = "GLOB")]
     pub exclude: Vec<String>,
     /// Accept a loss for the columns that match, as in zero-date:orders.placed or 'nul-in-text:*'

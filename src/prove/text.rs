@@ -94,7 +94,7 @@ pub fn tables(status: &JobStatus, verify: &VerifyStatus) -> String {
 fn schema(verify: &VerifyStatus) -> String {
     let rows = verify.schema.iter().map(|one| {
         let side = |value: &Option<String>| match value {
-            Some(text) => shown(text, VALUE_CHARS * 2),
+            Some(text) => shown(&text.replace('\n', " … "), VALUE_CHARS * 2),
             None => "-".to_owned(),
         };
         vec![

@@ -60,6 +60,9 @@ fn decide(before: Option<&JobStatus>, known: Option<&JobSpec>, spec: &JobSpec) -
     let untouched = before.tables.is_empty();
     let failure = { before.failure.as_ref() }.filter(|_| before.phase == Phase::Failed);
     let spoiled = failure.is_some_and(|failure| spec.is_spoiled_by(failure));
+    // Nothing is lost with it, and the source may have been changed for the target's sake.
+    let unfilled = before.partitions.committed == 0
+        && failure.is_some_and(|failure| failure.code == Code::TargetRejected);
     // What another comparison or repair has done is of no harm to the next.
     let compares = !spec.purpose.is_migration();
     let other_mode = known.is_none_or(|known| known.target_mode != spec.target_mode);
@@ -77,6 +80,7 @@ fn decide(before: Option<&JobStatus>, known: Option<&JobSpec>, spec: &JobSpec) -
         _ if failure.is_some_and(|failure| spec.is_lost_backup(failure)) => Next::Replace,
         _ if !same && (untouched || compares) => Next::Replace,
         _ if spoiled && (destroys(spec) || compares) => Next::Replace,
+        _ if unfilled && destroys(spec) => Next::Replace,
         (Phase::Failed, _) | (_, Intent::Pause) if same => Next::Resume,
         _ if same => Next::Continue,
         // To start over is asked for by this option.

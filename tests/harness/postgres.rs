@@ -149,6 +149,16 @@ impl Server {
         Server::with_data(dir, settings)
     }
 
+    /// A new server of another version, whose programs are in `bin`.
+    pub fn start_of(bin: &Path) -> Server {
+        let dir = format!("sterna-pg-{}-{}", std::process::id(), free_port());
+        let dir = std::env::temp_dir().join(dir);
+        std::fs::create_dir(&dir).expect("writable");
+        std::os::unix::fs::symlink(bin, dir.join("bin")).expect("writable");
+        shell(INIT, &dir, &[]);
+        Server::with_data(dir, &[])
+    }
+
     /// A hot standby of this one, that answers as soon as it can.
     pub fn standby(&self) -> Server {
         let dir = format!("sterna-pg-{}-{}", std::process::id(), free_port());
@@ -368,7 +378,7 @@ fn command(script: &str, dir: &Path) -> Command {
         .args(["-c", script])
         .current_dir("/")
         .env("DIR", dir)
-        .env("BIN", bin())
+        .env("BIN", dir.join("bin").read_link().unwrap_or_else(|_| bin()))
         .env("LC_ALL", "C.UTF-8");
     let root = Command::new("id").arg("-u").output();
     let root = root.is_ok_and(|output| output.stdout.starts_with(b"0\n"));

@@ -12,6 +12,7 @@ use crate::connector::{
     self, CheckRequest, Connector, Error, Inspection, Occupied, Result, Role, listed,
 };
 use crate::secret::Secrets;
+use crate::task::inspect::look;
 
 pub use self::doomed::{Doomed, doomed};
 
@@ -19,6 +20,7 @@ mod doomed;
 pub mod kin;
 mod names;
 mod pair;
+pub mod rehearsal;
 
 /// The check of that name.
 const LEFT_BEHIND: &str = "left-behind";
@@ -77,7 +79,24 @@ pub async fn run(spec: &JobSpec, secrets: &Secrets) -> Vec<Check> {
         checks.push(kin::check(&**source, &**target, spec, &tables).await);
         checks.extend(of_pair(&**source, &**target, spec, &tables).await);
     }
+    if let (Ok(source), Ok(target), Ok(from), Ok(to)) = (&source, &target, &at_source, &at_target)
+        && rehearsal::is_due(spec, (&from.facts, &to.facts), &from.objects)
+        && in_the_way(&checks).is_none()
+    {
+        checks.extend(Box::pin(rehearsed(&**source, &**target, spec)).await);
+    }
     checks
+}
+
+/// It takes a plan, which no other check does.
+async fn rehearsed(
+    source: &dyn Connector,
+    target: &dyn Connector,
+    spec: &JobSpec,
+) -> Option<Check> {
+    let seen = look(source, target, spec).await.ok()?;
+    let catalog = seen.catalog(source, spec, 1).await.ok()?;
+    rehearsal::check(target, spec, &catalog).await
 }
 
 /// What a job asks first, of ends that it has inspected: everything but whether they answer and
@@ -169,7 +188,8 @@ fn made(
     let has_own_names = spec.rules.is_empty() && spec.schema_map.is_empty();
     let makes = spec.purpose.is_migration() && !spec.has_rows() && spec.reload.is_none();
     if is_own && has_own_names && makes {
-        objects.to_vec()
+        let is_made = |object: &&SchemaObject| spec.excluding(object).is_none();
+        objects.iter().filter(is_made).cloned().collect()
     } else {
         Vec::new()
     }

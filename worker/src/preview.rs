@@ -7,7 +7,7 @@ use common::job::JobSpec;
 use common::plan::Plan;
 use common::schema::Catalog;
 
-use crate::checks;
+use crate::checks::{self, rehearsal};
 use crate::connector::{self, Result};
 use crate::secret::Secrets;
 use crate::task::inspect;
@@ -31,14 +31,17 @@ pub async fn preview(spec: &JobSpec, secrets: &Secrets, slots: u32) -> Result<Pr
     let mut seen = inspect::look(&*source, &*target, spec).await?;
     let mut checks = Box::pin(seen.checks(&*source, &*target, spec)).await;
     checks.extend(seen.broken_rows(&*source).await);
+    let (occupied, target_notes) = (seen.in_the_way.take(), seen.target_notes.clone());
+    let catalog = seen.catalog(&*source, spec, slots).await?;
+    if checks::in_the_way(&checks).is_none() {
+        checks.extend(Box::pin(rehearsal::check(&*target, spec, &catalog)).await);
+    }
     let failed = checks::in_the_way(&checks).map(|error| error.failure);
-    let problems = seen.in_the_way.take().into_iter().chain(failed).collect();
     checks.retain(|check| check.grade == Grade::Warning);
-    let target_notes = seen.target_notes.clone();
     Ok(Preview {
-        catalog: seen.catalog(&*source, spec, slots).await?,
+        catalog,
         target_notes,
-        problems,
+        problems: occupied.into_iter().chain(failed).collect(),
         warnings: checks,
     })
 }

@@ -230,6 +230,17 @@ pub trait Dialect: Sync {
         Renamed::Whole
     }
 
+    /// Writes a plan's definitions so that a target of this `version` means by them what the source does.
+    fn respell(&self, version: &str, tables: Vec<&mut TableSchema>, objects: &mut [SchemaObject]) {
+        let _ = (version, tables, objects);
+    }
+
+    /// Whether two texts are one definition or name, as two versions of the engine write it.
+    fn is_respelled(&self, one: &str, two: &str) -> bool {
+        let _ = (one, two);
+        false
+    }
+
     /// For each table the place of the one that it is a partition of, where partitions are tables.
     fn parents(&self, tables: &[&TableSchema]) -> Vec<Option<usize>> {
         vec![None; tables.len()]

@@ -1,11 +1,12 @@
 //! Which of the source's tables are a job's, by its patterns.
 
 use std::collections::BTreeSet;
+use std::slice;
 
 use super::JobSpec;
 use super::patterns::{Pattern, patterns};
 use crate::family::Family;
-use crate::schema::{Engine, TableSchema};
+use crate::schema::{Engine, SchemaObject, TableSchema};
 
 /// A job's patterns, ready to be compared.
 struct Choice<'a> {
@@ -87,5 +88,14 @@ impl JobSpec {
     /// Whether one of `exclude` matches it.
     pub fn excludes(&self, table: &str) -> bool {
         is_match(&patterns(&self.exclude), &[table])
+    }
+
+    /// The one of `exclude` that matches an object's title. It spells the kind out, so that no pattern for tables does.
+    pub fn excluding(&self, object: &SchemaObject) -> Option<&str> {
+        let (kind, title) = (format!("{} ", object.owner_kind()), object.title());
+        let excludes = |glob: &&String| {
+            glob.starts_with(&kind) && is_match(&patterns(slice::from_ref(glob)), &[&title])
+        };
+        self.exclude.iter().find(excludes).map(String::as_str)
     }
 }

@@ -63,7 +63,7 @@ pub fn differences(
     }
     if alike {
         found.extend(of_families(target.engine, tables, there));
-        found.extend(of_objects(objects, there));
+        found.extend(of_objects(target.engine, objects, there));
     }
     found
 }
@@ -170,18 +170,22 @@ fn defined<'a>(tables: impl IntoIterator<Item = &'a TableSchema>) -> BTreeSet<St
 }
 
 /// Views, routines, triggers, types, sequences: missing, or made by other statements.
-fn of_objects(objects: &[SchemaObject], there: &There) -> Vec<SchemaDifference> {
-    let mut found = Vec::new();
+fn of_objects(engine: Engine, objects: &[SchemaObject], there: &There) -> Vec<SchemaDifference> {
+    let (mut found, dialect) = (Vec::new(), engine.dialect());
     for object in objects.iter().filter(|object| !object.is_value()) {
         let same = |other: &&SchemaObject| other.kind == object.kind && other.name == object.name;
+        let respelled = |other: &&SchemaObject| {
+            other.kind == object.kind && dialect.is_respelled(&other.name, &object.name)
+        };
         let other = there.objects.iter().find(same);
+        let other = other.or_else(|| there.objects.iter().find(respelled));
         let statements = |object: &SchemaObject| object.statements.join(";\n");
         let (expected, there) = match other {
             None => (format!("a {}", object.kind), None),
             Some(_) if object.kind == "sequence" => continue,
             Some(other) => {
                 let (one, two) = (statements(object), statements(other));
-                if plain(&one) == plain(&two) {
+                if plain(&one) == plain(&two) || dialect.is_respelled(&one, &two) {
                     continue;
                 }
                 let (one, two) = text::lines_apart(&one, &two);

@@ -5,7 +5,7 @@ use common::change::FollowMode;
 use common::check::Check;
 use common::code::Failure;
 use common::cutover::back;
-use common::fidelity::{Acceptance, Loss};
+use common::fidelity::Acceptance;
 use common::job::JobSpec;
 use common::plan::{Plan, TablePlan, not_carried, plan};
 use common::schema::{Catalog, InspectedTable};
@@ -134,13 +134,7 @@ fn idle(plan: Option<&Plan>, spec: &JobSpec) -> Vec<String> {
 /// As much of the plan as there would be if every loss were accepted, with the acceptances that
 /// there really are.
 fn what_can_be(catalog: Catalog, spec: &JobSpec, slots: u32) -> Option<Plan> {
-    let mut lenient = spec.clone();
-    lenient.accept = { Loss::ALL.iter() }
-        .map(|loss| Acceptance {
-            loss: *loss,
-            column: "*".to_owned(),
-        })
-        .collect();
+    let lenient = spec.accepting_all();
     let all = plan(catalog.clone(), &lenient, SEED, slots).ok();
     let mut found = all.or_else(|| table_by_table(catalog, &lenient, slots))?;
     for table in &mut found.tables {

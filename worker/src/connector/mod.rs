@@ -9,7 +9,7 @@
 //! a password never reaches an error, a log line or a metric.
 
 mod ahead;
-mod answers;
+pub(crate) mod answers;
 pub mod archive;
 mod broken;
 pub mod changes;
@@ -63,7 +63,9 @@ pub use self::room::Room;
 use self::spelling::Archived;
 pub use self::sqlite::demo;
 pub use self::tls::ClientCertificate;
-pub use self::write::{DefineWork, Occupied, Recovered, ResolveWork, TargetWriter, Writable};
+pub use self::write::{
+    DefineWork, Occupied, Recovered, Refused, Rehearsed, ResolveWork, TargetWriter, Writable,
+};
 pub use crate::fresh::Current;
 use crate::secret::Secrets;
 

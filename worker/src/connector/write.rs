@@ -3,6 +3,7 @@
 
 use async_trait::async_trait;
 use common::change::Mark;
+use common::code::Failure;
 use common::epoch::{Epoch, TxnId};
 use common::id::{JobUid, TaskNo};
 use common::job::JobSpec;
@@ -25,6 +26,11 @@ pub trait Writable: Send + Sync {
 
     /// What `define` would run for a whole plan on an empty target, without fence and ledger.
     fn ddl(&self, plan: &Plan) -> Vec<String>;
+
+    /// Tries the definitions of a plan from this engine, and leaves nothing of them. None = they can't be tried here.
+    async fn rehearse(&self, _: &Plan) -> Result<Option<Rehearsed>> {
+        Ok(None)
+    }
 
     /// Runs a create, index, foreign-key or objects task at this target. Repeatable. Registers its session in
     /// the fence first and kills those of older epochs, so that a zombie's DDL can't come late.
@@ -58,6 +64,38 @@ pub trait Writable: Send + Sync {
 
     /// Prepared transactions of ours that the server lists now, for `operator txn list` and tests.
     async fn prepared(&self) -> Result<Vec<TxnId>>;
+}
+
+/// What came of [`Writable::rehearse`].
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Rehearsed {
+    pub refused: Vec<Refused>,
+    /// Why there may be more.
+    pub untried: Option<&'static str>,
+}
+
+/// A definition that the target doesn't take.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Refused {
+    /// By which a job leaves it out: its table's, or an object's title.
+    pub name: String,
+    /// Which part it is, and what the server said.
+    pub what: String,
+    pub fixes: Vec<String>,
+}
+
+impl Refused {
+    /// Without the server's address, which would stand before each of many, and in one line.
+    pub(super) fn new(name: String, part: &str, error: Error) -> Refused {
+        let Failure { what, fixes, .. } = error.failure;
+        let said = what.split_once(": ").map_or(&*what, |(_, said)| said);
+        let said = Vec::from_iter(said.split_whitespace()).join(" ");
+        Refused {
+            name,
+            what: format!("{part}: {said}"),
+            fixes,
+        }
+    }
 }
 
 /// A table of the target before the job.

@@ -51,6 +51,10 @@ pub async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
     let (notes, asked) = with(checking, Box::pin(seen.ask(&*source, spec, slots))).await?;
     seen.notes.extend(notes);
     let mut catalog = seen.into_catalog(asked);
+    let rehearsed = Box::pin(checks::rehearsal::check(&*target, spec, &catalog)).await;
+    if let Some(error) = checks::in_the_way(rehearsed.as_slice()) {
+        return Err(error);
+    }
     if let Some(backup) = catalog
         .target
         .archive
@@ -110,7 +114,7 @@ pub async fn look(source: &dyn Connector, target: &dyn Connector, spec: &JobSpec
     let mut notes = std::mem::take(&mut at_source.notes);
     let (from, to) = (at_source.facts.engine, at_target.facts.engine);
     let tables = naming::candidates(std::mem::take(&mut at_source.tables), from, to);
-    notes.extend(choice::idle_excludes(spec, &tables));
+    notes.extend(choice::idle_excludes(spec, &tables, &at_source.objects));
     let others = choice::others(spec, from, &tables);
     let other_flavour = mapping::other_flavour(&at_source.facts, &at_target.facts);
     let carried = if from == to && !other_flavour {

@@ -6,6 +6,7 @@ mod catalogue;
 mod chain;
 mod compare;
 mod copy;
+mod create;
 mod cutover;
 mod drain;
 mod dropped;
@@ -151,7 +152,8 @@ async fn dispatch(ctx: &TaskContext, kind: TaskKind) -> Result<TaskResult> {
         TaskKind::Join(join) => join::run(ctx, *join).boxed().await,
         TaskKind::Release => release::run(ctx).await,
         TaskKind::Settle { mark } => settle::run(ctx, mark).await,
-        TaskKind::Create | TaskKind::Key { .. } => ctx.define(kind).await,
+        TaskKind::Create => create::run(ctx).await,
+        TaskKind::Key { .. } => ctx.define(kind).await,
         TaskKind::Index { table } => index::run(ctx, table).await,
         TaskKind::ForeignKeys { table } => foreign_keys::run(ctx, table).await,
         TaskKind::Drop { table } => dropped::run(ctx, table).await,

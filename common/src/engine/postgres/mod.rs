@@ -6,6 +6,7 @@ mod schemas;
 mod tables;
 mod types;
 mod url;
+mod words;
 
 use std::collections::BTreeMap;
 
@@ -327,6 +328,24 @@ impl Dialect for Postgres {
         moves: &BTreeMap<String, String>,
     ) -> Renamed {
         schemas::of_default(object, moves)
+    }
+
+    fn respell(&self, version: &str, tables: Vec<&mut TableSchema>, objects: &mut [SchemaObject]) {
+        let major = version.split(|c: char| !c.is_ascii_digit()).next();
+        if major.and_then(|major| major.parse::<u32>().ok()) < Some(16) {
+            return;
+        }
+        for table in tables {
+            words::each_text(table, words::quote_reserved);
+        }
+        for object in objects {
+            let texts = object.statements.iter_mut().chain(&mut object.undo);
+            texts.for_each(words::quote_reserved);
+        }
+    }
+
+    fn is_respelled(&self, one: &str, two: &str) -> bool {
+        words::is_said_shorter(one, two) || words::is_said_shorter(two, one)
     }
 
     fn parents(&self, tables: &[&TableSchema]) -> Vec<Option<usize>> {

@@ -3,8 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use super::words::{Token, each_text, tokens};
 use crate::engine::Renamed;
-use crate::schema::{ColumnDefault, SchemaObject, TableSchema};
+use crate::schema::{SchemaObject, TableSchema};
 
 /// What a schema of the source is called at the target.
 type Moves = BTreeMap<String, String>;
@@ -57,83 +58,6 @@ const ARE_NAMES: [&str; 8] = [
     "regprocedure",
     "regtype",
 ];
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Token<'a> {
-    /// A word, or a name in double quotes.
-    Name(&'a str),
-    /// A text in single quotes.
-    Text(&'a str),
-    /// A text between dollars: the body of a function.
-    Body(&'a str),
-    Blank(&'a str),
-    Sign(&'a str),
-}
-
-impl<'a> Token<'a> {
-    fn written(self) -> &'a str {
-        match self {
-            Token::Name(text)
-            | Token::Text(text)
-            | Token::Body(text)
-            | Token::Blank(text)
-            | Token::Sign(text) => text,
-        }
-    }
-
-    fn is_word(self, words: &[&str]) -> bool {
-        matches!(self, Token::Name(name) if words.iter().any(|word| name.eq_ignore_ascii_case(word)))
-    }
-}
-
-fn tokens<'a>(text: &'a str) -> Vec<Token<'a>> {
-    let mut all = Vec::new();
-    let mut rest = text;
-    while let Some(first) = rest.chars().next() {
-        let is_name = |c: char| c.is_alphanumeric() || c == '_' || c == '$';
-        let until = |end: Option<usize>| end.unwrap_or(rest.len());
-        let (end, make): (usize, fn(&'a str) -> Token<'a>) = match first {
-            '"' => (quoted(rest, '"'), Token::Name),
-            '\'' => (quoted(rest, '\''), Token::Text),
-            '$' => (body(rest), Token::Body),
-            c if c.is_whitespace() => {
-                (until(rest.find(|c: char| !c.is_whitespace())), Token::Blank)
-            }
-            c if is_name(c) => (until(rest.find(|c| !is_name(c))), Token::Name),
-            c => (c.len_utf8(), Token::Sign),
-        };
-        let (token, after) = rest.split_at(end);
-        all.push(make(token));
-        rest = after;
-    }
-    all
-}
-
-/// Where a text in quotes ends; one within is doubled.
-fn quoted(text: &str, quote: char) -> usize {
-    let mut rest = 1;
-    loop {
-        let Some(end) = text[rest..].find(quote) else {
-            return text.len();
-        };
-        rest += end + 1;
-        if !text[rest..].starts_with(quote) {
-            return rest;
-        }
-        rest += 1;
-    }
-}
-
-/// Where `$tag$…$tag$` ends; a dollar that begins none is a sign.
-fn body(text: &str) -> usize {
-    let is_tag = |tag: &str| tag.chars().all(|c| c.is_alphanumeric() || c == '_');
-    let tag = text[1..].find('$').map(|end| &text[..end + 2]);
-    let Some(tag) = tag.filter(|tag| is_tag(&tag[1..tag.len() - 1])) else {
-        return 1;
-    };
-    let end = text[tag.len()..].find(tag);
-    end.map_or(text.len(), |end| end + 2 * tag.len())
-}
 
 /// A name as the catalogue has it.
 fn plain(name: &str) -> String {
@@ -296,28 +220,7 @@ pub fn of_table(table: &mut TableSchema, moves: &Moves) {
             *text = new;
         }
     };
-    let natives = [&mut table.native_ddl, &mut table.native_key];
-    natives.into_iter().flatten().for_each(change);
-    let indexes = table
-        .indexes
-        .iter_mut()
-        .filter_map(|index| index.native.as_mut());
-    indexes.for_each(change);
-    let keys = table
-        .foreign_keys
-        .iter_mut()
-        .filter_map(|key| key.native.as_mut());
-    keys.for_each(change);
-    for column in &mut table.columns {
-        change(&mut column.native_type);
-        column.collation.iter_mut().for_each(change);
-        if let Some(generated) = &mut column.generated {
-            change(&mut generated.expression);
-        }
-        if let Some(ColumnDefault::Expression(expression)) = &mut column.default {
-            change(expression);
-        }
-    }
+    each_text(table, change);
 }
 
 /// See [`crate::engine::Dialect::rename_object`].

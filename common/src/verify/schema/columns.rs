@@ -3,7 +3,7 @@
 use super::measure::Measure;
 use super::text::{plain, same_name, same_type};
 use crate::plan::TablePlan;
-use crate::schema::{Column, ColumnDefault, Engine, TableSchema};
+use crate::schema::{Column, ColumnDefault, Engine, Member, TableSchema};
 use crate::verify::SchemaDifference;
 
 /// The planned table as the copy may have made it. A comparison accepts every loss, since it can't know
@@ -90,7 +90,9 @@ fn of_column(
         let said = |column: &Column| column.collation.clone().unwrap_or_default();
         differs("collation", said(column), said(there));
     }
-    if measure.alike && column.auto_increment != there.auto_increment {
+    // Only from PostgreSQL 17 on a partition is said to number its rows as its table does.
+    let is_own = measure.alike && wanted.member != Some(Member::Leaf);
+    if is_own && column.auto_increment != there.auto_increment {
         let said = |column: &Column| {
             if column.auto_increment {
                 "numbers itself"

@@ -10,6 +10,8 @@ use crate::connector::{Error, Role, tls};
 pub const XAER_NOTA: u16 = 1397;
 /// XA: the transaction was rolled back already, or was empty.
 pub const XA_RBROLLBACK: u16 = 1402;
+/// Of a statement whose words the server doesn't know.
+pub const SYNTAX_ERROR: u16 = 1064;
 pub const LOCK_WAIT_TIMEOUT: u16 = 1205;
 pub const DUPLICATE_KEY: u16 = 1062;
 /// A value was cut or isn't one of an ENUM's members.
@@ -175,8 +177,8 @@ fn of_number(number: u16, message: &str, role: Role) -> (ErrorClass, Code) {
         {
             (Permanent, Code::ValueChanged)
         }
-        // A definition changed under a running statement.
-        1412 => (Transient, failed(role)),
+        // A definition changed under a running statement, or while it was shown: as when another job ends.
+        1412 | 1684 => (Transient, failed(role)),
         _ => (Permanent, failed(role)),
     }
 }
@@ -211,6 +213,7 @@ mod tests {
             (1226, Role::Source, (Transient, Code::Unreachable)),
             (1317, Role::Target, (Transient, Code::TargetRejected)),
             (1614, Role::Target, (Transient, Code::TargetRejected)),
+            (1684, Role::Target, (Transient, Code::TargetRejected)),
             (3675, Role::Target, (Transient, Code::TargetFull)),
             (4166, Role::Target, (Transient, Code::TargetRejected)),
         ] {

@@ -42,6 +42,7 @@ mod own_name;
 mod pinned;
 mod quote;
 mod reader;
+mod rehearsal;
 mod rows;
 mod sample;
 mod service;
@@ -215,6 +216,10 @@ impl Writable for Mysql {
 
     fn ddl(&self, plan: &Plan) -> Vec<String> {
         ddl::all(&self.host.database, plan)
+    }
+
+    async fn rehearse(&self, plan: &Plan) -> Result<Option<super::Rehearsed>> {
+        rehearsal::run(&self.host, plan).await.map(Some)
     }
 
     async fn define(&self, work: DefineWork) -> Result<()> {

@@ -8,6 +8,7 @@ pub mod fence;
 pub mod keys;
 pub mod objects;
 pub mod outdated;
+pub mod rehearsal;
 
 use common::code::{Code, ErrorClass};
 use common::fault::Fault;
@@ -28,14 +29,14 @@ use super::session::{Host, Session};
 use crate::connector::{Current, DefineWork, Error, Occupied, Result};
 use crate::faults;
 
+/// Bodies may be about what is made later; their order of creation isn't kept anywhere.
+const SETTINGS: &str = "SET check_function_bodies = off; SET client_min_messages = error";
+
 /// See [`crate::connector::Writable::define`].
 pub async fn run(host: &Host, work: DefineWork) -> Result<()> {
     let mut session = host.open_for(&work.job).await?;
     fence::register(&mut session, host, &work).await?;
-    // Bodies may be about what is made later; their order of creation isn't kept anywhere.
-    session
-        .run("SET check_function_bodies = off; SET client_min_messages = error")
-        .await?;
+    session.run(SETTINGS).await?;
     let mut at = Target {
         session,
         current: work.current.clone(),

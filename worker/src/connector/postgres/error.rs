@@ -5,7 +5,7 @@ use common::code::{Code, ErrorClass, Failure};
 use sqlx::Error as Driver;
 use sqlx::postgres::PgDatabaseError;
 
-use super::quote::text;
+use super::quote::{ident, text};
 use crate::connector::{Error, Role, tls};
 
 pub const LOCK_NOT_AVAILABLE: &str = "55P03";
@@ -151,6 +151,7 @@ impl Said<'_> {
         let mut failure = Failure::new(code, format!("{endpoint}: {words}"));
         if role == Role::Target {
             failure.fixes.extend(self.missing_label());
+            failure.fixes.extend(self.missing_path());
         }
         failure.fixes.extend(self.way_in().map(str::to_owned));
         Failed {
@@ -173,6 +174,26 @@ impl Said<'_> {
         } else {
             None
         }
+    }
+
+    /// What lets a function find what its body names without a schema. Since PostgreSQL 17 it finds nothing but
+    /// `pg_catalog` while an index or a materialized view is filled.
+    fn missing_path(&self) -> Option<String> {
+        const UNDEFINED: [&str; 3] = [UNDEFINED_TABLE, UNDEFINED_OBJECT, "42883"];
+        let context = self
+            .context
+            .filter(|_| UNDEFINED.contains(&self.sqlstate))?;
+        let function = context.lines().find_map(|line| {
+            if let Some(rest) = line.strip_prefix("PL/pgSQL function ") {
+                return Some(rest.split_once(" line ")?.0.to_owned());
+            }
+            let (name, _) = line.strip_prefix("SQL function \"")?.rsplit_once('"')?;
+            Some(ident(name))
+        })?;
+        Some(format!(
+            "ALTER FUNCTION {function} SET search_path = public, with the schemas that it needs: at the source before \
+             a job begins, else at the target"
+        ))
     }
 
     /// What gives an enum type the label that it lacks: the source's got it while it was followed.

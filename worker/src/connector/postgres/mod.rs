@@ -223,6 +223,10 @@ impl Writable for Postgres {
         ddl::plan(plan, &self.host.schema)
     }
 
+    async fn rehearse(&self, plan: &Plan) -> Result<Option<super::Rehearsed>> {
+        define::rehearsal::run(&self.host, plan).await
+    }
+
     async fn define(&self, work: DefineWork) -> Result<()> {
         define::run(&self.host, work).await
     }

@@ -8,15 +8,24 @@ use common::code::Code;
 use common::family::Family;
 use common::job::JobSpec;
 use common::naming;
-use common::schema::{Engine, TableSchema};
+use common::schema::{Engine, SchemaObject, TableSchema};
 
 use crate::connector::{Error, Result, listed};
 
 /// Notes of patterns that leave nothing out.
-pub fn idle_excludes(spec: &JobSpec, tables: &[TableSchema]) -> Vec<String> {
+pub fn idle_excludes(
+    spec: &JobSpec,
+    tables: &[TableSchema],
+    objects: &[SchemaObject],
+) -> Vec<String> {
     let names: Vec<String> = tables.iter().map(TableSchema::full_name).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
+    let of_objects: Vec<&str> = objects
+        .iter()
+        .filter_map(|one| spec.excluding(one))
+        .collect();
     let idle = spec.idle_excludes(&names).into_iter();
+    let idle = idle.filter(|glob| !of_objects.contains(&glob.as_str()));
     idle.map(|glob| format!("nothing is left out by {glob:?}: no table of the source matches it"))
         .collect()
 }

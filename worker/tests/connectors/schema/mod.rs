@@ -3,6 +3,7 @@
 
 mod dump;
 mod modes;
+mod rehearsal;
 mod support;
 mod torture;
 mod zoo;

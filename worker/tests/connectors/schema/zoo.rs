@@ -1,6 +1,6 @@
 //! What a PostgreSQL database can hold that the torture database doesn't.
 
-use worker::connector::Writable;
+use worker::connector::{Rehearsed, Writable};
 
 use crate::harness::postgres::Server;
 use crate::schema::dump;
@@ -61,6 +61,8 @@ async fn everything_else_is_defined_again_as_it_is() {
     server.sql("s", &ZOO.replace("STORAGE_FILL", ""));
     let (source, target) = (server.url("s"), server.url("t"));
     let job = Job::new(&source, &target).await;
+    let tried = job.target.rehearse(&job.plan).await.expect("it answers");
+    assert_eq!(tried, Some(Rehearsed::default()));
     job.create(1).await.expect("created");
     server.sql("t", &dump::rows(&server, "s"));
     job.finish(1).await.expect("finished");

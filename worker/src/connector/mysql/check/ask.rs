@@ -7,15 +7,12 @@ use common::job::Purpose;
 
 use crate::connector::answers::unasked;
 use crate::connector::mysql::binlog::log::Asked;
-use crate::connector::mysql::error::Failed;
+use crate::connector::mysql::error::{Failed, SYNTAX_ERROR};
 use crate::connector::mysql::session::{Duty, Host, Session, TextRow};
 use crate::connector::{CheckRequest, Result, Role};
 
 /// A name nobody has: statements about it fail, of missing rights or because it isn't there.
 pub const PROBE: &str = "sterna_check_probe";
-
-/// Of a statement whose words the server doesn't know.
-const SYNTAX_ERROR: u16 = 1064;
 
 /// What a check asks with.
 pub struct Asker<'a> {

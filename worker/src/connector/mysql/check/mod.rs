@@ -26,6 +26,7 @@ pub mod triggers;
 
 use common::check::{Check, End};
 
+pub use self::ask::PROBE;
 use self::ask::{Asker, open};
 use super::service;
 use super::session::Host;

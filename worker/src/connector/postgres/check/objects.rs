@@ -3,6 +3,8 @@
 
 use common::check::Check;
 use common::code::{Code, ErrorClass};
+use common::job;
+use common::naming::as_typed;
 use common::schema::SchemaObject;
 
 use super::super::ddl;
@@ -98,8 +100,9 @@ fn fix(object: &SchemaObject, code: Code, database: &str) -> String {
     match (code, object.kind.as_str()) {
         (Code::Privileges, _) => format!("{create}; -- in the database {database}, as a superuser"),
         (_, "extension") => format!(
-            "-- install the extension {} on the target's machine",
-            object.name
+            "-- install the extension {} on the target's machine, or leave it out: -x {}",
+            object.name,
+            as_typed(&job::only(&object.title()))
         ),
         (_, "collation") => {
             format!("-- install the locale on the target's machine, so that it takes: {create}")

@@ -241,7 +241,7 @@ pub fn key(object: &SchemaObject) -> (String, String) {
     (object.kind.clone(), object.name.clone())
 }
 
-async fn there(session: &mut Session, wanted: &[SchemaObject]) -> Result<There> {
+pub async fn there(session: &mut Session, wanted: &[SchemaObject]) -> Result<There> {
     if wanted.is_empty() {
         return Ok(There::new());
     }
@@ -356,7 +356,7 @@ pub async fn attempt(at: &mut Target, sql: &str) -> Result<Made> {
 }
 
 /// Something it needs is missing, or not in the state it needs.
-fn is_early(sqlstate: &str) -> bool {
+pub fn is_early(sqlstate: &str) -> bool {
     matches!(
         sqlstate,
         // No such schema, table, object, function, column; a view without rows, a shell type.

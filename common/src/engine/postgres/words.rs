@@ -1,0 +1,183 @@
+//! The words of definitions as a server writes them.
+
+use crate::schema::{ColumnDefault, TableSchema};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Token<'a> {
+    /// A word, or a name in double quotes.
+    Name(&'a str),
+    /// A text in single quotes.
+    Text(&'a str),
+    /// A text between dollars: the body of a function.
+    Body(&'a str),
+    Blank(&'a str),
+    Sign(&'a str),
+}
+
+impl<'a> Token<'a> {
+    pub fn written(self) -> &'a str {
+        match self {
+            Token::Name(text)
+            | Token::Text(text)
+            | Token::Body(text)
+            | Token::Blank(text)
+            | Token::Sign(text) => text,
+        }
+    }
+
+    pub fn is_word(self, words: &[&str]) -> bool {
+        matches!(self, Token::Name(name) if words.iter().any(|word| name.eq_ignore_ascii_case(word)))
+    }
+}
+
+pub fn tokens<'a>(text: &'a str) -> Vec<Token<'a>> {
+    let mut all = Vec::new();
+    let mut rest = text;
+    while let Some(first) = rest.chars().next() {
+        let is_name = |c: char| c.is_alphanumeric() || c == '_' || c == '$';
+        let until = |end: Option<usize>| end.unwrap_or(rest.len());
+        let (end, make): (usize, fn(&'a str) -> Token<'a>) = match first {
+            '"' => (quoted(rest, '"'), Token::Name),
+            '\'' => (quoted(rest, '\''), Token::Text),
+            '$' => (body(rest), Token::Body),
+            c if c.is_whitespace() => {
+                (until(rest.find(|c: char| !c.is_whitespace())), Token::Blank)
+            }
+            c if is_name(c) => (until(rest.find(|c| !is_name(c))), Token::Name),
+            c => (c.len_utf8(), Token::Sign),
+        };
+        let (token, after) = rest.split_at(end);
+        all.push(make(token));
+        rest = after;
+    }
+    all
+}
+
+/// Where a text in quotes ends; one within is doubled.
+fn quoted(text: &str, quote: char) -> usize {
+    let mut rest = 1;
+    loop {
+        let Some(end) = text[rest..].find(quote) else {
+            return text.len();
+        };
+        rest += end + 1;
+        if !text[rest..].starts_with(quote) {
+            return rest;
+        }
+        rest += 1;
+    }
+}
+
+/// Where `$tag$…$tag$` ends; a dollar that begins none is a sign.
+fn body(text: &str) -> usize {
+    let is_tag = |tag: &str| tag.chars().all(|c| c.is_alphanumeric() || c == '_');
+    let tag = text[1..].find('$').map(|end| &text[..end + 2]);
+    let Some(tag) = tag.filter(|tag| is_tag(&tag[1..tag.len() - 1])) else {
+        return 1;
+    };
+    let end = text[tag.len()..].find(tag);
+    end.map_or(text.len(), |end| end + 2 * tag.len())
+}
+
+/// Changes every text of a table's definition.
+pub fn each_text(table: &mut TableSchema, change: impl Fn(&mut String) + Copy) {
+    let natives = [&mut table.native_ddl, &mut table.native_key];
+    natives.into_iter().flatten().for_each(change);
+    let indexes = table
+        .indexes
+        .iter_mut()
+        .filter_map(|index| index.native.as_mut());
+    indexes.for_each(change);
+    let keys = table
+        .foreign_keys
+        .iter_mut()
+        .filter_map(|key| key.native.as_mut());
+    keys.for_each(change);
+    for column in &mut table.columns {
+        change(&mut column.native_type);
+        column.collation.iter_mut().for_each(change);
+        if let Some(generated) = &mut column.generated {
+            change(&mut generated.expression);
+        }
+        if let Some(ColumnDefault::Expression(expression)) = &mut column.default {
+            change(expression);
+        }
+    }
+}
+
+/// Quotes the name that PostgreSQL reserves since 16, where an older one wrote it bare: in a CHECK it would mean
+/// whoever is logged in. A server writes the keyword in capitals.
+pub fn quote_reserved(text: &mut String) {
+    if text.contains("system_user") {
+        let written = |token| match token {
+            Token::Name("system_user") => "\"system_user\"",
+            other => other.written(),
+        };
+        *text = tokens(text).into_iter().map(written).collect();
+    }
+}
+
+/// Whether `short` is `long` but for quotes, which each version puts around its own keywords, and for a table's name
+/// before its columns: since 16 a query of one table is written without.
+pub fn is_said_shorter(long: &str, short: &str) -> bool {
+    let (long, short) = (bare(long), bare(short));
+    let is_table = |name: Token<'_>| {
+        let stands_alone = |at: usize| short.get(at + 1) != Some(&Token::Sign("."));
+        (0..short.len()).any(|at| short[at] == name && stands_alone(at))
+    };
+    let (mut rest, mut wanted) = (&long[..], &short[..]);
+    loop {
+        (rest, wanted) = match (rest, wanted) {
+            ([], []) => return true,
+            ([name @ Token::Name(_), Token::Sign("."), after @ ..], _)
+                if !wanted.starts_with(&rest[..2]) && is_table(*name) =>
+            {
+                (after, wanted)
+            }
+            ([one, rest @ ..], [two, wanted @ ..]) if one == two => (rest, wanted),
+            _ => return false,
+        };
+    }
+}
+
+/// Without blanks, and without quotes around names in small letters.
+fn bare(text: &str) -> Vec<Token<'_>> {
+    let is_small = |name: &&str| name.chars().all(|c| c.is_ascii_lowercase() || c == '_');
+    let bare = |token| match token {
+        Token::Blank(_) => None,
+        Token::Name(name) => {
+            let within = name
+                .strip_prefix('"')
+                .and_then(|name| name.strip_suffix('"'));
+            Some(Token::Name(within.filter(is_small).unwrap_or(name)))
+        }
+        other => Some(other),
+    };
+    tokens(text).into_iter().filter_map(bare).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_view_is_the_same_without_the_name_of_its_one_table() {
+        for (long, short, is_same) in [
+            ("SELECT t.id,\n t.t FROM s.t", "SELECT id, t FROM s.t", true),
+            ("SELECT x.json FROM t x", "SELECT \"json\" FROM t x", true),
+            ("SELECT t.id FROM s.t", "SELECT id FROM t", false),
+            ("SELECT a.id FROM a, b", "SELECT b.id FROM a, b", false),
+            ("SELECT 't.id' FROM t", "SELECT 'id' FROM t", false),
+            ("SELECT t.a FROM t", "SELECT b FROM t", false),
+            ("SELECT USER", "SELECT \"USER\"", false),
+        ] {
+            assert_eq!(super::is_said_shorter(long, short), is_same, "{long}");
+        }
+    }
+
+    #[test]
+    fn only_the_bare_name_is_quoted() {
+        let rest = r#" <> 'system_user' AND "system_user" <> SYSTEM_USER AND system_users = $$system_user$$"#;
+        let mut text = format!("system_user{rest}");
+        super::quote_reserved(&mut text);
+        assert_eq!(text, format!(r#""system_user"{rest}"#));
+    }
+}

@@ -1,0 +1,55 @@
+//! From the tests' PostgreSQL to one of 18, which `scripts/test` installs where it can.
+
+use crate::harness::postgres::Server;
+use crate::harness::process::{Dir, Finished, Sterna};
+use crate::harness::skip::skipped;
+
+/// What 18 writes in other words than 14 and 15 do, or reads otherwise.
+const SHOP: &str = "CREATE TABLE system_user (id int PRIMARY KEY, system_user text CHECK (system_user <> 'a'));
+    CREATE VIEW few AS SELECT id FROM system_user WHERE id < 5;
+    CREATE TABLE visit (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, v text) PARTITION BY RANGE (id);
+    CREATE TABLE visit_rest PARTITION OF visit DEFAULT;
+    INSERT INTO visit (v) VALUES ('V');
+    CREATE FUNCTION helper(text) RETURNS text LANGUAGE sql IMMUTABLE AS 'SELECT lower($1)';
+    CREATE FUNCTION plain(text) RETURNS text LANGUAGE sql IMMUTABLE AS 'SELECT helper($1)';
+    CREATE INDEX plainly ON visit (plain(v));
+    CREATE FUNCTION json_exists(jsonb) RETURNS bool LANGUAGE sql AS 'SELECT true'";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_it_refuses_is_known_first_and_the_rest_means_the_same() {
+    let Some(newer) = std::env::var_os("STERNA_TEST_POSTGRES_18") else {
+        return skipped("STERNA_TEST_POSTGRES_18 names no folder of its programs");
+    };
+    let (old, new) = (Server::start(&[]), Server::start_of(newer.as_ref()));
+    let version = "SELECT current_setting('server_version_num')::int < 160000";
+    if old.sql("postgres", version) != "t" {
+        return skipped("the tests' own PostgreSQL is 16 or newer");
+    }
+    old.create("shop");
+    new.create("shop");
+    old.sql("shop", SHOP);
+    let (dir, ends) = (Dir::new(), [old.url("shop"), new.url("shop")]);
+    let run = async |verb: &str, more: &[&str]| -> Finished {
+        let command = Sterna::new(dir.path(), &[verb, &ends[0], &ends[1]]);
+        let command = command.env("XDG_STATE_HOME", &dir.file(verb));
+        command.args(more).run().await
+    };
+    let left_out = ["-x", "function json_exists(jsonb)"];
+    for verb in ["check", "plan", "clone"] {
+        let refused = run(verb, &[]).await;
+        assert_eq!(refused.code, 8, "{refused}");
+        for word in ["index plainly of visit", "ALTER FUNCTION", left_out[1]] {
+            assert!(refused.to_string().contains(word), "{word}: {refused}");
+        }
+    }
+    let made = "SELECT count(*) FROM pg_class WHERE relnamespace = 'public'::regnamespace";
+    assert_eq!(new.sql("shop", made), "0");
+    old.sql("shop", "ALTER FUNCTION plain SET search_path = public");
+    run("clone", &left_out).await.expect_ok();
+    run("verify", &left_out).await.expect_ok();
+    let checked = new.try_sql("shop", r#"INSERT INTO "system_user" VALUES (1, 'a')"#);
+    assert!(checked.is_err_and(|said| said.contains("violates check constraint")));
+    let other = r#"CREATE OR REPLACE VIEW few AS SELECT id FROM "system_user" WHERE id < 6"#;
+    new.sql("shop", other);
+    assert_eq!(run("verify", &left_out).await.code, 10);
+}

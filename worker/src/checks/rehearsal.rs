@@ -1,0 +1,78 @@
+//! Definitions go to another version of their engine in the source's own words, and each version has some that another
+//! refuses. Only the target knows which: it is given all of them to try, before anything is made.
+
+use common::check::{Check, End};
+use common::code::Code;
+use common::job::{self, JobSpec};
+use common::naming::as_typed;
+use common::plan::plan;
+use common::schema::{Catalog, EndpointFacts, SchemaObject};
+
+use crate::connector::answers::{listed, unasked, with_fixes};
+use crate::connector::{Connector, Refused};
+
+const NAME: &str = "definitions";
+
+/// Whether the job makes its tables at another version or flavour of the source's engine, or without some of the
+/// source's `objects`, which others may need.
+pub fn is_due(
+    spec: &JobSpec,
+    (from, to): (&EndpointFacts, &EndpointFacts),
+    objects: &[SchemaObject],
+) -> bool {
+    let makes = spec.purpose.is_migration() && spec.reload.is_none() && spec.makes_tables();
+    let leaves_out = objects.iter().any(|one| spec.excluding(one).is_some());
+    makes
+        && to.archive.is_none()
+        && from.engine == to.engine
+        && (from.version != to.version || leaves_out)
+}
+
+/// None: nothing is to be tried, or there is no plan, of which others tell.
+pub async fn check(target: &dyn Connector, spec: &JobSpec, catalog: &Catalog) -> Option<Check> {
+    if !is_due(spec, (&catalog.source, &catalog.target), &catalog.objects) {
+        return None;
+    }
+    let plan = plan(catalog.clone(), &spec.accepting_all(), 0, 1).ok()?;
+    let rehearsed = match target.writable().ok()?.rehearse(&plan).await {
+        Ok(rehearsed) => rehearsed?,
+        Err(error) => return Some(unasked(NAME, End::Target, error)),
+    };
+    let (from, to) = (&plan.source, &plan.target);
+    if rehearsed.refused.is_empty() {
+        let found = match rehearsed.untried {
+            None => format!("{to} refuses no definition of {from} (tried)"),
+            Some(why) => format!("{to} refuses none that was tried, but not all were: {why}"),
+        };
+        return Some(Check::passed(NAME, End::Target, found));
+    }
+    let found = Vec::from_iter(rehearsed.refused.iter().map(|one| one.what.clone()));
+    let check = Check::failed(NAME, End::Target, Code::CheckFound, listed(&found));
+    let check = check.means(format!("{to} doesn't take these as {from} has them"));
+    Some(with_fixes(check, fixes(&rehearsed.refused)))
+}
+
+fn fixes(refused: &[Refused]) -> Vec<String> {
+    let (mut fixes, mut left_out) = (Vec::new(), Vec::new());
+    for one in refused {
+        add(
+            &mut left_out,
+            format!("-x {}", as_typed(&job::only(&one.name))),
+        );
+        for fix in &one.fixes {
+            add(&mut fixes, format!("-- {fix}"));
+        }
+    }
+    fixes.push("-- change them at the source, so that the target takes them".to_owned());
+    fixes.push(format!(
+        "-- or leave them out, and make them at the target yourself: {}",
+        left_out.join(" ")
+    ));
+    fixes
+}
+
+fn add(all: &mut Vec<String>, one: String) {
+    if !all.contains(&one) {
+        all.push(one);
+    }
+}

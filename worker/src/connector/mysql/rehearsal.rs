@@ -1,0 +1,114 @@
+//! Tries a plan's definitions where none can be rolled back. A table is made as a temporary one, which nobody else
+//! sees; views, triggers and routines are only parsed. Foreign keys aren't tried: a temporary table has none.
+
+use common::plan::Plan;
+use common::schema::{SchemaObject, TableSchema};
+
+use super::check::PROBE;
+use super::error::{Failed, SYNTAX_ERROR};
+use super::quote::{table_name, text};
+use super::session::{Duty, Host, SQL_MODE, Session};
+use super::{ddl, own_name};
+use crate::connector::{Refused, Rehearsed, Result, Role};
+
+/// What a lasting table would be refused for, too: its syntax; a column's specifier or default; an unknown character
+/// set, collation, type or function; a function that a generated column, an index, a default or a check may not have.
+const ABOUT_WORDS: [u16; 13] = [
+    SYNTAX_ERROR,
+    1063,
+    1067,
+    1115,
+    1273,
+    4161,
+    1305,
+    1901,
+    3102,
+    3758,
+    3763,
+    3770,
+    3814,
+];
+
+/// See [`crate::connector::Writable::rehearse`].
+pub async fn run(host: &Host, plan: &Plan) -> Result<Rehearsed> {
+    let mut session = host.open(Role::Target, Duty::Define).await?;
+    // As whoever makes the tables.
+    let _ = session.run(ddl::EXPLICIT_DEFAULTS).await;
+    let mut rehearsed = Rehearsed::default();
+    for table in &plan.tables {
+        let name = table.source.full_name();
+        match try_table(&mut session, &host.database, &table.target).await {
+            Ok(()) => {}
+            Err(failed) if failed.number == 0 => return Err(failed.into()),
+            Err(failed) if ABOUT_WORDS.contains(&failed.number) => {
+                let about = format!("table {name}");
+                rehearsed
+                    .refused
+                    .push(Refused::new(name, &about, failed.error));
+            }
+            Err(_) => rehearsed.untried = Some("some tables can't be made as temporary ones"),
+        }
+    }
+    let is_needed = |object: &&SchemaObject| !object.optional && !object.is_state();
+    for object in plan.objects.iter().filter(is_needed) {
+        match parse(&mut session, &host.database, object).await {
+            Err(failed) if failed.number == 0 => return Err(failed.into()),
+            Err(failed) if failed.number == SYNTAX_ERROR => {
+                let name = object.title();
+                rehearsed
+                    .refused
+                    .push(Refused::new(name.clone(), &name, failed.error));
+            }
+            // It can't be prepared, or its tables aren't there: both is found out after its words were understood.
+            _ => {}
+        }
+    }
+    Ok(rehearsed)
+}
+
+async fn try_table(
+    session: &mut Session,
+    database: &str,
+    table: &TableSchema,
+) -> std::result::Result<(), Failed> {
+    // Its own database may not be there yet, and its own name somebody else's.
+    let table = TableSchema {
+        schema: None,
+        name: PROBE.to_owned(),
+        ..table.clone()
+    };
+    let (name, create) = (table_name(database, &table), ddl::create(database, &table));
+    let temporary = create.replacen("CREATE TABLE", "CREATE TEMPORARY TABLE", 1);
+    session.run(&temporary).await?;
+    let items = table.indexes.iter().map(ddl::index_item);
+    let items = items.filter(|item| !create.contains(item.as_str()));
+    let mut tried = Ok(());
+    for change in ddl::index_changes(&table, items.collect()) {
+        if tried.is_ok() {
+            let alter = format!("ALTER TABLE {name} {change}");
+            tried = session.run(&alter).await.map(drop);
+        }
+    }
+    let dropped = session.run(&format!("DROP TEMPORARY TABLE {name}")).await;
+    tried.and(dropped.map(drop))
+}
+
+/// Under its own mode, which decides what words mean.
+async fn parse(
+    session: &mut Session,
+    database: &str,
+    object: &SchemaObject,
+) -> std::result::Result<(), Failed> {
+    let ours = format!("SET SESSION sql_mode = '{SQL_MODE}'");
+    session.run(&ours).await?;
+    for statement in &object.statements {
+        if statement.starts_with("SET SESSION sql_mode") {
+            session.run(statement).await?;
+        } else if statement.starts_with("CREATE ") {
+            let words = text(&own_name::filled(statement, database));
+            session.run(&format!("SET @tried = {words}")).await?;
+            session.run("PREPARE tried FROM @tried").await?;
+        }
+    }
+    Ok(())
+}
