@@ -2,7 +2,7 @@
 //! indexes over some rows, comments, keys. What doesn't is named.
 
 use crate::harness::lab::{Database, Kind, Lab};
-use crate::harness::process::clone;
+use crate::harness::process::{Sterna, clone};
 
 /// Each is true at the target.
 async fn all_true(target: &Database, questions: &[&str]) {
@@ -301,4 +301,34 @@ async fn from_postgres_under_another_name() {
     ];
     all_true(&target, &questions).await;
     all_refused(&target, &["INSERT INTO remark VALUES (2, 9)"]).await;
+}
+
+/// As Rails and Laravel write their enumerations. The copy's server has other words for each of these than the source's.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_is_equal_however_postgres_rewords_its_conditions() {
+    let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
+    let source = lab.database(Kind::Postgres, "src").await;
+    let target = lab.database(Kind::Postgres, "tgt").await;
+    source
+        .exec(&[
+            "CREATE DOMAIN code AS varchar(3) CHECK (VALUE IN ('a', 'b'))",
+            "CREATE TABLE t (id int PRIMARY KEY, c code, s varchar(9) CHECK (s IN ('a', 'b,c', ']')), n int CHECK (n \
+             BETWEEN 1 AND 5 AND id > 0), CHECK (n NOT BETWEEN 2 AND 3 OR s NOT IN ('x', 'y')), g bool GENERATED ALWAYS \
+             AS (s IN ('a', 'b')) STORED)",
+            "CREATE INDEX ON t (n) WHERE s IN ('a', 'b')",
+            "CREATE VIEW v AS SELECT id FROM t WHERE n BETWEEN 1 AND 2 AND s IN ('a', 'b')",
+        ])
+        .await;
+    lab.copy(&source, &target, &[]).await;
+    // What the first copy has made is no other one.
+    lab.copy(&source, &target, &["--target-mode", "truncate"])
+        .await;
+    let verify = || {
+        let verify = Sterna::new(lab.dir.path(), &["verify", &source.url, &target.url]);
+        verify.args(&["--state-dir", &lab.dir.file("verified")])
+    };
+    verify().ok().await;
+    let other = "ALTER TABLE t DROP CONSTRAINT t_s_check, ADD CHECK (s IN ('a', 'b', 'c', ']'))";
+    target.exec(&[other]).await;
+    assert_eq!(verify().run().await.code, 10);
 }

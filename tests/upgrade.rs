@@ -6,6 +6,7 @@ use crate::harness::skip::skipped;
 
 /// What 18 writes in other words than 14 and 15 do, or reads otherwise.
 const SHOP: &str = "CREATE TABLE system_user (id int PRIMARY KEY, system_user text CHECK (system_user <> 'a'));
+    CREATE ROLE reader; CREATE POLICY own ON system_user TO reader USING (true);
     CREATE VIEW few AS SELECT id FROM system_user WHERE id < 5;
     CREATE TABLE visit (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, v text) PARTITION BY RANGE (id);
     CREATE TABLE visit_rest PARTITION OF visit DEFAULT;
@@ -36,7 +37,7 @@ async fn what_it_refuses_is_known_first_and_the_rest_means_the_same() {
     };
     let left_out = ["-x", "function json_exists(jsonb)"];
     for verb in ["check", "plan", "clone"] {
-        let refused = run(verb, &[]).await;
+        let refused = run(verb, &["--grants"]).await;
         assert_eq!(refused.code, 8, "{refused}");
         for word in ["index plainly of visit", "ALTER FUNCTION", left_out[1]] {
             assert!(refused.to_string().contains(word), "{word}: {refused}");
@@ -45,7 +46,8 @@ async fn what_it_refuses_is_known_first_and_the_rest_means_the_same() {
     let made = "SELECT count(*) FROM pg_class WHERE relnamespace = 'public'::regnamespace";
     assert_eq!(new.sql("shop", made), "0");
     old.sql("shop", "ALTER FUNCTION plain SET search_path = public");
-    run("clone", &left_out).await.expect_ok();
+    let with_roles = [&left_out[..], &["--grants"]].concat();
+    run("clone", &with_roles).await.expect_ok();
     run("verify", &left_out).await.expect_ok();
     let checked = new.try_sql("shop", r#"INSERT INTO "system_user" VALUES (1, 'a')"#);
     assert!(checked.is_err_and(|said| said.contains("violates check constraint")));

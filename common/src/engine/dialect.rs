@@ -235,7 +235,12 @@ pub trait Dialect: Sync {
         let _ = (version, tables, objects);
     }
 
-    /// Whether two texts are one definition or name, as two versions of the engine write it.
+    /// A definition as a server writes it that was given this text of it.
+    fn settled(&self, text: String) -> String {
+        text
+    }
+
+    /// Whether two texts are one definition or name, as two servers write it, of whichever versions.
     fn is_respelled(&self, one: &str, two: &str) -> bool {
         let _ = (one, two);
         false

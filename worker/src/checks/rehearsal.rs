@@ -33,7 +33,11 @@ pub async fn check(target: &dyn Connector, spec: &JobSpec, catalog: &Catalog) ->
     if !is_due(spec, (&catalog.source, &catalog.target), &catalog.objects) {
         return None;
     }
-    let plan = plan(catalog.clone(), &spec.accepting_all(), 0, 1).ok()?;
+    let mut plan = plan(catalog.clone(), &spec.accepting_all(), 0, 1).ok()?;
+    if spec.grants {
+        // They name roles that come with the job.
+        plan.objects.retain(|object| object.kind != "policy");
+    }
     let rehearsed = match target.writable().ok()?.rehearse(&plan).await {
         Ok(rehearsed) => rehearsed?,
         Err(error) => return Some(unasked(NAME, End::Target, error)),

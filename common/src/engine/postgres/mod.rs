@@ -3,6 +3,7 @@
 mod family;
 mod objects;
 mod schemas;
+mod settled;
 mod tables;
 mod types;
 mod url;
@@ -345,7 +346,12 @@ impl Dialect for Postgres {
     }
 
     fn is_respelled(&self, one: &str, two: &str) -> bool {
-        words::is_said_shorter(one, two) || words::is_said_shorter(two, one)
+        let (one, two) = (settled::text(one), settled::text(two));
+        words::is_said_shorter(&one, &two) || words::is_said_shorter(&two, &one)
+    }
+
+    fn settled(&self, text: String) -> String {
+        settled::text(&text)
     }
 
     fn parents(&self, tables: &[&TableSchema]) -> Vec<Option<usize>> {

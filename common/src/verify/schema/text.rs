@@ -18,7 +18,8 @@ pub fn plain(text: &str) -> String {
         }
         at += needless.max(1);
     }
-    kept.join(" ")
+    let settled = |text, engine: &Engine| engine.dialect().settled(text);
+    Engine::ALL.iter().fold(kept.join(" "), settled)
 }
 
 /// A table's own definition without quotes around its name: a server may write them when it renames a table.

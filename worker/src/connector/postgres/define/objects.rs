@@ -8,7 +8,7 @@ use common::code::{Code, ErrorClass};
 use common::fault::Fault;
 use common::job::{JobSpec, TargetMode};
 use common::plan::TablePlan;
-use common::schema::{ObjectStage, SchemaObject};
+use common::schema::{Engine, ObjectStage, SchemaObject};
 
 use super::super::beside::{BOUNDS, bounds};
 use super::super::ddl;
@@ -267,7 +267,7 @@ fn state_of(object: &SchemaObject, there: &There, mode: Option<TargetMode>) -> R
     match (found, mode) {
         (None, _) => Ok(Stands::Absent),
         (Some(_), None) => Ok(Stands::AsPlanned),
-        (Some(statements), _) if *statements == object.statements => Ok(Stands::AsPlanned),
+        (Some(statements), _) if is_same(statements, &object.statements) => Ok(Stands::AsPlanned),
         (Some(_), Some(TargetMode::Recreate)) => Ok(Stands::Otherwise),
         (Some(_), Some(_)) => {
             let what = format!(
@@ -280,6 +280,11 @@ fn state_of(object: &SchemaObject, there: &There, mode: Option<TargetMode>) -> R
             Err(error)
         }
     }
+}
+
+fn is_same(one: &[String], two: &[String]) -> bool {
+    let dialect = Engine::Postgres.dialect();
+    one == two || dialect.is_respelled(&one.join(";"), &two.join(";"))
 }
 
 async fn until_no_progress<'a>(

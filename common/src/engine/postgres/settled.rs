@@ -1,0 +1,92 @@
+//! A server doesn't write every expression the same once it has read its own words: an application's
+//! `status IN ('a', 'b')` or `n BETWEEN 1 AND 5 AND …` has one text at the source, and another in its copy.
+
+use super::words::{Token, tokens};
+
+const OPEN: Token<'_> = Token::Sign("(");
+const CLOSE: Token<'_> = Token::Sign(")");
+
+/// See [`crate::engine::Dialect::settled`].
+pub fn text(text: &str) -> String {
+    let mut all = tokens(text);
+    // From the end: what is within is settled before what is around it.
+    for at in (0..all.len()).rev() {
+        let rest = all.get(at..).unwrap_or_default();
+        if let Some((length, new)) = cast_array(rest).or_else(|| first_operand(rest)) {
+            all.splice(at..at + length, new);
+        }
+    }
+    all.into_iter().map(Token::written).collect()
+}
+
+/// `(ARRAY[a, b])::t[]` becomes `ARRAY[(a)::t, (b)::t]`: how many tokens go, and those that come.
+fn cast_array<'a>(all: &[Token<'a>]) -> Option<(usize, Vec<Token<'a>>)> {
+    let [OPEN, Token::Name("ARRAY"), Token::Sign("["), ..] = all else {
+        return None;
+    };
+    let (end, commas) = group(all, 2, |token| token == Token::Sign(","))?;
+    let colon = Token::Sign(":");
+    let after = all[end + 1..].strip_prefix(&[CLOSE, colon, colon])?;
+    let named = after
+        .iter()
+        .position(|token| matches!(token, Token::Sign(_)))?;
+    after[named..].strip_prefix(&[Token::Sign("["), Token::Sign("]")])?;
+    let (mut new, mut from) = (all[1..3].to_vec(), 3);
+    for to in commas.into_iter().chain([end]) {
+        let blanks = all[from..to]
+            .iter()
+            .take_while(|one| matches!(one, Token::Blank(_)));
+        let (blanks, element) = all[from..to].split_at(blanks.count());
+        let cast = [&[CLOSE, colon, colon], &after[..named]].concat();
+        new.extend([blanks, &[OPEN], element, &cast, &all[to..=to]].concat());
+        from = to + 1;
+    }
+    Some((all.len() - after.len() + named + 2, new))
+}
+
+/// `((a AND b) AND c` becomes `(a AND b AND c`; the same with OR.
+fn first_operand<'a>(all: &[Token<'a>]) -> Option<(usize, Vec<Token<'a>>)> {
+    let [OPEN, OPEN, ..] = all else {
+        return None;
+    };
+    let (end, joints) = group(all, 1, |token| matches!(token, Token::Name("AND" | "OR")))?;
+    let next = all.get(end + 2)?;
+    let is_alike = !joints.is_empty() && joints.iter().all(|at| all[*at] == *next);
+    is_alike.then(|| (end + 1, all[1..end].to_vec()))
+}
+
+/// Where the bracket at `start` is closed, and where tokens stand that are wanted and in no inner one.
+fn group(
+    all: &[Token<'_>],
+    start: usize,
+    is_wanted: impl Fn(Token<'_>) -> bool,
+) -> Option<(usize, Vec<usize>)> {
+    let (mut depth, mut found) = (0, Vec::new());
+    for (at, token) in all.iter().enumerate().skip(start) {
+        match token {
+            Token::Sign("(" | "[") => depth += 1,
+            Token::Sign(")" | "]") if depth == 1 => return Some((at, found)),
+            Token::Sign(")" | "]") => depth -= 1,
+            _ if depth == 1 && is_wanted(*token) => found.push(at),
+            _ => {}
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn what_would_mean_something_else_stays() {
+        for text in [
+            "(((a) OR (b)) AND (c))",
+            "((a) AND ((b) AND (c)))",
+            "'((a AND b) AND c)'",
+            "(ARRAY[a, b])::text",
+            "((a AND b",
+            "(ARRAY[a",
+        ] {
+            assert_eq!(super::text(text), text);
+        }
+    }
+}
