@@ -332,3 +332,26 @@ async fn a_copy_is_equal_however_postgres_rewords_its_conditions() {
     target.exec(&[other]).await;
     assert_eq!(verify().run().await.code, 10);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_heir_whose_columns_get_another_order_is_named() {
+    let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
+    let source = lab.database(Kind::Postgres, "src").await;
+    let target = lab.database(Kind::Postgres, "tgt").await;
+    source
+        .exec(&[
+            "CREATE TABLE place (id int PRIMARY KEY)",
+            "CREATE TABLE early (own int) INHERITS (place)",
+            "ALTER TABLE place ADD later int",
+            "CREATE TABLE late (own int) INHERITS (place)",
+            "INSERT INTO early VALUES (1, 2, 3)",
+        ])
+        .await;
+    let said = lab.copy(&source, &target, &[]).await.to_string();
+    assert!(
+        said.contains("early gets its columns in another order"),
+        "{said}"
+    );
+    assert!(!said.contains("late gets its columns"), "{said}");
+    all_true(&target, &["SELECT own = 2 AND later = 3 FROM early"]).await;
+}

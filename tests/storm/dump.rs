@@ -265,12 +265,24 @@ fn of_mysql(dump: &str) -> Vec<String> {
 fn of_postgres(dump: &str) -> Vec<String> {
     let mut all = Vec::new();
     let mut head = String::new();
-    let mut copying = false;
+    let (mut copying, mut heirs) = (false, Vec::new());
+    // No statement gives an heir the order of columns that it may have: its cells go by their names.
+    let mut names: Option<Vec<&str>> = None;
     for line in dump.lines() {
+        if line.starts_with("INHERITS (") {
+            heirs.extend(head.split(';').next().map(str::to_owned));
+        }
         if copying {
-            match line {
-                "\\." => copying = false,
-                row => all.push(format!("row {head}: {row}")),
+            match (line, &names) {
+                ("\\.", _) => copying = false,
+                (row, None) => all.push(format!("row {head}: {row}")),
+                (row, Some(names)) => {
+                    let cells = names.iter().zip(row.split('\t'));
+                    all.push(format!(
+                        "row {head}: {:?}",
+                        std::collections::BTreeMap::from_iter(cells)
+                    ));
+                }
             }
         } else if let Some(name) = line.strip_prefix("-- Name: ") {
             head = name.to_owned();
@@ -278,7 +290,12 @@ fn of_postgres(dump: &str) -> Vec<String> {
             head = name.split(';').next().unwrap_or_default().to_owned();
         } else if line.starts_with("COPY ") {
             copying = true;
-            all.push(line.to_owned());
+            let listed = line
+                .split(['(', ')'])
+                .nth(1)
+                .filter(|_| heirs.contains(&head));
+            names = listed.map(|listed| listed.split(", ").collect());
+            all.extend(names.is_none().then(|| line.to_owned()));
         } else if !line.is_empty() && !line.starts_with("--") && !line.starts_with('\\') {
             all.push(format!("{head}: {line}"));
         }

@@ -1,7 +1,7 @@
 //! Reads the catalogue into [`TableSchema`]s. Tables come in an order in which they can be made:
 //! what is inherited from, or is the root of a partition, first.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use common::schema::{
     CanonicalType, CheckConstraint, Column, ForeignKey, Generated, Index, IndexColumn, Member,
@@ -88,6 +88,12 @@ pub async fn tables(
         notes.extend(relations.iter().filter(|r| r.root && !r.partition).map(cut));
         let all = columns.values().flatten();
         notes.extend(all.filter_map(|column| steps(column, &names)));
+    } else {
+        notes.extend(
+            relations
+                .iter()
+                .filter_map(|heir| reordered(heir, &columns)),
+        );
     }
     let version_num = session.facts.version_num;
     let mut found = Vec::with_capacity(relations.len());
@@ -146,6 +152,28 @@ fn heirs(heir: &RelationRow, names: &BTreeMap<u32, String>) -> Option<String> {
              rows only",
             heir.sql,
             parents.join(", ")
+        )
+    })
+}
+
+/// A column that a parent got later stands last in its heir. No statement makes an heir so.
+fn reordered(heir: &RelationRow, columns: &BTreeMap<u32, Vec<ColumnRow>>) -> Option<String> {
+    if heir.partition || heir.parents.is_empty() {
+        return None;
+    }
+    let of = |oid: &u32| {
+        columns
+            .get(oid)
+            .into_iter()
+            .flatten()
+            .map(|column| &column.name)
+    };
+    let mut seen = BTreeSet::new();
+    let made = heir.parents.iter().chain([&heir.oid]).flat_map(of);
+    made.filter(|name| seen.insert(*name)).ne(of(&heir.oid)).then(|| {
+        format!(
+            "{} gets its columns in another order, the inherited ones first: mind SELECT * and INSERT without names",
+            heir.sql
         )
     })
 }
