@@ -161,6 +161,27 @@ async fn while_tables_are_copied() {
     }
 }
 
+/// The copy has the children as they are afterwards, and the replay meets each of their values twice.
+#[tokio::test(flavor = "multi_thread")]
+async fn parents_that_exchange_their_keys_before_the_children_are_read() {
+    for to in [Kind::Mariadb, Kind::Postgres] {
+        let forum = Forum::new(to).await;
+        let job = forum
+            .lab
+            .clone(&forum.source, &forum.target, &["-t", "{member,post,visit}"]);
+        let exchange = [
+            "UPDATE member SET id = -1, name = 'none' WHERE id = 9",
+            "UPDATE member SET id = 9, name = 'm9' WHERE id = 12",
+            "UPDATE member SET id = 12, name = 'm12' WHERE id = -1",
+            "DELETE FROM member WHERE id = 14",
+            "UPDATE member SET id = 14 WHERE id = 15",
+        ];
+        let ended = forum.meanwhile(job, "worker-before-begin", &exchange).await;
+        ended.expect_ok();
+        values::assert_same(&forum.source, &forum.target, &["remark", "tag", "vote"]).await;
+    }
+}
+
 /// Partitions are read in turn: posts go from each to many others, some of which are read by then.
 #[tokio::test(flavor = "multi_thread")]
 async fn children_that_get_other_keys_between_two_partitions() {

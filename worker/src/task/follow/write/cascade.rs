@@ -33,7 +33,7 @@ pub(super) const VALUES_MAX: usize = 1_000;
 /// Rows that are read at first: their keys, or all of them, which may be large.
 const FIRST_KEYS: usize = 10_000;
 const FIRST_ROWS: usize = 16;
-/// Deleted parents that are remembered; what becomes of more is found by the proof.
+/// Values of parents that are remembered; what becomes of more is found by the proof.
 const GONE_MAX: usize = 2_000_000;
 
 /// The keys whose work the source's log doesn't tell; none if it does.
@@ -54,9 +54,27 @@ pub struct Pending {
     reached: BTreeSet<TableNo>,
     /// Hashes of keys' numbers and values whose children were left for later.
     gone: HashSet<u64>,
+    /// The same of values that a parent gave up over a copy, by any change.
+    vacated: HashSet<u64>,
 }
 
 impl Pending {
+    /// Notes the values that `follows` takes from their children.
+    fn vacate(&mut self, follows: &Due) {
+        let vacated = &mut self.vacated;
+        for ((number, _), values) in follows {
+            for values in values.iter().take(GONE_MAX.saturating_sub(vacated.len())) {
+                vacated.insert(vacated.hasher().hash_one((number, values)));
+            }
+        }
+    }
+
+    /// Whether another parent had these values of a key before, since the copy began.
+    pub(super) fn was_vacated(&self, number: usize, values: &Row) -> bool {
+        let vacated = &self.vacated;
+        vacated.contains(&vacated.hasher().hash_one((&number, values)))
+    }
+
     pub fn is_due(&self) -> bool {
         !self.due.is_empty()
     }
@@ -102,6 +120,9 @@ impl Set<'_> {
         follows.retain(|(number, _), _| !self.skipped.contains(&keys[*number].child));
         if let Some((number, _)) = follows.keys().next().filter(|_| self.clock.is_some()) {
             return Err(self.in_archive(&keys[*number]));
+        }
+        if !self.strict {
+            self.pending.vacate(&follows);
         }
         if op == Op::Delete {
             follows.retain(|(number, _), values| !self.defers(*number, values));

@@ -1,5 +1,6 @@
-//! Children whose own key changed with their parent's while they were being copied: see [`super::cascade`]. One that
-//! went from a range that wasn't read yet to one that was is in no copy, and in no log.
+//! Children that followed their parent to other values while they were being copied: see [`super::cascade`]. One whose
+//! own key changed by that, from a range that wasn't read yet to one that was, is in no copy and in no log. One that
+//! was copied with values which another parent had before is taken for that one's child by the replay.
 //!
 //! So they are read at the source, as they are now. These rows are newer than the replay, like any of the copy, and
 //! it ends beyond the moment of their reading. If they have moved on, it meets that change too.
@@ -19,10 +20,13 @@ impl Set<'_> {
             let first = &self.cascades.keys()[*number];
             let mut keys = self.cascades.below(first);
             keys.push(first.clone());
+            let is_reused = self.pending.was_vacated(*number, values);
             for key in keys {
                 let own = &self.tables[&key.child].key;
                 let is_followed = !self.next.apart.aside.contains_key(&key.child);
-                if is_followed && key.columns.iter().any(|column| own.contains(column)) {
+                let is_own = key.columns.iter().any(|column| own.contains(column));
+                // A table without a key was read at a known place of the log.
+                if is_followed && (is_own || is_reused && !own.is_empty()) {
                     self.read_children(source, &key, values).await?;
                     self.read_until = source.log_end().await?.order;
                 }
