@@ -29,6 +29,15 @@ async fn a_database_without_tables_is_copied() {
     lab.copy(&source, &target, &["--target-mode", "recreate"])
         .await;
     target.exec(&both).await;
+    let verify = || Sterna::new(lab.dir.path(), &["verify", &source.url, &target.url]);
+    for (name, code) in [("equal", 0), ("lacking", 10)] {
+        let said = verify()
+            .args(&["--state-dir", &lab.dir.file(name)])
+            .run()
+            .await;
+        assert_eq!(said.code, code, "{said}");
+        target.exec(&["DROP VIEW IF EXISTS now_utc"]).await;
+    }
 }
 
 /// The source may be at the same server: a view that goes on reading it looks right until it is dropped.

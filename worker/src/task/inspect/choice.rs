@@ -52,7 +52,7 @@ pub fn choose(
         let what = format!("no table of the source matches {unmatched}: it has {there}");
         return Err(Error::permanent(Code::NoTableMatches, what));
     }
-    if tables.is_empty() && (carried == 0 || !spec.purpose.is_migration()) {
+    if tables.is_empty() && carried == 0 {
         let what = "it holds no tables, nor anything else that can be carried to this target";
         return Err(Error::permanent(Code::NothingToCopy, what));
     }
