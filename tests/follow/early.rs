@@ -166,6 +166,39 @@ async fn a_column_of_another_type_is_not_copied_into_a_table_that_was_there() {
     lab.no_leftovers(&target).await;
 }
 
+/// Each gets a rowid beyond all others, while the first partition is read and the last one isn't.
+#[tokio::test(flavor = "multi_thread")]
+async fn rows_of_sqlite_that_are_replaced_during_the_copy_arrive_once() {
+    for to in [Kind::Postgres, Kind::Mariadb] {
+        let lab = Lab::new(&[Kind::Sqlite, to]).await.expect("never off");
+        let source = lab.database(Kind::Sqlite, "replaced").await;
+        let target = lab.database(to, "replaced_copy").await;
+        source
+            .exec(&[
+                "PRAGMA journal_mode = WAL",
+                "CREATE TABLE setting (name varchar(20) PRIMARY KEY, v int)",
+                "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 9000) \
+                 INSERT INTO setting SELECT 'k' || i, i FROM n",
+            ])
+            .await;
+        let one_by_one = [
+            "--partition-size",
+            "16KiB",
+            "--slots",
+            "1",
+            "--workers",
+            "1",
+        ];
+        let job = lab
+            .follow(&source, &target, &one_by_one)
+            .args(&["--complete"]);
+        let replace = ["REPLACE INTO setting SELECT name, -v FROM setting WHERE v % 50 = 0"];
+        let ended = meanwhile(job, "worker-before-prepare", &source, &replace).await;
+        ended.expect_ok();
+        values::assert_same(&source, &target, &[]).await;
+    }
+}
+
 /// The triggers that keep SQLite's log are made by the plan.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_column_of_sqlite_that_is_renamed_before_its_log_is_kept_is_named() {

@@ -44,6 +44,12 @@ pub trait Connector: Send + Sync {
     /// Cuts `table` into about `buckets` buckets by sampling its key; an empty sample = it can't.
     async fn sample(&self, table: TableSchema, buckets: u32) -> Result<InspectedTable>;
 
+    /// The same for a table that is written to while its buckets are read: a key stays in its bucket, whatever
+    /// becomes of its row.
+    async fn sample_living(&self, table: TableSchema, buckets: u32) -> Result<InspectedTable> {
+        self.sample(table, buckets).await
+    }
+
     /// Of a table that [`Connector::inspect`] doesn't list at the source: there is none. An error says that it may
     /// be there, and isn't shown to the user.
     async fn confirm_gone(&self, table: &TableRef) -> Result<()> {

@@ -256,10 +256,13 @@ impl Connector for Sqlite {
     }
 
     async fn sample(&self, table: TableSchema, buckets: u32) -> Result<InspectedTable> {
-        let mut session = self.open_source().await?;
-        let sampled = sample::sample(&mut session, table, buckets).await;
-        session.close().await;
-        sampled
+        let rowid = rowid::rowid_name(&table);
+        sample::sample(self.open_source().await?, table, rowid, buckets).await
+    }
+
+    async fn sample_living(&self, table: TableSchema, buckets: u32) -> Result<InspectedTable> {
+        let rowid = rowid::lasting_rowid(&table);
+        sample::sample(self.open_source().await?, table, rowid, buckets).await
     }
 
     async fn mark(&self) -> Result<Option<SourceMark>> {

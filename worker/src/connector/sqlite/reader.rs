@@ -2,7 +2,7 @@
 //! `layout`.
 
 use common::code::Code;
-use common::schema::{KeyBound, KeyRange};
+use common::schema::{KeyBound, KeyRange, TableSchema};
 use common::value::RowBatch;
 use rusqlite::{Connection, params_from_iter};
 use tokio_util::task::AbortOnDropHandle;
@@ -97,7 +97,7 @@ impl Plan {
         let selects = ranges
             .iter()
             .map(|range| {
-                let (filter, arguments) = filter(&request.key, range)?;
+                let (filter, arguments) = filter(table, &request.key, range)?;
                 Ok((format!("{select}{filter}"), arguments))
             })
             .collect::<Result<_>>()?;
@@ -151,13 +151,29 @@ async fn read(mut session: Session, plan: Plan, mut sender: ahead::Sender) -> Re
 
 /// The WHERE clause of a half-open range. The literals are compared as parameters: those have no
 /// affinity of their own, so the column's affinity and collation decide, as in the index.
-fn filter(key: &[String], range: &KeyRange) -> Result<(String, Arguments)> {
+fn filter(table: &TableSchema, key: &[String], range: &KeyRange) -> Result<(String, Arguments)> {
     let mut arguments = Arguments::default();
     let mut terms = Vec::new();
-    for (bound, comparison) in [(&range.from, ">="), (&range.until, "<")] {
-        if let Some(bound) = bound {
-            terms.push(compare(key, bound, comparison, &mut arguments)?);
+    if let Some(from) = &range.from {
+        terms.push(compare(key, from, ">=", &mut arguments)?);
+    }
+    let is_nullable = |name: &String| {
+        table.primary_key.contains(name) && table.column(name).is_none_or(|column| column.nullable)
+    };
+    match &range.until {
+        // A key beside the rowid may hold NULL, which is neither less nor more, and comes first in the index.
+        Some(until) if key.iter().any(is_nullable) => {
+            let first = KeyBound(until.0.iter().take(1).cloned().collect());
+            let near = compare(key, &first, "<=", &mut arguments)?;
+            terms.push(match range.from {
+                Some(_) => near,
+                None => format!("({near} OR s.{} IS NULL)", quote(&key[0])),
+            });
+            let beyond = compare(key, until, ">=", &mut arguments)?;
+            terms.push(format!("({beyond}) IS NOT 1"));
         }
+        Some(until) => terms.push(compare(key, until, "<", &mut arguments)?),
+        None => {}
     }
     let clause = if terms.is_empty() {
         String::new()

@@ -12,34 +12,46 @@ use super::session::{Arguments, Session, args, bind, cell, quote};
 use super::virtuals::is_virtual;
 use crate::connector::Result;
 
-/// The cuts of `table` into about `buckets` buckets.
+/// The cuts of `table` into about `buckets` buckets: by the `rowid` of that name, else by its key.
 pub async fn sample(
-    session: &mut Session,
+    mut session: Session,
     table: TableSchema,
+    rowid: Option<String>,
     buckets: u32,
 ) -> Result<InspectedTable> {
+    let key = cuts(&mut session, &table, rowid, buckets).await;
+    session.close().await;
+    key.map(|key| InspectedTable { schema: table, key })
+}
+
+async fn cuts(
+    session: &mut Session,
+    table: &TableSchema,
+    rowid: Option<String>,
+    buckets: u32,
+) -> Result<KeySample> {
     // A module may know no order of its rows: each part would be a look at all of them.
-    let wanted = if is_virtual(&table) {
+    let wanted = if is_virtual(table) {
         0
     } else {
         buckets.saturating_sub(1) as usize
     };
     let mut key = KeySample::default();
     if wanted > 0 {
-        if let Some(rowid) = rowid_name(&table) {
+        if let Some(rowid) = rowid {
             let bounds = rowid_bounds(session, &table.name, &rowid, wanted).await?;
             key.bounds = bounds.into_iter().collect();
             key.columns = vec![rowid];
         } else if !table.primary_key.is_empty() {
             key.columns = table.primary_key.clone();
-            let bounds = key_bounds(session, &table, &key.columns, wanted).await?;
+            let bounds = key_bounds(session, table, &key.columns, wanted).await?;
             key.bounds = bounds.into_iter().collect();
         }
     }
     if key.bounds.is_empty() {
         key = KeySample::default();
     }
-    Ok(InspectedTable { schema: table, key })
+    Ok(key)
 }
 
 /// Splits the widest interval of rowids that are there, again and again: gaps cost one probe each.

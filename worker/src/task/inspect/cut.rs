@@ -1,7 +1,7 @@
 //! How the source's tables are cut, asked of several at a time and beside other questions.
 
 use common::fault::Fault;
-use common::job::{JobSpec, Purpose};
+use common::job::{FollowMode, JobSpec, Purpose};
 use common::limits;
 use common::plan::{buckets_wanted, thin};
 use common::schema::{InspectedTable, KeySample, TableSchema};
@@ -43,6 +43,9 @@ pub async fn sample(
                 schema: table,
                 key: KeySample::default(),
             },
+            buckets if matches!(spec.follow, FollowMode::Live | FollowMode::PointInTime) => {
+                source.sample_living(table, buckets).await?
+            }
             buckets => source.sample(table, buckets).await?,
         };
         faults::point(Fault::InspectMidSample).await?;

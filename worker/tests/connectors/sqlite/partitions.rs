@@ -25,10 +25,21 @@ CREATE TABLE mixed (k PRIMARY KEY, v) WITHOUT ROWID;
 INSERT INTO mixed SELECT CASE i % 4 WHEN 0 THEN i WHEN 1 THEN '' || i WHEN 2 THEN CAST('' || i AS BLOB) ELSE i + 0.5 END, i FROM n;
 CREATE TABLE pairs (a INTEGER, b TEXT, v, PRIMARY KEY (b DESC, a)) WITHOUT ROWID;
 INSERT INTO pairs SELECT i % 50, 'b' || (i / 50), i FROM n;
+CREATE TABLE word (w TEXT COLLATE NOCASE PRIMARY KEY, v);
+INSERT INTO word SELECT CASE WHEN i % 100 THEN char(65 + i % 2 * 32) || i END, i FROM n;
+CREATE TABLE link (a INT, b TEXT, PRIMARY KEY (a, b));
+INSERT INTO link SELECT nullif(i % 7, i), 'b' || i FROM n;
+INSERT INTO link SELECT DISTINCT i % 7, NULL FROM n;
 "#;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_row_is_in_exactly_one_range() {
+    for is_living in [false, true] {
+        ranges_hold_all(is_living).await;
+    }
+}
+
+async fn ranges_hold_all(is_living: bool) {
     let (_keep, from, _) = files();
     script(&from, TABLES).await;
     let source = connector(&from);
@@ -51,7 +62,12 @@ async fn every_row_is_in_exactly_one_range() {
             "{}",
             table.name
         );
-        let sampled = source.sample(table.clone(), 20).await.expect("sampled");
+        let sampling = if is_living {
+            source.sample_living(table.clone(), 20)
+        } else {
+            source.sample(table.clone(), 20)
+        };
+        let sampled = sampling.await.expect("sampled");
         assert!(
             sampled.key.bounds.len() >= 15,
             "{}: {:?}",
