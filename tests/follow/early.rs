@@ -51,6 +51,18 @@ async fn a_column_of_mariadb_goes_before_it_was_copied() {
     altered(Kind::Mariadb, Kind::Mariadb, &alter).await;
 }
 
+/// PostgreSQL gets its key after the rows, MariaDB before them.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_is_widened_before_its_rows_were_copied() {
+    let alter = [
+        "ALTER TABLE day DROP PRIMARY KEY, ADD PRIMARY KEY (id, n)",
+        "INSERT INTO day VALUES (1, 'calm', 2)",
+    ];
+    for to in [Kind::Postgres, Kind::Mariadb] {
+        altered(Kind::Mariadb, to, &alter).await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_label_of_postgres_comes_before_its_rows_were_copied() {
     let alter = [

@@ -285,14 +285,21 @@ impl State {
     }
 
     /// A table that became another one before it was copied costs none of the others: where the job is
-    /// to go on by itself, its partitions bring nothing from here on, and it is copied again, alone.
+    /// to go on by itself, its partitions bring nothing from here on, it gets no key, and it is copied again, alone.
     /// So is one that has to be made otherwise for a value that was accepted since.
     pub(super) fn leave_out(&mut self, lease: Lease, failure: &Failure) -> bool {
         let now = self.now;
-        let (Unit::Partition(no), Some(job)) = (lease.unit, self.jobs.get_mut(&lease.job)) else {
+        let Some(job) = self.jobs.get_mut(&lease.job) else {
             return false;
         };
-        let Some(table) = job.table_of(no) else {
+        let table = match lease.unit {
+            Unit::Partition(no) => job.table_of(no),
+            Unit::Task(no) => match job.tasks[no.0 as usize].kind {
+                TaskKind::Key { table } if failure.code == Code::SchemaDrift => Some(table),
+                _ => None,
+            },
+        };
+        let Some(table) = table else {
             return false;
         };
         let goes_on = match failure.code {
@@ -309,8 +316,16 @@ impl State {
             gone: false,
         };
         job.apart.aside.entry(table).or_insert(aside);
-        job.partitions[no.0 as usize].attempts = 0;
-        job.give_up(no, now);
+        match lease.unit {
+            Unit::Partition(no) => {
+                job.partitions[no.0 as usize].attempts = 0;
+                job.give_up(no, now);
+            }
+            Unit::Task(no) => {
+                job.restage_task(no, TaskStage::Dropped);
+                self.advance(lease.job);
+            }
+        }
         true
     }
 

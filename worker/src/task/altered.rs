@@ -41,6 +41,7 @@ pub async fn if_changed(
         && declares_alike(&plan.source, &plan.target);
     let what = match tables.find(|table| table.full_name() == name) {
         Some(now) if !declares_alike(now, &plan.source) => "was altered",
+        Some(now) if now.primary_key != plan.source.primary_key => "got another primary key",
         Some(_) if has_moved => "gave a unique value to another row",
         Some(_) => return error,
         None => "was dropped, or got another name,",

@@ -1,4 +1,4 @@
-//! Makes the secondary and unique indexes of one table and sets what its ids go on from. Where the
+//! Makes the primary key and the indexes of one table and sets what its ids go on from. Where the
 //! source was followed, it has given out more since the plan was made, also for rows that are gone;
 //! that isn't in its log.
 
@@ -10,7 +10,16 @@ use common::task::{TaskKind, TaskResult};
 
 use crate::connector::{Error, Result};
 use crate::meter::Wait;
+use crate::task::altered;
 use crate::unit::TaskContext;
+
+/// The primary key of a table that was filled without it. Rows that break it were read when the source had another.
+pub async fn key(ctx: &TaskContext, table: TableNo) -> Result<TaskResult> {
+    match ctx.define(TaskKind::Key { table }).await {
+        Err(error) => Err(altered::if_changed(ctx, &ctx.table(table)?, error, false).await),
+        made => made,
+    }
+}
 
 pub async fn run(ctx: &TaskContext, table: TableNo) -> Result<TaskResult> {
     let plan = ctx.plan()?;

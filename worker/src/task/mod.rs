@@ -153,7 +153,7 @@ async fn dispatch(ctx: &TaskContext, kind: TaskKind) -> Result<TaskResult> {
         TaskKind::Release => release::run(ctx).await,
         TaskKind::Settle { mark } => settle::run(ctx, mark).await,
         TaskKind::Create => create::run(ctx).await,
-        TaskKind::Key { .. } => ctx.define(kind).await,
+        TaskKind::Key { table } => index::key(ctx, table).boxed().await,
         TaskKind::Index { table } => index::run(ctx, table).await,
         TaskKind::ForeignKeys { table } => foreign_keys::run(ctx, table).await,
         TaskKind::Drop { table } => dropped::run(ctx, table).await,
