@@ -93,6 +93,48 @@ async fn meanwhile(job: Sterna, point: &str, source: &Database, statements: &[&s
     job.finish(secs(150)).await
 }
 
+/// The old copy has the names of indexes that the table which was put aside needs.
+#[tokio::test(flavor = "multi_thread")]
+async fn tables_that_are_swapped_where_no_log_is_read_are_copied_anew_together() {
+    let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
+    let source = lab.database(Kind::Postgres, "swapped").await;
+    let target = lab.database(Kind::Postgres, "swapped_copy").await;
+    let table = "CREATE TABLE item (id int PRIMARY KEY); INSERT INTO item VALUES (1)";
+    let child = "CREATE TABLE part (item int REFERENCES item)";
+    source.exec(&[table, child]).await;
+    let swap = [
+        "CREATE TABLE next (id int PRIMARY KEY)",
+        "INSERT INTO next VALUES (2)",
+        "ALTER TABLE item RENAME TO former",
+        "ALTER TABLE next RENAME TO item",
+    ];
+    let state = lab.dir.file("state");
+    let clone = [
+        "clone",
+        &source.url,
+        &target.url,
+        "--no-replay",
+        "--state-dir",
+        &state,
+    ];
+    let job = || Sterna::new(lab.dir.path(), &clone);
+    let ended = meanwhile(job(), "worker-before-begin", &source, &swap).await;
+    let anew = |tables| job().args(&["-t", tables, "--target-mode", "recreate"]);
+    assert!(
+        ended.stderr.contains("-t 'former' --target-mode recreate"),
+        "{ended}"
+    );
+    let refused = anew("former").run().await;
+    assert!(
+        refused
+            .stderr
+            .contains("-t '{former,item,part}' --target-mode recreate"),
+        "{refused}"
+    );
+    anew("{former,item,part}").ok().await;
+    values::assert_same(&source, &target, &[]).await;
+}
+
 /// Read as what it was, it is wrong in the same way for the copy and for its proof.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_column_of_another_type_is_not_verified_where_no_log_is_read() {

@@ -214,7 +214,7 @@ pub fn failure(lost: &[SchemaDifference], spec: &JobSpec, followed: bool) -> Fai
 }
 
 /// What copies tables anew, whose names have commas between.
-fn again(tables: &str, spec: &JobSpec, followed: bool) -> String {
+pub fn again(tables: &str, spec: &JobSpec, followed: bool) -> String {
     if followed {
         return spec.reload_advice(tables);
     }

@@ -5,9 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use common::check::{Check, End};
 use common::code::Code;
-use common::job::JobSpec;
+use common::job::{JobSpec, TargetMode};
 use common::naming;
-use common::schema::{Catalog, EndpointFacts, InspectedTable, KeySample, TableRef, TableSchema};
+use common::schema::{
+    Catalog, EndpointFacts, ForeignKey, InspectedTable, KeySample, TableRef, TableSchema,
+};
 use common::verify::since;
 
 use crate::connector::{Connector, Role, listed};
@@ -39,11 +41,12 @@ pub async fn check(
         }
     }
     let plan = since::replan(catalog(tables, (from, to)), spec).ok()?;
-    let mut found = Vec::new();
+    let (mut found, mut holders) = (Vec::new(), BTreeSet::new());
     for table in plan.tables.iter().map(|table| &table.target) {
         for (kind, name) in dialect.shared_names(table, &to.version) {
             if let Some(other) = taken.get(&(&table.schema, (kind, name.clone()))) {
                 let table = table.full_name();
+                holders.insert(other.clone());
                 found.push(format!(
                     "{table} is to get the {kind} {name}, and {other} has one of that name"
                 ));
@@ -60,9 +63,36 @@ pub async fn check(
     let check = Check::failed(NAME, End::Target, Code::TargetNotEmpty, listed(&found));
     let check =
         check.means("a schema has such a name once: the job would stop when all rows are copied");
-    Some(check.fix(
+    let check = check.fix(
         "-- give those of the other tables other names, or copy to another database or schema",
-    ))
+    );
+    if spec.target_mode != TargetMode::Recreate || spec.include.is_empty() {
+        return Some(check);
+    }
+    // A table that was put aside at the source has taken these names along, from the one that is there now.
+    add_referring(&mut holders, &others);
+    holders.extend(tables.iter().map(TableSchema::full_name));
+    let together = since::again(&Vec::from_iter(holders).join(","), spec, false);
+    Some(check.fix(format!(
+        "-- or, where those are older copies of the source's tables, {together}"
+    )))
+}
+
+/// No table is dropped without those whose keys refer to it.
+fn add_referring(names: &mut BTreeSet<String>, tables: &[TableSchema]) {
+    let mut next: Vec<&TableSchema> = tables
+        .iter()
+        .filter(|table| names.contains(&table.full_name()))
+        .collect();
+    while let Some(parent) = next.pop() {
+        let refers = |key: &ForeignKey| {
+            key.references_table == parent.name && key.references_schema == parent.schema
+        };
+        let children = tables
+            .iter()
+            .filter(|table| table.foreign_keys.iter().any(refers));
+        next.extend(children.filter(|child| names.insert(child.full_name())));
+    }
 }
 
 fn catalog(tables: &[TableSchema], (from, to): (&EndpointFacts, &EndpointFacts)) -> Catalog {
