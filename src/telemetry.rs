@@ -24,6 +24,8 @@ pub fn start(global: &Global, command: &Command) {
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr)
+        // The library would say on stderr that stderr takes nothing, and panic in whatever task has logged.
+        .log_internal_errors(false)
         .with_ansi(color(global));
     let json = std::env::var("STERNA_LOG_FORMAT").is_ok_and(|format| format == "json");
     // A second start (in tests) keeps the first one's settings.

@@ -109,6 +109,23 @@ async fn an_unchanged_file_changes_nothing() {
     sql(target, "INSERT INTO t VALUES (2), (3)").await;
 }
 
+/// `sterna clone -vv … 2>&1 | head`, and a log on a full disk.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_job_ends_though_nobody_takes_its_log() {
+    let dir = Dir::new();
+    let source = dir.file("a.db");
+    let made = "CREATE TABLE t (id INTEGER PRIMARY KEY); INSERT INTO t VALUES (1)";
+    crate::harness::dataset::sqlite_exec(&source, made).await;
+    let (reader, unread) = std::io::pipe().expect("a pipe");
+    drop(reader);
+    let ends = [source, dir.file("b.db")].map(|file| format!("sqlite:{file}"));
+    let mut clone = tokio::process::Command::new(env!("CARGO_BIN_EXE_sterna"));
+    clone.args(["clone", "-vv", "--state-dir", &dir.file("state")]);
+    clone.args(ends).stdout(Stdio::null()).stderr(unread);
+    let ended = tokio::time::timeout(soon(), clone.kill_on_drop(true).status()).await;
+    assert!(ended.expect("it ends").expect("it runs").success());
+}
+
 /// At a terminal nothing is dropped without a yes.
 #[tokio::test(flavor = "multi_thread")]
 async fn rows_of_the_target_go_after_a_yes_only() {
