@@ -7,7 +7,7 @@ use mysql_async::prelude::Queryable;
 
 use crate::harness::lab::{Database, Kind, Lab, mysql};
 use crate::harness::process::{Dir, Finished, Sterna};
-use crate::harness::{leftovers, oracle};
+use crate::harness::{dumps, leftovers, oracle};
 
 const TABLE: &str = "CREATE TABLE t (id INT PRIMARY KEY, v INT)";
 const ROW: &str = "INSERT INTO t VALUES (1, 10)";
@@ -167,4 +167,83 @@ async fn mysql9_objects_of_others_are_refused_by_name() {
 async fn sqlite_objects_of_others_are_refused_by_name() {
     let lab = Lab::new(&[]).await.expect("always there");
     each(&lab, Kind::Sqlite, SQLITE).await;
+}
+
+/// What hangs on `item` in every way that PostgreSQL has.
+const ENTANGLED: [&str; 15] = [
+    "CREATE TYPE state AS ENUM ('new')",
+    "CREATE TABLE item (id serial PRIMARY KEY, state state)",
+    "INSERT INTO item (state) VALUES ('new')",
+    "CREATE FUNCTION items() RETURNS SETOF item LANGUAGE sql AS 'TABLE item'",
+    "CREATE FUNCTION how_many() RETURNS bigint RETURN (SELECT count(*) FROM item)",
+    "CREATE FUNCTION is_new(state) RETURNS bool RETURN $1 = 'new'",
+    "CREATE TYPE pair AS (one item, n int)",
+    "CREATE DOMAIN whole AS item",
+    "CREATE TABLE part (item int REFERENCES item, n bigint DEFAULT how_many())",
+    "INSERT INTO part VALUES (1)",
+    "CREATE VIEW ids AS SELECT id FROM item",
+    "CREATE VIEW both_of AS SELECT id, n FROM ids, part",
+    "CREATE FUNCTION all_ids() RETURNS SETOF ids LANGUAGE sql AS 'TABLE ids'",
+    "CREATE TABLE apart (id int PRIMARY KEY)",
+    "CREATE TABLE span (state state) PARTITION BY LIST (state)",
+];
+
+async fn entangled(lab: &Lab) -> (Database, Database) {
+    let source = lab.database(Kind::Postgres, "entangled").await;
+    let target = lab.database(Kind::Postgres, "entangled_copy").await;
+    source.exec(&ENTANGLED).await;
+    clone(&source, &target, "recreate", "").await.expect_ok();
+    (source, target)
+}
+
+async fn same_in_postgres(source: &Database, target: &Database) {
+    dumps::assert_same(source, target, &[]).await;
+    oracle::values::assert_same(source, target, &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn postgres_makes_anew_what_depends_on_its_tables_and_types() {
+    let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
+    let (source, target) = entangled(&lab).await;
+    let since = [
+        "ALTER TYPE state ADD VALUE 'old'",
+        "INSERT INTO item (state) VALUES ('old')",
+        "DROP VIEW both_of",
+        "CREATE TABLE both_of (id int PRIMARY KEY)",
+    ];
+    source.exec(&since).await;
+    clone(&source, &target, "recreate", "").await.expect_ok();
+    same_in_postgres(&source, &target).await;
+    lab.no_leftovers(&target).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn postgres_drops_nothing_that_others_need() {
+    let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
+    let (source, target) = entangled(&lab).await;
+    let run = |command: &str, mode: &str, tables: &str| {
+        let args = [command, &source.url, &target.url, "--target-mode", mode];
+        Sterna::new(lab.dir.path(), &args).args(&["-t", tables])
+    };
+    let state = lab.dir.file("state");
+    let anew = |tables: &str| run("clone", "recreate", tables).args(&["--state-dir", &state]);
+    let mine = "CREATE VIEW mine AS TABLE ids";
+    target.exec(&[mine]).await;
+    let before = dumps::dump(&target).await;
+    for mode in ["recreate", "truncate"] {
+        let checked = run("check", mode, "item").run().await;
+        let is_named = checked.stdout.contains("dependents") && checked.stdout.contains("part");
+        assert!(checked.code != 0 && is_named, "{checked}");
+    }
+    let refused = anew("item").run().await;
+    for said in ["part_item_fkey", "view both_of", "-t '{item,part}'"] {
+        assert!(refused.stderr.contains(said), "{said}: {refused}");
+    }
+    let refused = anew("{item,part}").run().await;
+    let removal = "DROP VIEW IF EXISTS public.mine CASCADE";
+    assert!(refused.stderr.contains(removal), "{refused}");
+    assert_eq!(dumps::dump(&target).await, before);
+    target.exec(&[removal]).await;
+    anew("{item,part}").ok().await;
+    same_in_postgres(&source, &target).await;
 }

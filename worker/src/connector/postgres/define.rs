@@ -3,12 +3,13 @@
 //! of its own. The task's session is registered in the fence first, and sessions of older epochs
 //! are ended: a zombie's DROP can't come late.
 
-mod empty;
+pub mod empty;
 pub mod fence;
 pub mod keys;
 pub mod objects;
 pub mod outdated;
 pub mod rehearsal;
+pub mod replace;
 
 use common::code::{Code, ErrorClass};
 use common::fault::Fault;
@@ -151,10 +152,7 @@ async fn create(at: &mut Target, work: &DefineWork) -> Result<()> {
         }
     }
     match work.spec.target_mode {
-        TargetMode::Recreate => {
-            objects::undo_after_data(at, work).await?;
-            drop_tables(at, &work.tables).await?;
-        }
+        TargetMode::Recreate => replace::run(at, work).await?,
         TargetMode::Truncate => truncate(at, &work.tables).await?,
         TargetMode::RequireEmpty | TargetMode::Append => {}
     }
@@ -174,20 +172,6 @@ fn refuse_lost(at: &Target, tables: &[TablePlan]) -> Result<()> {
             return Err(Error::permanent(Code::NotBuilt, what));
         }
     }
-    Ok(())
-}
-
-/// All at once: they may refer to each other.
-async fn drop_tables(at: &mut Target, tables: &[TablePlan]) -> Result<()> {
-    let names: Vec<String> = tables
-        .iter()
-        .map(|table| ddl::name(&table.target, &at.schema))
-        .collect();
-    if names.is_empty() {
-        return Ok(());
-    }
-    let drop = format!("DROP TABLE IF EXISTS {}", names.join(", "));
-    at.change(&drop).await?;
     Ok(())
 }
 

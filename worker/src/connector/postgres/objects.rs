@@ -45,6 +45,13 @@ pub struct Dependent {
     at: u32,
 }
 
+impl Dependent {
+    /// What the server's list of dependencies knows it by; 0 = it isn't told.
+    pub fn number(&self) -> u32 {
+        self.own.unwrap_or(self.at)
+    }
+}
+
 #[derive(Debug, Deserialize)]
 struct SequenceRow {
     name: String,

@@ -4,11 +4,12 @@ use common::check::Check;
 use common::code::Code;
 use common::job::{Purpose, TargetMode};
 
+use super::super::define::{empty, replace};
 use super::super::quote::{ident, qualified, text};
 use super::ask::Asker;
 use super::{objects, triggers};
-use crate::connector::Result;
 use crate::connector::answers::{listed, with_fixes};
+use crate::connector::{Error, Result};
 
 /// Prepared transactions that a job of a few workers has at a time.
 const PREPARED_MIN: i64 = 8;
@@ -23,6 +24,9 @@ pub async fn run(ask: &mut Asker<'_>) -> Vec<Check> {
     checks.push(ask.settled("privileges", answer).await);
     let answer = existing(ask).await;
     checks.push(ask.settled("existing-tables", answer).await);
+    if let Some(answer) = dependents(ask).await.transpose() {
+        checks.push(ask.settled("dependents", answer).await);
+    }
     let answer = objects::check(ask).await;
     checks.push(ask.settled("objects", answer).await);
     // Those at a side that a cutover leads back to are the job's own.
@@ -185,6 +189,37 @@ async fn existing(ask: &mut Asker<'_>) -> Result<Check> {
         .failed(name, Code::Privileges, found)
         .means("the job does that to every one of these tables");
     Ok(with_fixes(check, fixes))
+}
+
+/// What isn't the job's and keeps its tables from being dropped or emptied. None = they are neither.
+async fn dependents(ask: &mut Asker<'_>) -> Result<Option<Check>> {
+    let (name, request) = ("dependents", ask.request);
+    let spec = &request.spec;
+    let Some(list) = ask.names().filter(|_| spec.purpose.is_migration()) else {
+        return Ok(None);
+    };
+    let tables =
+        format!("array_remove(ARRAY(SELECT to_regclass(n)::oid FROM unnest({list}) n), NULL)");
+    // Under other names only the plan knows which objects are the job's: it is asked before the first one is dropped.
+    let knows_objects = spec.rules.is_empty() && spec.schema_map.is_empty();
+    let session = &mut ask.session;
+    let asked = match spec.target_mode {
+        TargetMode::Truncate => empty::refuse_filled(session, &tables).await,
+        TargetMode::Recreate if knows_objects => {
+            let doomed = replace::doomed(session, spec, &tables, &request.objects);
+            doomed.await.map(drop)
+        }
+        _ => return Ok(None),
+    };
+    Ok(Some(match asked {
+        Ok(()) => ask.passed(name, "nothing else needs the tables that are there"),
+        Err(Error { failure, .. }) if failure.code == Code::TargetNotEmpty => {
+            let check = ask.failed(name, failure.code, failure.what);
+            let check = check.means("the server would have to drop or empty that too");
+            with_fixes(check, failure.fixes)
+        }
+        Err(error) => return Err(error),
+    }))
 }
 
 /// What the job does to tables that are there: the right as a condition, in words, and the

@@ -4,6 +4,7 @@
 use common::code::Code;
 
 use super::super::quote::text;
+use super::super::session::Session;
 use super::Target;
 use crate::connector::{Error, Result};
 
@@ -17,7 +18,10 @@ pub async fn run(at: &mut Target, tables: &[Emptied]) -> Result<()> {
     if tables.is_empty() {
         return Ok(());
     }
-    let others = referring(at, tables).await?;
+    let all = tables.iter();
+    let all = all.map(|table| format!("{}::regclass", text(&table.name)));
+    let all = format!("ARRAY[{}]::oid[]", all.collect::<Vec<_>>().join(", "));
+    let others = referring(&mut at.session, &all).await?;
     let own = tables.iter().map(|table| table.how.as_str());
     let how: Vec<&str> = own.chain(others.iter().map(|other| &*other.name)).collect();
     let truncate = format!("TRUNCATE TABLE {}", how.join(", "));
@@ -34,18 +38,20 @@ pub async fn run(at: &mut Target, tables: &[Emptied]) -> Result<()> {
     Ok(())
 }
 
+/// An error if a table that holds rows refers to `all`, an array of tables' numbers as SQL, and isn't among them.
+pub async fn refuse_filled(session: &mut Session, all: &str) -> Result<()> {
+    referring(session, all).await.map(drop)
+}
+
 struct Other {
     name: String,
     /// Its rows are in its partitions, which refer as well.
     is_root: bool,
 }
 
-/// The tables that refer to these, and to those again; partitions of one that is emptied go with it. An error if one
+/// The tables that refer to `all`, and to those again; partitions of one that is emptied go with it. An error if one
 /// of them holds rows.
-async fn referring(at: &mut Target, tables: &[Emptied]) -> Result<Vec<Other>> {
-    let all = tables.iter();
-    let all = all.map(|table| format!("{}::regclass", text(&table.name)));
-    let all = format!("ARRAY[{}]::oid[]", all.collect::<Vec<_>>().join(", "));
+async fn referring(session: &mut Session, all: &str) -> Result<Vec<Other>> {
     let sql = format!(
         "WITH RECURSIVE r(oid) AS (SELECT unnest({all}) UNION SELECT c.conrelid FROM r JOIN pg_catalog.pg_constraint \
          c ON c.confrelid = r.oid AND c.contype = 'f') SELECT format('%I.%I', n.nspname, t.relname), (t.relkind = 'p')::text FROM r JOIN \
@@ -53,7 +59,7 @@ async fn referring(at: &mut Target, tables: &[Emptied]) -> Result<Vec<Other>> {
          <> ALL ({all}) AND NOT EXISTS (SELECT FROM pg_catalog.pg_partition_ancestors(r.oid) a(relid) WHERE \
          a.relid::oid = ANY ({all})) ORDER BY 1"
     );
-    let rows = at.session.rows(&sql).await?;
+    let rows = session.rows(&sql).await?;
     let other = |row: Vec<Option<String>>| {
         let mut cells = row.into_iter().flatten();
         let name = cells.next()?;
@@ -64,7 +70,7 @@ async fn referring(at: &mut Target, tables: &[Emptied]) -> Result<Vec<Other>> {
     let mut filled = Vec::new();
     for Other { name, .. } in others.iter().filter(|other| !other.is_root) {
         let holds = format!("SELECT EXISTS (SELECT FROM {name})::text");
-        if at.session.cell(&holds).await?.as_deref() == Some("true") {
+        if session.cell(&holds).await?.as_deref() == Some("true") {
             filled.push(name.clone());
         }
     }
@@ -77,7 +83,7 @@ async fn referring(at: &mut Target, tables: &[Emptied]) -> Result<Vec<Other>> {
     );
     let mut error = Error::permanent(Code::TargetNotEmpty, what);
     error.failure.fixes = vec![
-        format!("if nobody needs its rows: TRUNCATE TABLE {names}"),
+        format!("if nobody needs its rows, at the target: TRUNCATE TABLE {names}"),
         "or let the job have it too: without -x, or with -t".to_owned(),
     ];
     Err(error)

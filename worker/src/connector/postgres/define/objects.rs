@@ -196,35 +196,6 @@ pub async fn for_indexes(at: &mut Target, work: &DefineWork) -> Result<bool> {
     Ok(true)
 }
 
-/// Removes what would hold on to tables that are to be dropped.
-pub async fn undo_after_data(at: &mut Target, work: &DefineWork) -> Result<()> {
-    let there = there(&mut at.session, &work.objects).await?;
-    let mut found: Vec<&SchemaObject> = of_stage(work, ObjectStage::AfterData)
-        .filter(|object| there.contains_key(&key(object)))
-        .collect();
-    found.reverse();
-    // A view can be dropped once no other reads it.
-    loop {
-        let mut kept = Vec::new();
-        let mut error = None;
-        let before = found.len();
-        for object in found {
-            match undo(at, object).await {
-                Ok(()) => {}
-                Err(failed) => {
-                    kept.push(object);
-                    error = Some(failed);
-                }
-            }
-        }
-        match error {
-            None => return Ok(()),
-            Some(error) if kept.len() == before => return Err(error),
-            Some(_) => found = kept,
-        }
-    }
-}
-
 fn of_stage(work: &DefineWork, stage: ObjectStage) -> impl Iterator<Item = &SchemaObject> {
     let objects = work.objects.iter();
     objects.filter(move |object| object.stage == stage)
@@ -282,7 +253,8 @@ fn state_of(object: &SchemaObject, there: &There, mode: Option<TargetMode>) -> R
     }
 }
 
-fn is_same(one: &[String], two: &[String]) -> bool {
+/// Whether these statements make the same object, in whatever words.
+pub fn is_same(one: &[String], two: &[String]) -> bool {
     let dialect = Engine::Postgres.dialect();
     one == two || dialect.is_respelled(&one.join(";"), &two.join(";"))
 }

@@ -1,0 +1,160 @@
+//! Drops what `recreate` makes anew: the job's tables and objects, with those of its objects that depend on them, like a
+//! function that returns a table's rows. What depends on them and isn't the job's is named before anything is dropped.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use common::code::Code;
+use common::job::JobSpec;
+use common::schema::{ObjectStage, SchemaObject};
+use common::verify::since;
+use serde::Deserialize;
+
+use super::super::ddl;
+use super::super::inspect_sql::ask;
+use super::super::objects::{self, Dependent};
+use super::super::session::Session;
+use super::objects::{is_same, key};
+use super::{Target, first_cells};
+use crate::connector::{DefineWork, Error, Result, listed};
+
+/// From a part to what it can't go without: from a view's rule to the view.
+const WHOLE: &str = "d.deptype = 'i'";
+/// From anything to the tables that it comes with: from a key to its table, from a view to what it reads.
+const TABLES: &str = "(d.deptype IN ('i', 'a') OR d.classid = 'pg_rewrite'::regclass AND d.refclassid = \
+                      'pg_class'::regclass)";
+
+/// Something that `DROP … CASCADE` takes along, and that is no part of anything else that goes.
+#[derive(Debug, Deserialize)]
+struct Taken {
+    id: u32,
+    /// As the server calls it: `view totals`.
+    title: String,
+    /// What removes it alone; None where that would cost values.
+    removal: Option<String>,
+}
+
+/// Drops them, or nothing.
+pub async fn run(at: &mut Target, work: &DefineWork) -> Result<()> {
+    let tables = work.tables.iter().map(|plan| &plan.target);
+    let numbers = ddl::numbers(tables.clone(), &at.schema);
+    let doomed = doomed(&mut at.session, &work.spec, &numbers, &work.objects).await?;
+    let undo = |stage| {
+        let objects = doomed.iter().rev().filter(move |one| one.stage == stage);
+        objects.flat_map(|one| one.undo.clone())
+    };
+    // What is a table at the source now may have been a view.
+    let views = format!(
+        "SELECT format('DROP %sVIEW IF EXISTS %s', CASE relkind WHEN 'm' THEN 'MATERIALIZED ' END, oid::regclass) FROM \
+         pg_catalog.pg_class WHERE oid = ANY ({numbers}) AND relkind IN ('v', 'm')"
+    );
+    let views = first_cells(&mut at.session, &views).await?;
+    // All at once: they may refer to each other.
+    let names: Vec<String> = tables.map(|table| ddl::name(table, &at.schema)).collect();
+    let tables = (!names.is_empty()).then(|| format!("DROP TABLE IF EXISTS {}", names.join(", ")));
+    let all = undo(ObjectStage::AfterData).chain(views).chain(tables);
+    let all: Vec<String> = all.chain(undo(ObjectStage::BeforeTables)).collect();
+    // No order is right for all: a table's default may call a function that takes another table's rows.
+    for statement in all {
+        at.change(&format!("{statement} CASCADE")).await?;
+    }
+    Ok(())
+}
+
+/// Those of the `planned` objects that go with the `tables`, an array of their numbers as SQL, as they are at the target.
+///
+/// # Errors
+///
+/// [`Code::TargetNotEmpty`] if anything else would go.
+pub async fn doomed(
+    session: &mut Session,
+    spec: &JobSpec,
+    tables: &str,
+    planned: &[SchemaObject],
+) -> Result<Vec<SchemaObject>> {
+    let planned: BTreeMap<_, _> = planned.iter().map(|one| (key(one), one)).collect();
+    let mut own = match planned.len() {
+        0 => Vec::new(),
+        _ => objects::read(session).await?,
+    };
+    own.retain(|one| !one.object.undo.is_empty() && planned.contains_key(&key(&one.object)));
+    let is_replaced = |Dependent { object, .. }: &Dependent| {
+        object.stage == ObjectStage::AfterData
+            || !is_same(&object.statements, &planned[&key(object)].statements)
+    };
+    let replaced = own.iter().filter(|one| is_replaced(one));
+    let replaced: Vec<String> = replaced.map(|one| one.number().to_string()).collect();
+    let roots = format!("({tables} || '{{{}}}'::oid[])", replaced.join(","));
+    let taken: Vec<Taken> = ask(session, &taken_along(&roots)).await?;
+    let numbers: BTreeSet<u32> = own.iter().map(Dependent::number).collect();
+    let (ours, others): (Vec<_>, Vec<_>) = taken.iter().partition(|one| numbers.contains(&one.id));
+    if !others.is_empty() {
+        return Err(refusal(session, spec, &roots, &others).await?);
+    }
+    let ours: BTreeSet<u32> = ours.iter().map(|one| one.id).collect();
+    own.retain(|one| is_replaced(one) || ours.contains(&one.number()));
+    Ok(own.into_iter().map(|one| one.object).collect())
+}
+
+/// `goes`: the `roots`, what depends on them, and what that leads `up` to. A column stands for itself in a table
+/// alone.
+fn reached(roots: &str, up: &str) -> String {
+    format!(
+        "WITH RECURSIVE goes(class, id, sub) AS (SELECT refclassid, refobjid, 0 FROM pg_depend WHERE refobjid = ANY \
+         ({roots}) UNION SELECT n.class, n.id, CASE WHEN n.class = 'pg_class'::regclass AND (SELECT relkind FROM \
+         pg_class WHERE oid = n.id) IN ('r', 'p', 'f') AND NOT n.up THEN n.sub ELSE 0 END FROM goes g CROSS JOIN \
+         LATERAL (SELECT d.classid, d.objid, d.objsubid, false FROM pg_depend d WHERE d.refclassid = g.class AND \
+         d.refobjid = g.id AND g.sub IN (0, d.refobjsubid) UNION ALL SELECT d.refclassid, d.refobjid, 0, true FROM \
+         pg_depend d WHERE d.classid = g.class AND d.objid = g.id AND d.objsubid = g.sub AND {up}) n(class, id, sub, up))"
+    )
+}
+
+fn taken_along(roots: &str) -> String {
+    let removal = "CASE g.class WHEN 'pg_constraint'::regclass THEN (SELECT format('ALTER TABLE %s DROP CONSTRAINT %I', \
+         conrelid::regclass, conname) FROM pg_constraint WHERE oid = g.id AND conrelid <> 0) ELSE (SELECT format('DROP \
+         %s IF EXISTS %s CASCADE', upper(o.type), o.identity) FROM pg_identify_object(g.class, g.id, g.sub) o WHERE \
+         o.type IN ('view', 'materialized view', 'policy', 'rule', 'trigger')) END";
+    format!(
+        "{}, parts AS (SELECT d.classid, d.objid, d.objsubid FROM goes g JOIN pg_depend d ON d.refclassid = g.class AND \
+         d.refobjid = g.id AND g.sub IN (0, d.refobjsubid) AND d.deptype <> 'n' UNION SELECT class, id, sub FROM goes \
+         WHERE id = ANY ({roots}) OR sub <> 0 AND id IN (SELECT id FROM goes WHERE sub = 0)) SELECT g.id::int8, \
+         pg_describe_object(g.class, g.id, g.sub) AS title, {removal} AS removal FROM (TABLE goes EXCEPT TABLE parts) g \
+         ORDER BY 2",
+        reached(roots, WHOLE)
+    )
+}
+
+async fn refusal(
+    session: &mut Session,
+    spec: &JobSpec,
+    roots: &str,
+    others: &[&Taken],
+) -> Result<Error> {
+    let titles: Vec<String> = others.iter().map(|one| one.title.clone()).collect();
+    let what = format!(
+        "what is to be dropped is needed by what the job doesn't make: {}",
+        listed(&titles)
+    );
+    let mut error = Error::permanent(Code::TargetNotEmpty, what);
+    let fixes = &mut error.failure.fixes;
+    if !spec.include.is_empty() || !spec.exclude.is_empty() {
+        let together = format!(
+            "{} SELECT DISTINCT CASE WHEN n.nspname = current_schema() THEN '' ELSE n.nspname || '.' END || c.relname \
+             FROM goes g JOIN pg_class c ON g.class = 'pg_class'::regclass AND c.oid = g.id AND c.relkind IN ('r', 'p') \
+             JOIN pg_namespace n ON n.oid = c.relnamespace ORDER BY 1",
+            reached(roots, TABLES)
+        );
+        let together = first_cells(session, &together).await?.join(",");
+        let together = since::again(&together, spec, false);
+        fixes.push(format!("-- where that came from the source, {together}"));
+        fixes.push("-- or --target-mode recreate for the whole database".to_owned());
+    }
+    let removals = others.iter().map(|one| one.removal.as_deref());
+    fixes.push(match removals.collect::<Option<Vec<&str>>>() {
+        Some(all) => format!("-- if nobody needs it, at the target: {}", all.join("; ")),
+        None => {
+            "-- drop it at the target if nobody needs it, or copy to another database or schema"
+                .to_owned()
+        }
+    });
+    Ok(error)
+}
