@@ -29,7 +29,7 @@ struct Taken {
     id: u32,
     /// As the server calls it: `view totals`.
     title: String,
-    /// What removes it alone; None where that would cost values.
+    /// The statement that removes it; None for kinds that may hold values, or take columns along.
     removal: Option<String>,
 }
 
@@ -95,8 +95,8 @@ pub async fn doomed(
     Ok(own.into_iter().map(|one| one.object).collect())
 }
 
-/// `goes`: the `roots`, what depends on them, and what that leads `up` to. A column stands for itself in a table
-/// alone.
+/// `goes`: the `roots`, what depends on them, and what that leads `up` to. A table loses a single column (`sub`); a
+/// view or a composite type goes whole.
 fn reached(roots: &str, up: &str) -> String {
     format!(
         "WITH RECURSIVE goes(class, id, sub) AS (SELECT refclassid, refobjid, 0 FROM pg_depend WHERE refobjid = ANY \
@@ -108,6 +108,7 @@ fn reached(roots: &str, up: &str) -> String {
     )
 }
 
+/// A query for each [`Taken`] of the `roots`.
 fn taken_along(roots: &str) -> String {
     let removal = "CASE g.class WHEN 'pg_constraint'::regclass THEN (SELECT format('ALTER TABLE %s DROP CONSTRAINT %I', \
          conrelid::regclass, conname) FROM pg_constraint WHERE oid = g.id AND conrelid <> 0) ELSE (SELECT format('DROP \
