@@ -80,16 +80,20 @@ fn kept() -> PathBuf {
     }
 }
 
-/// Where runs are played: in memory, if that is where temporary files are. Every step of a job waits
-/// until its log is on the disk.
-fn played() -> PathBuf {
-    std::env::temp_dir().join(format!("sterna-storm-{}", std::process::id()))
+/// Of a run's databases, and of its folder when it is kept. A seed may be played through an archive too.
+fn name(script: &Script) -> String {
+    match script.way {
+        Way::Restore => format!("restored{}", script.seed),
+        _ => format!("seed{}", script.seed),
+    }
 }
 
-/// One run in a folder of its own, which is kept if it went wrong.
+/// One run in a folder of its own, which is kept if it went wrong. Runs at once have different names.
 async fn one(script: Script, name: String) -> Option<Verdict> {
-    let dir = played().join(&name);
-    let _ = std::fs::remove_dir_all(&dir);
+    // In memory, if that is where temporary files are: every step of a job waits until its log is on the disk.
+    let played = tempfile::Builder::new().prefix("sterna-storm-").tempdir();
+    let played = played.expect("writable");
+    let dir = played.path().join(&name);
     let (at, called) = (dir.clone(), name.clone());
     let ran = tokio::task::spawn_blocking(move || {
         let run = Box::pin(run::run(&script, servers(), &at, &called));
@@ -105,9 +109,6 @@ async fn one(script: Script, name: String) -> Option<Verdict> {
     if matches!(verdict, Verdict::Wrong(..)) || std::env::var_os("KEEP_ALL").is_some() {
         keep(&dir, &kept().join(&name)).await;
     }
-    let _ = std::fs::remove_dir_all(&dir);
-    // The last one takes the place along.
-    let _ = std::fs::remove_dir(played());
     Some(verdict)
 }
 
@@ -174,7 +175,7 @@ async fn storm() {
     };
     let scripts = seeds.into_iter().map(script).chain(archived.map(restored));
     let scripts = scripts.filter(|script| script.pair().contains(&only));
-    let scripts = scripts.map(|script| (format!("seed{}", script.seed), script));
+    let scripts = scripts.map(|script| (name(&script), script));
     let mut tally = Tally::default();
     let ended = |_: &str, script: &Script, verdict| tally.add(script, verdict);
     Box::pin(all(scripts, ended)).await;
@@ -198,7 +199,7 @@ async fn storm() {
 
 /// One run, and shorter ones while they go wrong as it does.
 async fn again(script: Script) {
-    let name = format!("seed{}", script.seed);
+    let name = name(&script);
     let verdict = one(script.clone(), name.clone()).await;
     println!("{} {}: {verdict:#?}", script.seed, script.pair());
     let Some(wrong @ Verdict::Wrong(..)) = verdict else {
