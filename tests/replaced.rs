@@ -169,6 +169,60 @@ async fn sqlite_objects_of_others_are_refused_by_name() {
     each(&lab, Kind::Sqlite, SQLITE).await;
 }
 
+/// A table was renamed and left a view in its place, and a view has become a table.
+async fn kinds_change(kind: Kind) {
+    let Some(lab) = Lab::new(&[kind]).await else {
+        return;
+    };
+    let source = lab.database(kind, "kinds").await;
+    let target = lab.database(kind, "kinds_copy").await;
+    let child = "CREATE TABLE child (id INT PRIMARY KEY, FOREIGN KEY (id) REFERENCES t (id))";
+    source.exec(&[TABLE, ROW, child, MYSQL[0].2]).await;
+    clone(&source, &target, "recreate", "").await.expect_ok();
+    let since = [
+        "DROP VIEW vu",
+        "ALTER TABLE t RENAME TO vu",
+        "CREATE VIEW t AS SELECT id FROM vu",
+    ];
+    source.exec(&since).await;
+    let before = dumps::dump(&target).await;
+    let args = [
+        "check",
+        &source.url,
+        &target.url,
+        "--target-mode",
+        "recreate",
+    ];
+    let checked = Sterna::new(lab.dir.path(), &args).run().await;
+    let said = "t is a table at the target and a view at the source";
+    assert!(
+        checked.code != 0 && checked.stdout.contains(said),
+        "{checked}"
+    );
+    let refused = clone(&source, &target, "recreate", "").await;
+    assert!(
+        refused.code == 8 && refused.stderr.contains(said),
+        "{refused}"
+    );
+    assert_eq!(dumps::dump(&target).await, before);
+    let advice = refused
+        .stderr
+        .lines()
+        .find_map(|line| line.split_once("there: "));
+    let (_, removal) = advice.unwrap_or_else(|| panic!("{refused}"));
+    target.exec(&removal.split("; ").collect::<Vec<_>>()).await;
+    clone(&source, &target, "recreate", "").await.expect_ok();
+    dumps::assert_same(&source, &target, &[]).await;
+    oracle::values::assert_same(&source, &target, &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_table_that_became_a_view_is_named_before_anything_is_dropped() {
+    for kind in [Kind::Sqlite, Kind::Mariadb, Kind::Mysql9, Kind::Postgres] {
+        Box::pin(kinds_change(kind)).await;
+    }
+}
+
 /// What hangs on `item` in every way that PostgreSQL has.
 const ENTANGLED: [&str; 15] = [
     "CREATE TYPE state AS ENUM ('new')",

@@ -1,7 +1,7 @@
 //! What the checks of every engine say alike.
 
 use common::check::{Check, End};
-use common::code::Failure;
+use common::code::{ErrorClass, Failure};
 
 use super::error::Error;
 
@@ -17,6 +17,18 @@ pub fn unasked(name: &str, end: End, error: Error) -> Check {
     check.means = "this could not be asked, so nothing is known about it".to_owned();
     check.fixes = fixes;
     check
+}
+
+/// The check `objects` of a target at which others are in their way.
+///
+/// # Errors
+///
+/// The `error` itself if it is no refusal, and may pass.
+pub fn in_the_way(error: Error) -> Result<Check, Error> {
+    if error.class != ErrorClass::Permanent {
+        return Err(error);
+    }
+    Ok(unasked("objects", End::Target, error).means("the source's own can't be made"))
 }
 
 /// The first of the names, and how many more there are.

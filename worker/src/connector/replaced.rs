@@ -2,9 +2,11 @@
 //! routine, event or sequence of somebody else's. Refused by name, for every engine in these words.
 
 use common::code::Code;
+use common::job;
+use common::naming::as_typed;
 use common::schema::SchemaObject;
 
-use super::Error;
+use super::{Error, Result, listed};
 
 const NAMES_SHOWN_MAX: usize = 10;
 
@@ -28,4 +30,43 @@ pub fn refusal(others: &[&SchemaObject]) -> Error {
         "--target-mode recreate: drop them, and the tables, and make them as at the source";
     error.failure.fixes.push(recreate.to_owned());
     error
+}
+
+/// What has the name of a carried object and is of another kind, like a table that the source has made a view since.
+pub struct Namesake<'a> {
+    pub of: &'a SchemaObject,
+    /// As the server calls it: `table`.
+    pub kind: String,
+    /// SQL that drops it, whatever refers to it.
+    pub removal: String,
+}
+
+/// No mode drops them, not even `recreate`: they may hold rows that the job doesn't bring again.
+///
+/// # Errors
+///
+/// [`Code::TargetNotEmpty`] if there is one.
+pub fn refuse_namesakes(found: &[Namesake<'_>]) -> Result<()> {
+    if found.is_empty() {
+        return Ok(());
+    }
+    let told = |Namesake { of, kind, .. }: &Namesake<'_>| {
+        format!(
+            "{} is a {kind} at the target and a {} at the source",
+            of.name, of.kind
+        )
+    };
+    let told: Vec<String> = found.iter().map(told).collect();
+    let mut error = Error::permanent(Code::TargetNotEmpty, listed(&told));
+    let removals: Vec<&str> = found.iter().map(|one| one.removal.as_str()).collect();
+    let left_out = |one: &Namesake<'_>| format!("-x {}", as_typed(&job::only(&one.of.title())));
+    let left_out: Vec<String> = found.iter().map(left_out).collect();
+    error.failure.fixes.extend([
+        format!(
+            "-- if nobody needs what the target has, there: {}",
+            removals.join("; ")
+        ),
+        format!("-- or leave the source's out: {}", left_out.join(" ")),
+    ]);
+    Err(error)
 }

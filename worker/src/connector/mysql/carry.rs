@@ -2,7 +2,7 @@
 //! another are tried again once that one is there. What is at the target under the name of one is
 //! left as it is if it is the same, replaced if the job recreates, and refused else.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use common::code::ErrorClass;
 use common::fault::Fault;
@@ -16,7 +16,8 @@ use super::own_name;
 use super::quote::{ident, text, unquoted};
 use super::session::{SQL_MODE, Session};
 use super::target::Target;
-use crate::connector::{DefineWork, Result, replaced};
+use crate::connector::replaced::{self, Namesake, refuse_namesakes};
+use crate::connector::{DefineWork, Result};
 use crate::faults;
 
 /// Makes the objects of `stage` in `database`. One that is there is replaced under `recreate` only.
@@ -65,19 +66,17 @@ pub async fn run(
 
 /// Names every object of the target that a job's would take the place of, before anything is made.
 pub async fn refuse_others(session: &mut Session, database: &str, work: &DefineWork) -> Result<()> {
-    let spec = &work.spec;
-    if work.objects.is_empty() || spec.target_mode == TargetMode::Recreate || spec.reload.is_some()
-    {
+    if work.spec.reload.is_some() {
+        return Ok(());
+    }
+    refuse_namesakes(&namesakes(session, database, &work.objects).await?)?;
+    if work.objects.is_empty() || work.spec.target_mode == TargetMode::Recreate {
         return Ok(());
     }
     let there = objects_of(session, database, work).await?;
-    let relations = relations_of(session, database).await?;
-    let others = work.objects.iter().filter(|object| {
-        let found = find(object, &there);
-        found.is_some_and(|found| !is_same(found, object))
-            || (found.is_none() && is_relation(object) && relations.contains(&object.name))
-    });
-    let others: Vec<&SchemaObject> = others.collect();
+    let is_other =
+        |object: &&SchemaObject| find(object, &there).is_some_and(|found| !is_same(found, object));
+    let others: Vec<&SchemaObject> = work.objects.iter().filter(is_other).collect();
     if others.is_empty() {
         Ok(())
     } else {
@@ -136,17 +135,42 @@ async fn objects_of(
 }
 
 /// Tables, views and sequences share their names.
-async fn relations_of(session: &mut Session, database: &str) -> Result<BTreeSet<String>> {
+pub async fn namesakes<'a>(
+    session: &mut Session,
+    database: &str,
+    objects: &'a [SchemaObject],
+) -> Result<Vec<Namesake<'a>>> {
+    let is_relation = |object: &&SchemaObject| matches!(object.kind.as_str(), "view" | "sequence");
+    let relations: BTreeMap<&str, _> = objects
+        .iter()
+        .filter(is_relation)
+        .map(|one| (one.name.as_str(), one))
+        .collect();
+    if relations.is_empty() {
+        return Ok(Vec::new());
+    }
     let sql = format!(
-        "SELECT table_name FROM information_schema.tables WHERE table_schema = {}",
+        "SELECT table_name, IF(table_type IN ('VIEW', 'SEQUENCE'), LOWER(table_type), 'table') FROM \
+         information_schema.tables WHERE table_schema = {}",
         text(database)
     );
     let rows = session.rows(&sql).await?;
-    Ok(rows.into_iter().flatten().flatten().collect())
-}
-
-fn is_relation(object: &SchemaObject) -> bool {
-    matches!(object.kind.as_str(), "view" | "sequence")
+    let found = rows.iter().filter_map(|row| {
+        let [Some(name), Some(kind)] = row.as_slice() else {
+            return None;
+        };
+        let of = relations.get(name.as_str()).filter(|of| of.kind != *kind)?;
+        let (word, name) = (kind.to_uppercase(), ident(name));
+        Some(Namesake {
+            of,
+            kind: kind.clone(),
+            removal: format!(
+                "SET foreign_key_checks = 0; DROP {word} {}.{name}",
+                ident(database)
+            ),
+        })
+    });
+    Ok(found.collect())
 }
 
 fn find<'a>(object: &SchemaObject, there: &'a [SchemaObject]) -> Option<&'a SchemaObject> {

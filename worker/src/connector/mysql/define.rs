@@ -155,11 +155,12 @@ pub async fn create(
     let table = &plan.target;
     let name = table_name(database, table);
     let home = database_of(database, table);
-    let mut found = occupied(&mut at.session, home, &table.name).await?;
-    if found != Occupied::Absent && mode == TargetMode::Recreate {
-        at.change(&format!("DROP TABLE {name}")).await?;
-        found = Occupied::Absent;
-    }
+    let found = if mode == TargetMode::Recreate {
+        drop_whatever(at, home, &table.name).await?;
+        Occupied::Absent
+    } else {
+        occupied(&mut at.session, home, &table.name).await?
+    };
     if found == Occupied::Absent {
         let created = at.change(&ddl::create(database, table)).await;
         return created.map_err(|failed| about(failed, table));
@@ -177,6 +178,21 @@ pub async fn create(
         }
     }
     compare(&mut at.session, database, table).await
+}
+
+/// What is a table at the source now may have been a view.
+async fn drop_whatever(at: &mut Target, database: &str, table: &str) -> Result<()> {
+    let sql = format!(
+        "SELECT IF(table_type = 'VIEW', 'VIEW', 'TABLE') FROM information_schema.tables WHERE table_schema = {} AND \
+         table_name = {}",
+        text(database),
+        text(table)
+    );
+    if let Some(kind) = at.session.cell(&sql).await? {
+        at.change(&format!("DROP {kind} {}.{}", ident(database), ident(table)))
+            .await?;
+    }
+    Ok(())
 }
 
 /// A table that is there must have the planned columns and a transactional engine.

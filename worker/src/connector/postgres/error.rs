@@ -202,7 +202,7 @@ impl Said<'_> {
         let (name, label) = said.split_once(": \"")?;
         let label = text(label.strip_suffix('"')?);
         Some(format!(
-            "ALTER TYPE {name} ADD VALUE {label}, at the target, then resume the job"
+            "ALTER TYPE {name} ADD VALUE {label} at the target, then resume the job"
         ))
     }
 

@@ -8,10 +8,12 @@ use std::path::Path;
 
 use common::change::FollowMode;
 use common::check::{Check, End};
-use common::code::{Code, ErrorClass, Failure};
+use common::code::{Code, ErrorClass};
 
+use super::objects::refuse_others;
 use super::session::{Access, Session, args, cell, quote};
 use super::{Sqlite, file_bytes};
+use crate::connector::answers::{in_the_way, unasked};
 use crate::connector::{CheckRequest, Error, Result, Role};
 
 /// What is read through to find damage; a larger file is believed.
@@ -69,6 +71,7 @@ pub async fn run(file: &Sqlite, request: &CheckRequest) -> Vec<Check> {
             checks.push(ask.settled("foreign-writers", writers));
             checks.push(ask.two_phase());
             checks.push(ask.settled("space", ask.space()));
+            checks.push(ask.settled("objects", ask.objects(&mut session).await));
             session.close().await;
         }
     }
@@ -77,17 +80,7 @@ pub async fn run(file: &Sqlite, request: &CheckRequest) -> Vec<Check> {
 
 impl Asker<'_> {
     fn settled(&self, name: &str, answer: Result<Check>) -> Check {
-        let error = match answer {
-            Ok(check) => return check,
-            Err(error) => error,
-        };
-        let Failure {
-            code, what, fixes, ..
-        } = error.failure;
-        let mut check = Check::failed(name, self.end, code, what);
-        check.means = "this could not be asked, so nothing is known about it".to_owned();
-        check.fixes = fixes;
-        check
+        answer.unwrap_or_else(|error| unasked(name, self.end, error))
     }
 
     fn passed(&self, name: &str, found: impl Into<String>) -> Check {
@@ -127,6 +120,13 @@ impl Asker<'_> {
             self.settled("encoding", self.encoding(session).await),
             self.settled("storage", self.storage(session).await),
         ]
+    }
+
+    async fn objects(&self, session: &mut Session) -> Result<Check> {
+        match refuse_others(session, &self.request.spec, &self.request.objects).await {
+            Ok(()) => Ok(self.passed("objects", "nothing is in the way of views and triggers")),
+            Err(error) => in_the_way(error),
+        }
     }
 
     async fn version(&self, session: &mut Session) -> Result<Check> {

@@ -41,7 +41,7 @@ pub async fn define(session: &mut Session, work: &DefineWork) -> Result<()> {
 async fn fenced(session: &mut Session, work: &DefineWork) -> Result<()> {
     match &work.kind {
         TaskKind::Create => {
-            objects::refuse_others(session, work).await?;
+            objects::refuse_others(session, &work.spec, &work.objects).await?;
             fence::create(session).await?;
             if fence::has_partitions(session, &work.job).await? {
                 let what = "partitions of the job have begun at the target: its tables are made";

@@ -4,14 +4,15 @@
 use std::collections::BTreeSet;
 
 use common::fault::Fault;
-use common::job::TargetMode;
+use common::job::{JobSpec, TargetMode};
 use common::schema::{ObjectStage, SchemaObject};
 
 use super::clauses::undo;
 use super::fence::{change, is_bookkeeping};
 use super::session::{Session, args, cell};
 use super::virtuals;
-use crate::connector::{DefineWork, Result, replaced};
+use crate::connector::replaced::{self, Namesake, refuse_namesakes};
+use crate::connector::{DefineWork, Result};
 use crate::faults;
 
 /// Every object of the file in an order that works, and what isn't carried, a line each. `chosen`
@@ -104,13 +105,24 @@ pub async fn make(session: &mut Session, work: &DefineWork) -> Result<()> {
 }
 
 /// Names every object of the target that a job's would take the place of, before anything is made.
-pub async fn refuse_others(session: &mut Session, work: &DefineWork) -> Result<()> {
-    if work.spec.target_mode == TargetMode::Recreate {
+pub async fn refuse_others(
+    session: &mut Session,
+    spec: &JobSpec,
+    objects: &[SchemaObject],
+) -> Result<()> {
+    let there = there(session).await?;
+    if spec.reload.is_none() {
+        let found: Vec<_> = objects
+            .iter()
+            .filter_map(|object| namesake(object, &there))
+            .collect();
+        refuse_namesakes(&found)?;
+    }
+    if spec.target_mode == TargetMode::Recreate {
         return Ok(());
     }
-    let there = there(session).await?;
     let is_other = |object: &&SchemaObject| stands(object, &there) == Stands::Otherwise;
-    let others: Vec<&SchemaObject> = work.objects.iter().filter(is_other).collect();
+    let others: Vec<&SchemaObject> = objects.iter().filter(is_other).collect();
     if others.is_empty() {
         Ok(())
     } else {
@@ -134,8 +146,8 @@ struct There {
 }
 
 async fn there(session: &mut Session) -> Result<Vec<There>> {
-    let sql = "SELECT type, name, sql FROM sqlite_master";
-    let rows = session.rows(sql, args([])).await?;
+    let sql = "SELECT iif(type = 'table' AND rootpage = 0, ?, type), name, sql FROM sqlite_master";
+    let rows = session.rows(sql, args([virtuals::KIND])).await?;
     let there = rows.iter().map(|row| {
         Ok(There {
             kind: cell(row, 0)?,
@@ -147,17 +159,29 @@ async fn there(session: &mut Session) -> Result<Vec<There>> {
 }
 
 /// Triggers have names of their own; a view or virtual table shares them with tables and indexes.
-fn stands(object: &SchemaObject, there: &[There]) -> Stands {
-    let found = there.iter().find(|found| {
+fn find<'a>(object: &SchemaObject, there: &'a [There]) -> Option<&'a There> {
+    there.iter().find(|found| {
         let shared =
             ["view", virtuals::KIND].contains(&object.kind.as_str()) && found.kind != "trigger";
         let undo = undo(&object.kind, &found.name);
         let same_name = { object.undo.iter() }.any(|own| own.eq_ignore_ascii_case(&undo));
         (found.kind == object.kind || shared) && same_name
-    });
-    match found {
+    })
+}
+
+fn stands(object: &SchemaObject, there: &[There]) -> Stands {
+    match find(object, there) {
         None => Stands::Absent,
         Some(found) if found.sql.as_ref() == object.statements.first() => Stands::AsPlanned,
         Some(_) => Stands::Otherwise,
     }
+}
+
+fn namesake<'a>(of: &'a SchemaObject, there: &[There]) -> Option<Namesake<'a>> {
+    let found = find(of, there).filter(|found| found.kind != of.kind)?;
+    Some(Namesake {
+        of,
+        kind: found.kind.clone(),
+        removal: undo(&found.kind, &found.name),
+    })
 }

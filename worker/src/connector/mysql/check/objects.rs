@@ -7,13 +7,15 @@ use common::check::Check;
 use common::code::Code;
 use common::schema::SchemaObject;
 
+use super::super::carry::namesakes;
 use super::super::error::MAY_NOT_LOG;
 use super::super::quote::{ident, text};
 use super::super::variables::{global, grantee};
 use super::ask::{Asker, PROBE, cell};
 use super::triggers::may_give;
 use crate::connector::Result;
-use crate::connector::answers::listed;
+use crate::connector::answers::{in_the_way, listed};
+use crate::connector::replaced::refuse_namesakes;
 
 /// Lets whoever may make triggers and functions do so where the server keeps a binary log.
 pub const TRUST: &str = "SET GLOBAL log_bin_trust_function_creators = 1";
@@ -22,6 +24,10 @@ const SAFE: [&str; 3] = ["DETERMINISTIC", "NO SQL", "READS SQL DATA"];
 
 pub async fn check(ask: &mut Asker<'_>) -> Result<Check> {
     let name = "objects";
+    let found = namesakes(&mut ask.session, &ask.host.database, &ask.request.objects).await?;
+    if let Err(error) = refuse_namesakes(&found) {
+        return in_the_way(error);
+    }
     let missing = missing(ask).await?;
     if missing.is_empty() {
         return Ok(ask.passed(name, "nothing but tables is to be made"));

@@ -2,7 +2,7 @@
 //! dictionaries, roles; and whether others of their names are in the way.
 
 use common::check::Check;
-use common::code::{Code, ErrorClass};
+use common::code::Code;
 use common::job;
 use common::naming::as_typed;
 use common::schema::SchemaObject;
@@ -12,7 +12,7 @@ use super::super::define::objects::{There, key, refuse_others};
 use super::super::quote::ident;
 use super::ask::Asker;
 use crate::connector::Result;
-use crate::connector::answers::{listed, with_fixes};
+use crate::connector::answers::{in_the_way, listed, with_fixes};
 
 /// Kinds that need no table, in the order in which they are made.
 const TRIED: [&str; 4] = ["schema", "extension", "collation", "text search dictionary"];
@@ -26,13 +26,8 @@ pub async fn check(ask: &mut Asker<'_>) -> Result<Check> {
         return Ok(ask.passed(name, "nothing but tables is to be made"));
     }
     let there = match refuse_others(&mut ask.session, &request.spec, &request.objects).await {
-        Err(error) if error.class == ErrorClass::Permanent => {
-            let failure = error.failure;
-            let check = ask.failed(name, failure.code, failure.what);
-            let check = check.means("the source's own can't be made");
-            return Ok(with_fixes(check, failure.fixes));
-        }
-        asked => asked?,
+        Ok(there) => there,
+        Err(error) => return in_the_way(error),
     };
     let refused = tried(ask, &there).await?;
     let Some((_, code, _)) = refused.first() else {

@@ -17,6 +17,7 @@ use super::super::objects;
 use super::super::quote::text;
 use super::super::session::Session;
 use super::{Made, Target, create_table, outdated};
+use crate::connector::replaced::{Namesake, refuse_namesakes};
 use crate::connector::{DefineWork, Error, Result, at_target};
 use crate::faults;
 
@@ -107,6 +108,9 @@ pub async fn refuse_others(
     if !spec.grants {
         refuse_roles(session, objects).await?;
     }
+    if spec.reload.is_none() {
+        refuse_namesakes(&namesakes(session, objects).await?)?;
+    }
     let there = there(session, objects).await?;
     // Types may have got labels since a reload's job has made them.
     let is_asked =
@@ -115,6 +119,42 @@ pub async fn refuse_others(
         state_of(object, &there, Some(spec.target_mode))?;
     }
     Ok(there)
+}
+
+/// Tables, views and sequences share their names.
+async fn namesakes<'a>(
+    session: &mut Session,
+    objects: &'a [SchemaObject],
+) -> Result<Vec<Namesake<'a>>> {
+    let is_relation = |object: &&SchemaObject| {
+        matches!(
+            object.kind.as_str(),
+            "view" | "materialized view" | "sequence"
+        )
+    };
+    let relations: BTreeMap<&str, _> = objects
+        .iter()
+        .filter(is_relation)
+        .map(|one| (one.name.as_str(), one))
+        .collect();
+    if relations.is_empty() {
+        return Ok(Vec::new());
+    }
+    let sql = "SELECT c.oid::regclass::text, o.type, o.identity FROM pg_catalog.pg_class c, \
+               pg_catalog.pg_identify_object(c.tableoid, c.oid, 0) o WHERE c.relkind IN ('r', 'p', 'f', 'v', 'm', 'S')";
+    let rows = session.rows(sql).await?;
+    let found = rows.iter().filter_map(|row| {
+        let [Some(name), Some(kind), Some(full)] = row.as_slice() else {
+            return None;
+        };
+        let of = relations.get(name.as_str()).filter(|of| of.kind != *kind)?;
+        Some(Namesake {
+            of,
+            kind: kind.clone(),
+            removal: format!("DROP {} {full} CASCADE", kind.to_uppercase()),
+        })
+    });
+    Ok(found.collect())
 }
 
 /// A policy can only be about roles that the target has; they aren't a database's own.
