@@ -1,5 +1,6 @@
 //! A plain copy, whose source is changed at one moment of the job in a way that replaying its log can't follow.
 
+use crate::harness::dumps;
 use crate::harness::hold::Hold;
 use crate::harness::lab::{Database, Kind, Lab};
 use crate::harness::oracle::values;
@@ -9,18 +10,25 @@ struct Copy {
     lab: Lab,
     source: Database,
     target: Database,
+    /// Of every command.
+    options: &'static [&'static str],
 }
 
 impl Copy {
     async fn new(kind: Kind, before: &[&str]) -> Copy {
-        let lab = Lab::new(&[kind]).await.expect("never off");
-        let source = lab.database(kind, "meanwhile").await;
-        let target = lab.database(kind, "meanwhile_copy").await;
+        Copy::between(kind, kind, before).await
+    }
+
+    async fn between(from: Kind, to: Kind, before: &[&str]) -> Copy {
+        let lab = Lab::new(&[from, to]).await.expect("never off");
+        let source = lab.database(from, "meanwhile").await;
+        let target = lab.database(to, "meanwhile_copy").await;
         source.exec(before).await;
         Copy {
             lab,
             source,
             target,
+            options: &[],
         }
     }
 
@@ -28,14 +36,24 @@ impl Copy {
         let ends = ["clone", &self.source.url, &self.target.url];
         let job = Sterna::new(self.lab.dir.path(), &ends);
         job.args(&["--state-dir", &self.lab.dir.file("state")])
+            .args(self.options)
             .args(args)
+    }
+
+    /// Each pass through the fault point waits until the source has run the statements.
+    async fn run_held(&self, point: &str, statements: &[&str]) -> Finished {
+        self.run_with(|hold| hold.at_each(point), statements).await
     }
 
     /// The job stands at the fault point while the source runs the statements.
     async fn run(&self, point: &str, statements: &[&str]) -> Finished {
+        self.run_with(|hold| hold.at(point), statements).await
+    }
+
+    async fn run_with(&self, fault: impl Fn(&Hold) -> String, statements: &[&str]) -> Finished {
         let hold = Hold::new();
         let job = self.job(&[]).env("STERNA_LOG", "warn");
-        let mut job = job.env("STERNA_FAULT", &hold.at(point)).spawn();
+        let mut job = job.env("STERNA_FAULT", &fault(&hold)).spawn();
         job.says("fault point stalls", soon()).await;
         self.source.exec(statements).await;
         hold.let_go();
@@ -123,5 +141,75 @@ async fn a_unique_value_is_given_up_past_the_log() {
         "INSERT INTO t VALUES (2, 1)",
     ];
     let stopped = copy.run("worker-after-prepare", &moves).await;
+    copy.goes_on(&stopped).await;
+}
+
+/// Foreign keys wait for all tables, also for one that never comes, and has no key to refer to.
+#[tokio::test(flavor = "multi_thread")]
+async fn foreign_keys_are_made_though_a_table_is_gone() {
+    let before = [
+        "CREATE TABLE t (id int PRIMARY KEY)",
+        "CREATE TABLE parent (id int PRIMARY KEY)",
+        "CREATE TABLE child (id int PRIMARY KEY REFERENCES parent, t int REFERENCES t)",
+    ];
+    let copy = Copy::new(Kind::Postgres, &before).await;
+    let stopped = copy
+        .run_held("worker-before-begin", &["DROP TABLE t CASCADE"])
+        .await;
+    assert!(stopped.stderr.contains("--reload 't'"), "{stopped}");
+    copy.job(&["--reload", "t"]).ok().await;
+    copy.target.exec(&["DROP TABLE t"]).await;
+    dumps::assert_same(&copy.source, &copy.target, &[]).await;
+}
+
+/// Its copy holds the row already, so that the log's is passed over; but not the new column.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_table_without_a_key_gets_a_column_before_it_is_read() {
+    let copy = Copy::new(Kind::Mariadb, &["CREATE TABLE t (n int)"]).await;
+    let wider = ["ALTER TABLE t ADD v int", "INSERT INTO t VALUES (1, 7)"];
+    let stopped = copy.run("worker-after-begin", &wider).await;
+    assert!(stopped.stderr.contains("--drift apply"), "{stopped}");
+    copy.job(&["--drift", "apply"]).ok().await;
+    values::assert_same(&copy.source, &copy.target, &[]).await;
+}
+
+/// The partition can't be put in place without it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_partition_takes_its_renamed_table_along() {
+    let before = [
+        "CREATE TABLE whole (id int PRIMARY KEY, v int) PARTITION BY RANGE (id)",
+        "CREATE TABLE t PARTITION OF whole FOR VALUES FROM (0) TO (10)",
+        "CREATE TABLE u PARTITION OF whole FOR VALUES FROM (10) TO (20)",
+        "INSERT INTO whole VALUES (1, 1), (11, 1)",
+    ];
+    let copy = Copy::new(Kind::Postgres, &before).await;
+    let since = [
+        "ALTER TABLE whole RENAME TO renamed",
+        "ALTER TABLE renamed RENAME v TO w",
+        "INSERT INTO renamed VALUES (2, 2)",
+    ];
+    let stopped = copy.run("worker-after-prepare", &since).await;
+    assert!(stopped.stderr.contains("ST2015"), "{stopped}");
+    let again = copy.job(&["--reload", "whole,t,u"]).run().await;
+    // In the source's catalogue a table that got the name looks like one that was swapped in.
+    if again.code != 0 {
+        assert!(again.stderr.contains("--reload 'renamed'"), "{again}");
+        copy.job(&["--reload", "renamed"]).ok().await;
+    }
+    copy.target.exec(&["DROP TABLE whole"]).await;
+    values::assert_same(&copy.source, &copy.target, &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_was_accepted_of_a_column_that_is_gone_stops_no_reload() {
+    let before = [
+        "CREATE TABLE t (id int PRIMARY KEY, day date)",
+        "INSERT INTO t VALUES (1, NULL)",
+    ];
+    let mut copy = Copy::between(Kind::Mariadb, Kind::Postgres, &before).await;
+    copy.options = &["--accept", "zero-date:t.day"];
+    let stopped = copy
+        .run("worker-after-prepare", &["ALTER TABLE t DROP day"])
+        .await;
     copy.goes_on(&stopped).await;
 }

@@ -375,3 +375,23 @@ pairs! {
     by_itself_from_mariadb: by_itself, Mariadb, Mariadb;
     by_itself_from_postgres: by_itself, PostgresPrepared, PostgresPrepared;
 }
+
+/// SQLite keeps a key whose table is dropped. The child is as the source's after one copy, and not copied for ever.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_child_outlives_its_parent() {
+    let set = Set::new(Engine::Sqlite, Engine::Sqlite)
+        .drift("apply")
+        .before(|_| {
+            vec![
+                "CREATE TABLE parent (id int PRIMARY KEY)",
+                "CREATE TABLE child (id int PRIMARY KEY, n int, parent int REFERENCES parent (id))",
+                "INSERT INTO child VALUES (1, 1, NULL)",
+            ]
+        });
+    let living = set.caught_up_quietly().await.expect("SQLite is never off");
+    living.source.exec(&["DROP TABLE parent"]).await;
+    living.reload(&["child"]).await;
+    living.until_reloaded().await;
+    living.target.exec(&["DROP TABLE parent"]).await;
+    living.complete().await;
+}

@@ -20,12 +20,20 @@ fn is_match(patterns: &[Pattern<'_>], names: &[&str]) -> bool {
     patterns.iter().any(fits)
 }
 
+/// Where there are no patterns, everything does.
+fn fits(patterns: &[Pattern<'_>], names: &[&str]) -> bool {
+    patterns.is_empty() || is_match(patterns, names)
+}
+
 impl Choice<'_> {
     /// Of a table that is included by one of the names `own`, and otherwise known by all of `line`.
     fn takes(&self, own: &[&str], line: &[&str]) -> bool {
-        let fits =
-            |patterns: &[Pattern<'_>], names| patterns.is_empty() || is_match(patterns, names);
-        fits(&self.include, own) && fits(&self.within, line) && !is_match(&self.exclude, line)
+        fits(&self.include, own) && self.allows(line)
+    }
+
+    /// The same, whether or not it is included.
+    fn allows(&self, line: &[&str]) -> bool {
+        fits(&self.within, line) && !is_match(&self.exclude, line)
     }
 }
 
@@ -57,11 +65,25 @@ impl JobSpec {
         };
         // Their columns are its own: they are changed together, and the old heirs don't fit a new copy of it.
         let takes_heirs = self.reload.is_some() && self.target.engine() == Some(engine);
+        // A partition has no place at the target without its table, which may have come or got another name.
+        let is_new = |at: &usize| {
+            { self.reload.iter() }
+                .all(|reload| !reload.wholes.values().any(|whole| *whole == names[*at]))
+        };
+        let named =
+            (0..names.len()).filter(|at| takes_heirs && is_match(&choice.include, &[&names[*at]]));
+        let new_wholes: BTreeSet<usize> = named
+            .flat_map(|at| family.line(at).skip(1))
+            .filter(is_new)
+            .collect();
         let is_taken = |at: &usize| {
             let line: Vec<&str> = family.line(*at).map(|at| names[at].as_str()).collect();
             let mut own = line[..if is_listed(&line) { 1 } else { line.len() }].to_vec();
             if takes_heirs {
                 own.extend(family.ancestors(*at).iter().map(|at| names[*at].as_str()));
+            }
+            if family.line(*at).any(|above| new_wholes.contains(&above)) {
+                return choice.allows(&line);
             }
             choice.takes(&own, &line)
         };

@@ -103,8 +103,8 @@ pub fn map_onto(
         let dialect = ends.to.dialect();
         { tables.iter_mut() }.for_each(|table| dialect.rename_schemas(table, &moves));
     }
-    if spec.reverse.is_none() {
-        // A way back, and forth again, has those of the first copy.
+    // A way back, and a reload, have those of the first copy, whose columns may be gone or have other names.
+    if spec.reverse.is_none() && spec.reload.is_none() {
         mapping.spec.extend(wanted.unused());
     }
     Ok(Mapped {

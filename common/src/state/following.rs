@@ -265,13 +265,16 @@ impl Job {
         }
     }
 
-    /// Foreign keys that came while the source was followed, and those that couldn't be checked while a table was
-    /// copied again. False if there are none.
+    /// Foreign keys that came while the source was followed, and those that waited or couldn't be checked while a
+    /// table was set aside. False if there are none.
     pub(super) fn add_last_keys(&mut self) -> bool {
         let joined = { self.live_tasks() }.any(|task| matches!(task.kind, TaskKind::Join(_)));
         let altered = { self.followed.as_ref() }.is_some_and(|mark| !mark.altered.is_empty());
         let came = altered && !self.is_older() && !self.spec.has_rows();
-        let Some(plan) = self.plan.clone().filter(|_| joined || came) else {
+        // They waited for a table that never joined: it is gone, or was excluded.
+        let waited =
+            !self.apart.aside.is_empty() && !self.spec.has_rows() && !self.spec.target.is_archive();
+        let Some(plan) = self.plan.clone().filter(|_| joined || came || waited) else {
             return false;
         };
         let before = self.tasks.len();

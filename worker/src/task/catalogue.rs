@@ -131,7 +131,8 @@ pub async fn changed(ctx: &TaskContext) -> Result<Vec<SchemaDifference>> {
     changed_since(ctx, seen, followed(ctx).await?).await
 }
 
-async fn followed(ctx: &TaskContext) -> Result<Mark> {
+/// How far the target has followed, and what became of the tables on the way.
+pub async fn followed(ctx: &TaskContext) -> Result<Mark> {
     if ctx.plan()?.follow == FollowMode::Off {
         return Ok(Mark::default());
     }

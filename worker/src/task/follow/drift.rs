@@ -189,6 +189,10 @@ async fn alter(
             false => Ok(Some(Settled::Passed)),
         };
     }
+    // What was written to new columns before the copy was read is neither in it nor replayed.
+    if set.may_be_ahead(no) {
+        return Ok(None);
+    }
     if by_itself {
         let is_plain =
             |added: &Added| is_plain_addition(&before.source, &table.source, added) && !freed;
@@ -279,7 +283,7 @@ fn stop_at(
     }
     let mut error = stop(ctx, drift, &drift.why);
     if let [(no, Some(present))] = concerned
-        && let Some(before) = set.plan(*no)
+        && let Some(before) = set.plan(*no).filter(|_| !set.may_be_ahead(*no))
         && planned(ctx, set, before, present).is_ok_and(|now| shows_at_target(ctx, before, &now))
     {
         let fix = "or make the same change at the target, and resume the job";

@@ -182,9 +182,14 @@ pub fn planned(
     let missing = || Failure::new(Code::Internal, "the job has no plan");
     let plan = ctx.job.plan.as_ref().ok_or_else(missing)?;
     let others = set.plans();
-    let names: Vec<String> = { others.iter() }
-        .map(|other| other.source.name.clone())
-        .collect();
+    // As a new copy of it has them, or it would be another table again after each: without keys to what is gone.
+    let apart = &set.mark().apart;
+    let is_there = |(no, other): &(TableNo, &TablePlan)| {
+        let is_gone = apart.aside.get(no).is_some_and(|aside| aside.gone);
+        !is_gone || apart.newcomers.contains(&other.source.full_name())
+    };
+    let there = (0u32..).map(TableNo).zip(&others).filter(is_there);
+    let names: Vec<String> = there.map(|(_, other)| other.source.name.clone()).collect();
     let mut schema = present.clone();
     inspect::cut_dangling_keys(std::slice::from_mut(&mut schema), &names);
     let catalog = Catalog {

@@ -240,6 +240,11 @@ impl<'a> Set<'a> {
         self.has_work() && (!self.apiece || self.is_full())
     }
 
+    /// Whether the table's copy may hold what the log is still to tell, which is passed over then.
+    pub fn may_be_ahead(&self, no: TableNo) -> bool {
+        !self.strict && self.snapshots.contains_key(&no)
+    }
+
     pub fn begin(&mut self, source: &dyn Connector, origin: &Origin) -> Result<()> {
         self.exact = match &self.held {
             Some(held) => !source.followable()?.is_in(origin, &held.snapshot)?,
