@@ -154,13 +154,17 @@ async fn has_follow(session: &mut Session, books: &Books) -> Result<bool, Failed
 
 /// Drops the tables (and our database) if no other job uses them.
 pub async fn drop(session: &mut Session, books: &Books) -> Result<(), Failed> {
+    // Whoever waits for the lock holds up all that come after it: the jobs at work would stand still.
+    if !is_empty(session, &books.fence).await.unwrap_or(false) {
+        return Ok(());
+    }
     let mut tables = vec![&books.fence, &books.ledger];
     if has_follow(session, books).await? {
         tables.push(&books.follow);
     }
     let locks: Vec<String> = tables.iter().map(|name| format!("{name} WRITE")).collect();
     let lock = format!("LOCK TABLES {}", locks.join(", "));
-    // Another job's prepared transactions hold these tables: then it isn't ours to drop them.
+    // Another job has begun just now and holds these tables: then it isn't ours to drop them.
     if session.run(&lock).await.is_err() {
         return Ok(());
     }
@@ -184,8 +188,7 @@ pub async fn drop(session: &mut Session, books: &Books) -> Result<(), Failed> {
 /// Drops tables that this session has locked, if no row is in any of them.
 pub async fn drop_if_empty(session: &mut Session, tables: &[&String]) -> Result<bool, Failed> {
     for table in tables {
-        let count = format!("SELECT COUNT(*) FROM {table}");
-        if session.cell(&count).await?.as_deref() != Some("0") {
+        if !is_empty(session, table).await? {
             return Ok(false);
         }
     }
@@ -194,6 +197,11 @@ pub async fn drop_if_empty(session: &mut Session, tables: &[&String]) -> Result<
         .run(&format!("DROP TABLE {}", names.join(", ")))
         .await?;
     Ok(true)
+}
+
+async fn is_empty(session: &mut Session, table: &str) -> Result<bool, Failed> {
+    let any = format!("SELECT 1 FROM {table} LIMIT 1");
+    Ok(session.cell(&any).await?.is_none())
 }
 
 async fn check(current: &Current) -> Result<(), Failed> {

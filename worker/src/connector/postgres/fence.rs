@@ -152,6 +152,10 @@ async fn complete(books: &Books, session: &mut Session, current: &Current) -> Re
 
 /// Drops the tables (and our schema) if no other job uses them.
 pub async fn drop(session: &mut Session, books: &Books) -> Result<(), Failed> {
+    // Whoever waits for the lock holds up all that come after it: the jobs at work would stand still.
+    if !is_empty(session, &books.fence).await.unwrap_or(false) {
+        return Ok(());
+    }
     let follow = format!("SELECT to_regclass({})::text", text(&books.follow));
     let mut tables = vec![books.fence.as_str(), books.ledger.as_str()];
     if session.cell(&follow).await?.is_some() {
@@ -161,7 +165,7 @@ pub async fn drop(session: &mut Session, books: &Books) -> Result<(), Failed> {
         "BEGIN; LOCK TABLE {} IN ACCESS EXCLUSIVE MODE",
         tables.join(", ")
     );
-    // Another job's prepared transactions hold these tables: then it isn't ours to drop them.
+    // Another job has begun just now and holds these tables: then it isn't ours to drop them.
     let dropped = match session.run(&lock).await {
         Ok(_) => drop_if_empty(session, &tables).await,
         Err(_) => Ok(false),
@@ -181,8 +185,7 @@ pub async fn drop(session: &mut Session, books: &Books) -> Result<(), Failed> {
 /// False: another job uses them. An error: we may not drop them.
 async fn drop_if_empty(session: &mut Session, tables: &[&str]) -> Result<bool, Failed> {
     for table in tables {
-        let count = format!("SELECT count(*) FROM {table}");
-        if session.cell(&count).await?.as_deref() != Some("0") {
+        if !is_empty(session, table).await? {
             return Ok(false);
         }
     }
@@ -190,6 +193,11 @@ async fn drop_if_empty(session: &mut Session, tables: &[&str]) -> Result<bool, F
         .run(&format!("DROP TABLE {}", tables.join(", ")))
         .await?;
     Ok(true)
+}
+
+async fn is_empty(session: &mut Session, table: &str) -> Result<bool, Failed> {
+    let any = format!("SELECT 1 FROM {table} LIMIT 1");
+    Ok(session.cell(&any).await?.is_none())
 }
 
 async fn check(current: &Current) -> Result<(), Failed> {

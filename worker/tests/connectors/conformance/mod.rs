@@ -56,6 +56,7 @@ macro_rules! writes {
 macro_rules! prepares {
     ($ground:path) => {
         cases! { $ground:
+            recovering::the_end_of_a_job_waits_for_no_other,
             writing::it_says_that_it_keeps_what_is_prepared,
         }
     };

@@ -1,7 +1,10 @@
 //! Recovery that is itself cut off, comes late, or finds its bookkeeping gone; the end of a job.
 
+use std::time::{Duration, Instant};
+
 use common::code::{Code, ErrorClass};
 use common::epoch::Epoch;
+use common::limits::LOCK_WAIT_MS;
 use worker::connector::Recovered;
 
 use super::case::{Case, ROWS};
@@ -232,6 +235,31 @@ pub async fn resolving_leaves_nothing_behind(ground: &dyn Ground) {
     let index = case.work(1, case.index());
     let late = job::define(case.target.as_ref(), index).await;
     late.expect_err("the job ended");
+}
+
+/// Jobs share their books. One that ends asks for no lock on them while another is at work: all would wait behind it.
+pub async fn the_end_of_a_job_waits_for_no_other(ground: &dyn Ground) {
+    let Some(mut case) = Case::new(ground, "neighbour").await else {
+        return;
+    };
+    let (mut writer, loaded) = case.loaded(1).await;
+    writer.prepare(loaded).await.expect("prepared");
+    let working = case.job.clone();
+    // A lock is waited for every time; a busy machine is slow now and then.
+    let mut fastest = Duration::MAX;
+    for _ in 0..3 {
+        case.job = job::name();
+        let started = Instant::now();
+        case.resolve(0, 1, None, true).await.expect("ended");
+        fastest = fastest.min(started.elapsed());
+    }
+    assert!(fastest < Duration::from_millis(LOCK_WAIT_MS), "{fastest:?}");
+    writer.commit().await.expect("committed");
+    case.job = working;
+    case.resolve(0, 2, Some(Epoch(1)), true)
+        .await
+        .expect("ended");
+    assert_eq!(case.left().await, Vec::<String>::new());
 }
 
 /// Bookkeeping that somebody removed stops the job by name: an owner is told, not only a zombie.
