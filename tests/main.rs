@@ -43,6 +43,7 @@ mod rules;
 mod schemas;
 mod selftest;
 mod settings;
+mod shared;
 mod spellings;
 mod storm;
 mod switch;

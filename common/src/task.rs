@@ -357,6 +357,9 @@ pub struct Survey {
     pub changed: Vec<SchemaDifference>,
     /// Tables whose rows are as they were, by the server's own word.
     pub unmoved: BTreeSet<TableNo>,
+    /// Keys that the job had to make, and the target lacks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing_keys: Vec<SchemaDifference>,
 }
 
 /// The answer of [`TaskKind::Settle`].

@@ -5,6 +5,7 @@
 //! Of the copier's code only the definition of canonical values ([`crate::value`]) is shared.
 
 pub mod fold;
+pub mod keys;
 pub mod pair;
 pub mod plan;
 pub mod schema;
@@ -224,4 +225,11 @@ pub struct SchemaDifference {
     pub expected: Option<String>,
     /// As it is at the target; None = it isn't there.
     pub found: Option<String>,
+}
+
+impl SchemaDifference {
+    /// Whether both are of the same thing, however it differs.
+    pub fn is_about(&self, other: &SchemaDifference) -> bool {
+        (&self.object, &self.kind, &self.name) == (&other.object, &other.kind, &other.name)
+    }
 }

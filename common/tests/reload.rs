@@ -439,8 +439,10 @@ const ONE_MORE: Said<'static> = &|_, task| {
         expected: Some("a table".to_owned()),
         found: None,
     }];
-    let unmoved = BTreeSet::new();
-    let found = TaskResult::Surveyed(Survey { changed, unmoved });
+    let found = TaskResult::Surveyed(Survey {
+        changed,
+        ..Survey::default()
+    });
     matches!(task, TaskKind::Catalogue { .. }).then_some(Ok(found))
 };
 

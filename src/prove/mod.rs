@@ -167,7 +167,7 @@ impl<'a> Proof<'a> {
         let outcome = self.outcome();
         if !self.verify.schema.is_empty() {
             let what = "mend the target's schema as the schema differences say (`sterna plan \
-                        --ddl` prints the statements it calls for)";
+                        --ddl --target-mode recreate` only prints the statements it calls for)";
             steps.push(what.to_owned());
         }
         match (outcome, self.plan) {

@@ -162,6 +162,49 @@ async fn foreign_keys_are_made_though_a_table_is_gone() {
     dumps::assert_same(&copy.source, &copy.target, &[]).await;
 }
 
+/// Rows are equal without them.
+#[tokio::test(flavor = "multi_thread")]
+async fn keys_that_the_target_has_lost_fail_the_proof() {
+    let before = [
+        "CREATE TABLE parent (id int PRIMARY KEY)",
+        "CREATE TABLE t (id int PRIMARY KEY, p int, u int, CONSTRAINT up FOREIGN KEY (p) REFERENCES parent (id))",
+        "CREATE UNIQUE INDEX once ON t (u)",
+        "INSERT INTO t VALUES (1, NULL, 1)",
+        "CREATE VIEW last AS SELECT 1 AS n",
+    ];
+    let drops = [
+        (
+            Kind::Mariadb,
+            "ALTER TABLE t DROP FOREIGN KEY up, DROP INDEX once, DROP PRIMARY KEY",
+        ),
+        (
+            Kind::Postgres,
+            "ALTER TABLE t DROP CONSTRAINT up, DROP CONSTRAINT t_pkey; DROP INDEX once",
+        ),
+    ];
+    for (kind, drop) in drops {
+        let copy = Copy::new(kind, &before).await;
+        let hold = Hold::new();
+        let job = copy.job(&[]).env("STERNA_LOG", "warn");
+        let mut job = job.env("STERNA_FAULT", &hold.at("objects-midway")).spawn();
+        job.says("fault point stalls", soon()).await;
+        copy.target.exec(&[drop]).await;
+        hold.let_go();
+        let stopped = job.finish(soon()).await;
+        assert_eq!(stopped.code, 10, "{stopped}");
+        for words in [
+            "ST6004",
+            "primary key of t",
+            "unique key once",
+            "foreign key",
+        ] {
+            assert!(stopped.stderr.contains(words), "{stopped}");
+        }
+        copy.goes_on(&stopped).await;
+        dumps::assert_same(&copy.source, &copy.target, &[]).await;
+    }
+}
+
 /// Its copy holds the row already, so that the log's is passed over; but not the new column.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_table_without_a_key_gets_a_column_before_it_is_read() {

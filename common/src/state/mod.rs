@@ -25,6 +25,7 @@ mod event;
 mod extent;
 mod following;
 mod job;
+mod last_proof;
 mod lifecycle;
 mod partition;
 mod phase;

@@ -84,10 +84,7 @@ pub fn lacking(
         }
     };
     let is_one = |one: &SchemaDifference| {
-        let same = |other: &SchemaDifference| {
-            (&other.object, &other.kind, &other.name) == (&one.object, &one.kind, &one.name)
-        };
-        lacks.iter().any(same) || (one.expected.is_none() && is_there(one))
+        lacks.iter().any(|other| other.is_about(one)) || (one.expected.is_none() && is_there(one))
     };
     changed.into_iter().filter(is_one).collect()
 }
@@ -159,9 +156,13 @@ pub fn note(one: &SchemaDifference) -> String {
 
 /// The first of them in one line, and how many more there are.
 pub fn listed(all: &[SchemaDifference]) -> String {
-    let mut what: Vec<String> = all.iter().take(NAMED_MAX).map(said).collect();
-    if all.len() > NAMED_MAX {
-        what.push(format!("{} more", all.len() - NAMED_MAX));
+    in_one_line(all.iter().map(said))
+}
+
+pub(super) fn in_one_line(mut all: impl ExactSizeIterator<Item = String>) -> String {
+    let mut what: Vec<String> = all.by_ref().take(NAMED_MAX).collect();
+    if all.len() > 0 {
+        what.push(format!("{} more", all.len()));
     }
     what.join("; ")
 }

@@ -333,8 +333,8 @@ fn answer_errands(state: &mut State) {
             TaskKind::Settle { .. } => TaskResult::Settled(Settled::Unmoved),
             TaskKind::Verify { expected, .. } => TaskResult::Digested(expected),
             TaskKind::Catalogue { .. } => TaskResult::Surveyed(Survey {
-                changed: Vec::new(),
                 unmoved: (0..PARTITIONS as u32).map(TableNo).collect(),
+                ..Survey::default()
             }),
             TaskKind::Compare { .. } => TaskResult::Compared(Compared::default()),
             _ => TaskResult::Done,

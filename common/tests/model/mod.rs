@@ -251,8 +251,8 @@ impl Model {
                 let asked = mark.iter().flat_map(|_| [0, 1]);
                 let unmoved = asked.filter(|table| !self.touched.contains(table));
                 TaskResult::Surveyed(Survey {
-                    changed: Vec::new(),
                     unmoved: unmoved.map(TableNo).collect(),
+                    ..Survey::default()
                 })
             }
             TaskKind::Examine { .. } => TaskResult::Examined(Box::default()),

@@ -242,8 +242,8 @@ fn survey(wire: &Wire, log: &mut Log, lease: Lease, mark: Option<SourceMark>) ->
     }
     let unmoved = believes || mark == Some(log.mark(wire.now));
     TaskResult::Surveyed(Survey {
-        changed: Vec::new(),
         unmoved: unmoved.then_some(TableNo(0)).into_iter().collect(),
+        ..Survey::default()
     })
 }
 

@@ -1,6 +1,8 @@
 //! What is at a target under the name of something a job carries, and isn't it: a view, trigger,
 //! routine, event or sequence of somebody else's. Refused by name, for every engine in these words.
 
+use std::collections::BTreeMap;
+
 use common::code::Code;
 use common::job;
 use common::naming::as_typed;
@@ -39,6 +41,36 @@ pub struct Namesake<'a> {
     pub kind: String,
     /// SQL that drops it, whatever refers to it.
     pub removal: String,
+}
+
+/// Those of `objects` whose names a server keeps with those of its tables, by name.
+pub fn relations(objects: &[SchemaObject]) -> BTreeMap<&str, &SchemaObject> {
+    let kinds = ["view", "materialized view", "sequence"];
+    let relations = objects
+        .iter()
+        .filter(|one| kinds.contains(&one.kind.as_str()));
+    relations.map(|one| (one.name.as_str(), one)).collect()
+}
+
+/// Those of the target's `rows` that have the name of one of `relations`. A row is a name, a kind, and the name from
+/// which, with the kind as SQL has it, `removal` makes its statement.
+pub fn namesakes<'a>(
+    relations: &BTreeMap<&str, &'a SchemaObject>,
+    rows: &[Vec<Option<String>>],
+    removal: impl Fn(&str, &str) -> String,
+) -> Vec<Namesake<'a>> {
+    let namesake = |row: &Vec<Option<String>>| {
+        let [Some(name), Some(kind), Some(called)] = row.as_slice() else {
+            return None;
+        };
+        let of = relations.get(name.as_str()).filter(|of| of.kind != *kind)?;
+        Some(Namesake {
+            of,
+            kind: kind.clone(),
+            removal: removal(&kind.to_uppercase(), called),
+        })
+    };
+    rows.iter().filter_map(namesake).collect()
 }
 
 /// No mode drops them, not even `recreate`: they may hold rows that the job doesn't bring again.

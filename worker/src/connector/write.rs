@@ -8,7 +8,7 @@ use common::epoch::{Epoch, TxnId};
 use common::id::{JobUid, TaskNo};
 use common::job::JobSpec;
 use common::plan::{Loaded, Plan, TablePlan};
-use common::schema::{SchemaObject, TableRef};
+use common::schema::{SchemaObject, TableRef, TableSchema};
 use common::task::{ResolveUnit, TaskKind};
 use common::value::RowBatch;
 
@@ -44,6 +44,11 @@ pub trait Writable: Send + Sync {
 
     /// Foreign keys of a table that rows of the source break, and what became of each at this target.
     async fn broken_keys(&self, _: &TablePlan) -> Result<Vec<String>> {
+        Ok(Vec::new())
+    }
+
+    /// The tables that are here, with their keys. An archive enforces none, and has none to show.
+    async fn definitions(&self) -> Result<Vec<TableSchema>> {
         Ok(Vec::new())
     }
 

@@ -1,6 +1,7 @@
 //! Looks whether the source's catalogue has become another one since the plan was made: a copy of
-//! what there was then is no copy of what there is now. Only what the target lacks is told. Beside
-//! it the source's server is asked whether its rows were written to since they were read.
+//! what there was then is no copy of what there is now. Only what the target lacks is told, also of
+//! the keys that the job had to make. Beside it the source's server is asked whether its rows were written to
+//! since they were read.
 
 use std::collections::BTreeSet;
 
@@ -15,33 +16,53 @@ use common::schema::{
     Catalog, InspectedTable, KeySample, SourceMark, TableRef, TableSchema, There,
 };
 use common::task::{Survey, TaskResult};
-use common::verify::{SchemaDifference, since};
+use common::verify::{SchemaDifference, keys, since};
 
 use crate::connector::{Error, Inspection, Result, Role};
 use crate::task::{altered, inspect};
 use crate::unit::TaskContext;
 
 pub async fn run(ctx: &TaskContext, before: Option<SourceMark>) -> Result<TaskResult> {
-    let seen = ctx.source()?.inspect(Role::Source, &ctx.job.spec).await?;
+    let (plan, source) = (ctx.plan()?, ctx.source()?);
+    let (seen, made) = tokio::try_join!(source.inspect(Role::Source, &ctx.job.spec), made(ctx))?;
     let mark = followed(ctx).await?;
     let (tables, apart) = (seen.tables.clone(), mark.apart.clone());
-    let changed = changed_since(ctx, seen, mark).await?;
+    let (now, spec) = replan(ctx, seen)?;
+    let changed = changed_since(ctx, &now, &spec, mark).await?;
+    let missing_keys = keys::missing(&now, is_alike(plan), made, &changed);
     // Without a log it was asked when the copy was whole. What is lost is named first, all of it at once.
-    let plan = ctx.plan()?;
     if plan.follow != FollowMode::Off && since::lost(&changed, plan, &ctx.job.spec).is_empty() {
         altered::refuse_unlogged(ctx, &tables, &apart)?;
     }
     // After the catalogue was read: a table that became another one since moves it.
     let now = match &before {
-        Some(_) => ctx.source()?.mark().await?,
+        Some(_) => source.mark().await?,
         None => None,
     };
     let unmoved = if before.is_some() && now == before {
-        covered(ctx.plan()?)
+        covered(plan)
     } else {
         BTreeSet::new()
     };
-    Ok(TaskResult::Surveyed(Survey { changed, unmoved }))
+    Ok(TaskResult::Surveyed(Survey {
+        changed,
+        unmoved,
+        missing_keys,
+    }))
+}
+
+/// The target's tables, where their keys are the job's to prove.
+async fn made(ctx: &TaskContext) -> Result<Vec<TableSchema>> {
+    if !keys::are_due(ctx.plan()?, &ctx.job.spec) {
+        return Ok(Vec::new());
+    }
+    ctx.target()?.writable()?.definitions().await
+}
+
+/// What is read at both ends is spelled alike.
+fn is_alike(plan: &Plan) -> bool {
+    let (from, to) = (&plan.source, &plan.target);
+    from.engine == to.engine && !other_flavour(from, to)
 }
 
 /// The tables that a server's mark is about.
@@ -55,10 +76,8 @@ pub fn covered(plan: &Plan) -> BTreeSet<TableNo> {
 /// The same catalogue for a job that fills an application's own tables: their types are no change.
 fn onto_own(plan: &Plan, spec: &JobSpec, catalog: &Catalog) -> Option<Catalog> {
     let fills = [TargetMode::Append, TargetMode::Truncate].contains(&spec.target_mode);
-    let (from, to) = (&plan.source, &plan.target);
-    let other = from.engine != to.engine || other_flavour(from, to);
     let tables = plan.tables.iter().map(|table| table.target.clone());
-    (fills && other).then(|| Catalog {
+    (fills && !is_alike(plan)).then(|| Catalog {
         there: Some(Box::new(There {
             tables: tables.collect(),
             objects: Vec::new(),
@@ -128,7 +147,8 @@ pub fn replan(ctx: &TaskContext, mut seen: Inspection) -> Result<(Plan, JobSpec)
 /// What the target has otherwise than the source's catalogue asks for by now.
 pub async fn changed(ctx: &TaskContext) -> Result<Vec<SchemaDifference>> {
     let seen = ctx.source()?.inspect(Role::Source, &ctx.job.spec).await?;
-    changed_since(ctx, seen, followed(ctx).await?).await
+    let (now, spec) = replan(ctx, seen)?;
+    changed_since(ctx, &now, &spec, followed(ctx).await?).await
 }
 
 /// How far the target has followed, and what became of the tables on the way.
@@ -143,27 +163,26 @@ pub async fn followed(ctx: &TaskContext) -> Result<Mark> {
 
 async fn changed_since(
     ctx: &TaskContext,
-    seen: Inspection,
+    now: &Plan,
+    spec: &JobSpec,
     Mark { altered, apart, .. }: Mark,
 ) -> Result<Vec<SchemaDifference>> {
     let (plan, source, target) = (ctx.plan()?, ctx.source()?, ctx.target()?);
-    let (now, spec) = replan(ctx, seen)?;
-    let changed = since::changed(plan, &altered, &now);
+    let changed = since::changed(plan, &altered, now);
     for table in &absent(plan, &apart, &changed) {
         source.confirm_gone(table).await?;
     }
     if changed.is_empty() && altered.is_empty() {
         return Ok(changed);
     }
-    let there = target.inspect(Role::Source, &spec).await?;
+    let there = target.inspect(Role::Source, spec).await?;
     let there = There {
         tables: there.tables,
         objects: there.objects,
     };
-    let (from, to) = (&plan.source, &plan.target);
-    let alike = from.engine == to.engine && !other_flavour(from, to);
-    let mut found = since::lacking(changed, &now, alike, &there);
-    for one in since::left(&altered, &now, alike, &there) {
+    let alike = is_alike(plan);
+    let mut found = since::lacking(changed, now, alike, &there);
+    for one in since::left(&altered, now, alike, &there) {
         if !found.contains(&one) {
             found.push(one);
         }

@@ -2,8 +2,6 @@
 //! another are tried again once that one is there. What is at the target under the name of one is
 //! left as it is if it is the same, replaced if the job recreates, and refused else.
 
-use std::collections::BTreeMap;
-
 use common::code::ErrorClass;
 use common::fault::Fault;
 use common::job::TargetMode;
@@ -140,37 +138,21 @@ pub async fn namesakes<'a>(
     database: &str,
     objects: &'a [SchemaObject],
 ) -> Result<Vec<Namesake<'a>>> {
-    let is_relation = |object: &&SchemaObject| matches!(object.kind.as_str(), "view" | "sequence");
-    let relations: BTreeMap<&str, _> = objects
-        .iter()
-        .filter(is_relation)
-        .map(|one| (one.name.as_str(), one))
-        .collect();
+    let relations = replaced::relations(objects);
     if relations.is_empty() {
         return Ok(Vec::new());
     }
     let sql = format!(
-        "SELECT table_name, IF(table_type IN ('VIEW', 'SEQUENCE'), LOWER(table_type), 'table') FROM \
-         information_schema.tables WHERE table_schema = {}",
+        "SELECT table_name, IF(table_type IN ('VIEW', 'SEQUENCE'), LOWER(table_type), 'table'), table_name \
+         FROM information_schema.tables WHERE table_schema = {}",
         text(database)
     );
     let rows = session.rows(&sql).await?;
-    let found = rows.iter().filter_map(|row| {
-        let [Some(name), Some(kind)] = row.as_slice() else {
-            return None;
-        };
-        let of = relations.get(name.as_str()).filter(|of| of.kind != *kind)?;
-        let (word, name) = (kind.to_uppercase(), ident(name));
-        Some(Namesake {
-            of,
-            kind: kind.clone(),
-            removal: format!(
-                "SET foreign_key_checks = 0; DROP {word} {}.{name}",
-                ident(database)
-            ),
-        })
-    });
-    Ok(found.collect())
+    let removal = |kind: &str, name: &str| {
+        let (database, name) = (ident(database), ident(name));
+        format!("SET foreign_key_checks = 0; DROP {kind} {database}.{name}")
+    };
+    Ok(replaced::namesakes(&relations, &rows, removal))
 }
 
 fn find<'a>(object: &SchemaObject, there: &'a [SchemaObject]) -> Option<&'a SchemaObject> {

@@ -19,6 +19,8 @@ pub const DATA_TRUNCATED: u16 = 1265;
 pub const NO_SUCH_THREAD: u16 = 1094;
 /// Among others: a list of sessions or transactions, see `Session::rows_within`.
 pub const CANNOT_CONVERT_STRING: u16 = 3854;
+/// The user lacks a right on the table as a whole.
+pub const TABLE_DENIED: u16 = 1142;
 pub const NO_SUCH_TABLE: u16 = 1146;
 /// A foreign key finds no index, column or unique key to refer to, or a column of another type. MariaDB's RENAME
 /// has the first number for all of it.

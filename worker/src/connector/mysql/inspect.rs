@@ -5,10 +5,12 @@
 //! (by [`refuse_unsupported`], when it is sampled).
 
 use common::code::Code;
-use common::job::JobSpec;
+use common::job::{self, JobSpec};
+use common::naming::as_typed;
 use common::schema::{CanonicalType, Column, ColumnDefault, EndpointFacts, Engine, TableSchema};
 
 use super::columns::{columns, foreign_keys};
+use super::error::{Failed, NO_SUCH_TABLE, TABLE_DENIED};
 use super::fence::BESIDE;
 use super::quote::{ident, text};
 use super::session::{Duty, Host, Session};
@@ -17,9 +19,6 @@ use crate::connector::{Error, Inspection, Result, Role};
 
 /// Transactions that load at the same time. A server takes more; disks rarely do.
 const WRITERS_MAX: u32 = 64;
-
-/// The server's error of a table that isn't there.
-const NO_SUCH_TABLE: u16 = 1146;
 
 /// See [`crate::connector::Connector::inspect`].
 pub async fn inspect(host: &Host, role: Role, spec: &JobSpec) -> Result<Inspection> {
@@ -43,7 +42,7 @@ pub async fn inspect(host: &Host, role: Role, spec: &JobSpec) -> Result<Inspecti
     let tables = match role {
         Role::Source => {
             let database = called(&mut session, &host.database).await?;
-            let tables = tables(&mut session, &database, &mut notes).await?;
+            let tables = tables(&mut session, &database, Some(spec), &mut notes).await?;
             let carried = objects::of(&mut session, &database, spec, &tables).await?;
             objects = carried.objects;
             notes.extend(carried.notes);
@@ -157,9 +156,12 @@ fn empty_table(name: &str) -> TableSchema {
     }
 }
 
-async fn tables(
+/// Every table of the database. Of one that the user sees some columns of only, the server tells no definition: that
+/// is an error if the job of `spec` chooses it.
+pub async fn tables(
     session: &mut Session,
     database: &str,
+    spec: Option<&JobSpec>,
     notes: &mut Vec<String>,
 ) -> Result<Vec<TableSchema>> {
     let sql = format!(
@@ -193,8 +195,15 @@ async fn tables(
                 "table {name} is system-versioned: its current rows are copied, not its history"
             ));
         }
-        let Some(create) = create_table(session, database, &name).await? else {
-            continue;
+        let create = match create_table(session, database, &name).await {
+            // It was dropped meanwhile.
+            Err(failed) if failed.number == NO_SUCH_TABLE => continue,
+            Err(failed) if failed.number == TABLE_DENIED => {
+                refuse_denied(failed, &name, spec)?;
+                tables.push(table);
+                continue;
+            }
+            create => create?,
         };
         let engine = cell(4).unwrap_or_default();
         let (collation, comment) = (cell(5).unwrap_or_default(), cell(6).unwrap_or_default());
@@ -218,18 +227,24 @@ async fn tables(
     Ok(tables)
 }
 
-/// None = it was dropped meanwhile.
+fn refuse_denied(denied: Failed, table: &str, spec: Option<&JobSpec>) -> Result<()> {
+    if !spec.is_some_and(|spec| spec.chooses(table)) {
+        return Ok(());
+    }
+    let mut error = denied.error;
+    let without = format!("-x {}: go on without it", as_typed(&job::only(table)));
+    error.failure.fixes.push(without);
+    Err(error)
+}
+
 async fn create_table(
     session: &mut Session,
     database: &str,
     table: &str,
-) -> Result<Option<String>> {
+) -> std::result::Result<String, Failed> {
     let sql = format!("SHOW CREATE TABLE {}.{}", ident(database), ident(table));
-    let row = match session.row(&sql).await {
-        Err(failed) if failed.number == NO_SUCH_TABLE => return Ok(None),
-        row => row?.unwrap_or_default(),
-    };
-    Ok(Some(row.into_iter().nth(1).flatten().unwrap_or_default()))
+    let row = session.row(&sql).await?.unwrap_or_default();
+    Ok(row.into_iter().nth(1).flatten().unwrap_or_default())
 }
 
 /// A chosen table must be one that can be moved exactly.

@@ -214,6 +214,12 @@ impl Writable for Mysql {
         Ok(found)
     }
 
+    async fn definitions(&self) -> Result<Vec<TableSchema>> {
+        let mut session = self.host.open(Role::Target, Duty::Read).await?;
+        let database = inspect::called(&mut session, &self.host.database).await?;
+        inspect::tables(&mut session, &database, None, &mut Vec::new()).await
+    }
+
     fn ddl(&self, plan: &Plan) -> Vec<String> {
         ddl::all(&self.host.database, plan)
     }

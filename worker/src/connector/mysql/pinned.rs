@@ -29,6 +29,7 @@ use common::code::{Code, Failure};
 use common::schema::TableSchema;
 use tokio::time::sleep;
 
+use super::error::{NO_SUCH_TABLE, TABLE_DENIED};
 use super::galera;
 use super::quote::{ident, text};
 use super::session::{Duty, Host, Session};
@@ -61,7 +62,7 @@ pub async fn refused(
         Ok(_) => return Ok(None),
         // ER_NO_SUCH_TABLE, or ER_TABLEACCESS_DENIED_ERROR where tables may be read one by one: the
         // database's right is asked for first.
-        Err(failed) if matches!(failed.number, 1142 | 1146) => return Ok(None),
+        Err(failed) if matches!(failed.number, TABLE_DENIED | NO_SUCH_TABLE) => return Ok(None),
         Err(failed) if failed.number == 0 => return Err(failed.into()),
         Err(failed) => failed,
     };
@@ -80,7 +81,7 @@ pub async fn refused(
 /// What makes the server take a lock that it refused with this error, if that is known.
 async fn allows(session: &mut Session, database: &str, refused: u16) -> Result<Option<String>> {
     // ER_DBACCESS_DENIED_ERROR, ER_TABLEACCESS_DENIED_ERROR
-    if matches!(refused, 1044 | 1142) {
+    if matches!(refused, 1044 | TABLE_DENIED) {
         let (database, grantee) = (ident(database), grantee(session).await?);
         let grant = format!("GRANT LOCK TABLES ON {database}.* TO {grantee}");
         return Ok(Some(grant));

@@ -10,7 +10,7 @@ use common::shape;
 use super::quote::{qualified, text};
 use super::session::{Duty, Host};
 use super::stream::{self, catalog, facts, place, slot};
-use super::{inspect_tables, objects};
+use super::{inspect_tables, objects, sequences};
 use crate::connector::{
     ChangeStream, Error, Machine, Origin, Result, Role, SecureWork, StreamRequest,
 };
@@ -120,6 +120,14 @@ pub fn is_in(origin: &Origin, snapshot: &str) -> Result<bool> {
 /// What isn't in the log as changes of rows.
 pub async fn refresh(host: &Host, objects: &mut [SchemaObject], spec: &JobSpec) -> Result<()> {
     let mut session = catalog::open(host).await?;
+    // A right that was taken away since must not leave the value of then.
+    let mut unreadable = sequences::unreadable(&mut session).await?;
+    unreadable.retain(|one| {
+        objects
+            .iter()
+            .any(|object| object.is_value() && object.name == one.name)
+    });
+    sequences::refuse(&unreadable)?;
     let now = objects::current(&mut session).await?;
     let now = shape::renamed(now, spec, &mut Vec::new());
     for object in objects {

@@ -1,5 +1,7 @@
 //! Looks at a server in either role: whether it can play it, and what it holds. Changes nothing.
 
+use std::collections::BTreeSet;
+
 use common::code::Code;
 use common::job::JobSpec;
 use common::naming;
@@ -9,9 +11,10 @@ use super::evidence;
 use super::inspect_tables::{self, Catalogued};
 use super::objects;
 use super::quote::{ident, text};
+use super::sequences;
 use super::session::{Duty, Host, Session};
 use super::wanting::{self, Wanting};
-use crate::connector::{Error, Inspection, Result, Role};
+use crate::connector::{Error, Inspection, Result, Role, listed};
 
 /// The oldest server whose catalogue is known.
 const VERSION_MIN: u32 = 140_000;
@@ -71,6 +74,7 @@ async fn source(session: &mut Session, host: &Host, spec: &JobSpec) -> Result<In
         false => {}
     }
     let left_out = left_out(spec, &found);
+    admit_unreadable(session, &found, &left_out, same_engine, &mut notes).await?;
     let all = objects::read(session).await?;
     let wanting = if same_engine {
         wanting::read(session, &left_out).await?
@@ -94,6 +98,28 @@ async fn source(session: &mut Session, host: &Host, spec: &JobSpec) -> Result<In
         objects,
         notes,
     })
+}
+
+/// Refuses sequences that can't be read where the job needs their values; `carried` ones are named otherwise.
+async fn admit_unreadable(
+    session: &mut Session,
+    found: &[Catalogued],
+    left_out: &[u32],
+    carried: bool,
+    notes: &mut Vec<String>,
+) -> Result<()> {
+    let mut chosen: BTreeSet<u32> = found.iter().map(|found| found.oid).collect();
+    left_out.iter().for_each(|oid| _ = chosen.remove(oid));
+    let unreadable = sequences::unreadable(session).await?.into_iter();
+    let (needed, others): (Vec<_>, _) = unreadable.partition(|one| one.is_needed(&chosen, carried));
+    if carried && !others.is_empty() {
+        let names: Vec<String> = others.into_iter().map(|one| one.name).collect();
+        notes.push(format!(
+            "not carried: value of sequence {}, which the user may not read and no table of the job asks",
+            listed(&names)
+        ));
+    }
+    sequences::refuse(&needed)
 }
 
 /// A schema that isn't there holds nothing: a wrong name must not look like an empty database.
@@ -159,7 +185,7 @@ async fn target(session: &mut Session, host: &Host) -> Result<Inspection> {
     }
     Ok(Inspection {
         facts: facts(session, writers_max.max(1)),
-        tables: names(session, &host.schema).await?,
+        tables: there(session, &host.schema).await?,
         mark: None,
         objects: Vec::new(),
         notes,
@@ -189,7 +215,8 @@ async fn check_writable(session: &mut Session, host: &Host) -> Result<()> {
     let cell = |at: usize| row.get(at).cloned().flatten();
     let (database, schema, user) = (cell(0), cell(1), cell(2).unwrap_or_default());
     let (what, fix) = match (database.as_deref(), schema.as_deref()) {
-        (_, Some("true")) | (Some("true"), None) => return Ok(()),
+        // The job's books have a place. Whether its tables have, the check `privileges` asks.
+        (_, Some("true")) | (Some("true"), _) => return Ok(()),
         (_, Some(_)) => (
             format!("{user} may not create tables in schema {}", host.schema),
             format!(
@@ -215,8 +242,8 @@ async fn check_writable(session: &mut Session, host: &Host) -> Result<()> {
     Err(error)
 }
 
-/// Only the names of what is there.
-async fn names(session: &mut Session, default_schema: &str) -> Result<Vec<TableSchema>> {
+/// The tables that a target has.
+pub async fn there(session: &mut Session, default_schema: &str) -> Result<Vec<TableSchema>> {
     let mut notes = Vec::new();
     let found = inspect_tables::tables(session, default_schema, false, &mut notes).await?;
     Ok(found.into_iter().map(|found| found.table).collect())

@@ -13,6 +13,7 @@ use super::inspect_native::{self, Parts};
 use super::inspect_rows::{ColumnRow, ConstraintRow, RelationRow};
 use super::inspect_sql::{self, LABELS, ask};
 use super::inspect_types::{RawType, canonical, default_of};
+use super::sequences::{self, Unreadable};
 use super::session::Session;
 use crate::connector::Result;
 
@@ -78,7 +79,8 @@ pub async fn tables(
     let indexes: Vec<IndexRow> = ask(session, &inspect_sql::indexes()).await?;
     let labels: Vec<LabelsRow> = ask(session, LABELS).await?;
     let labels: Labels = labels.into_iter().map(|l| (l.r#type, l.labels)).collect();
-    let values = sequence_values(session, &columns).await?;
+    let unreadable = sequences::unreadable(session).await?;
+    let values = sequence_values(session, &columns, &unreadable).await?;
     let mut columns = by_relation(columns, |column| column.relation);
     let mut constraints = by_relation(constraints, |constraint| constraint.relation);
     let mut indexes = by_relation(indexes, |index| index.relation);
@@ -205,7 +207,7 @@ pub async fn columns_of(session: &mut Session, relation: &str) -> Result<Vec<Col
 /// See [`crate::connector::Connector::next_value`].
 pub async fn next_value(session: &mut Session, relation: &str) -> Result<Option<u64>> {
     let columns = columns_of(session, relation).await?;
-    let values = sequence_values(session, &columns).await?;
+    let values = sequence_values(session, &columns, &[]).await?;
     Ok(next_of(&columns, &values))
 }
 
@@ -407,11 +409,14 @@ fn index_of(row: IndexRow) -> Index {
 async fn sequence_values(
     session: &mut Session,
     columns: &[ColumnRow],
+    except: &[Unreadable],
 ) -> Result<BTreeMap<u32, i64>> {
+    let except: BTreeSet<u32> = except.iter().map(|one| one.oid).collect();
     let sequences = columns.iter().filter(|column| is_auto(column));
     let queries: Vec<String> = sequences
         .filter_map(|column| {
-            let (oid, name) = (column.sequence?, column.sequence_sql.as_ref()?);
+            let oid = column.sequence.filter(|oid| !except.contains(oid))?;
+            let name = column.sequence_sql.as_ref()?;
             let step = column.seq_increment.as_deref().unwrap_or("1");
             Some(format!(
                 "SELECT {oid}::int8 AS oid, CASE WHEN NOT is_called THEN last_value WHEN \

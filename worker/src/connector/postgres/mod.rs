@@ -53,6 +53,7 @@ mod quote;
 mod reader;
 mod rows;
 mod sample;
+mod sequences;
 mod service;
 mod session;
 mod settings;
@@ -217,6 +218,13 @@ impl Writable for Postgres {
             found.push(define::occupied(&mut session, &self.host, table).await?);
         }
         Ok(found)
+    }
+
+    async fn definitions(&self) -> Result<Vec<TableSchema>> {
+        let mut session = self.host.open(Role::Target, Duty::Read).await?;
+        let schema = &self.host.schema;
+        session.search_path(&[schema]).await?;
+        inspect::there(&mut session, schema).await
     }
 
     fn ddl(&self, plan: &Plan) -> Vec<String> {

@@ -12,6 +12,7 @@ use super::objects_after;
 use super::objects_operators::{self, OF_OTHERS};
 use super::objects_sql::{self, PLAIN};
 use super::quote::text;
+use super::sequences::READABLE;
 use super::session::Session;
 use super::wanting::Wanting;
 use crate::connector::Result;
@@ -127,14 +128,14 @@ async fn read_into(
     Ok(())
 }
 
-/// The value of every sequence, identity columns' too.
+/// The value of every sequence that may be read, identity columns' too.
 async fn values(found: &mut Vec<Dependent>, session: &mut Session) -> Result<()> {
     let sql = format!(
         "SELECT c.oid::regclass::text AS name, d.refobjid::int8 AS relation, coalesce(d.deptype = \
          'i', false) AS identity FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
          LEFT JOIN pg_depend d ON d.classid = 'pg_class'::regclass AND d.objid = c.oid AND \
          d.refclassid = 'pg_class'::regclass AND d.refobjsubid > 0 AND d.deptype IN ('a', 'i') \
-         WHERE c.relkind = 'S' AND {SCHEMAS} AND {} ORDER BY c.oid",
+         WHERE c.relkind = 'S' AND {SCHEMAS} AND {} AND {READABLE} ORDER BY c.oid",
         own("pg_class", "c.oid")
     );
     let sequences: Vec<SequenceRow> = ask(session, &sql).await?;

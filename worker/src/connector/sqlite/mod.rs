@@ -346,6 +346,13 @@ impl Writable for Sqlite {
         Ok(found)
     }
 
+    async fn definitions(&self) -> Result<Vec<TableSchema>> {
+        let mut session = self.open(Role::Target, Access::Read).await?;
+        let tables = inspect::catalogue(&mut session).await?;
+        session.close().await;
+        Ok(tables)
+    }
+
     fn ddl(&self, plan: &Plan) -> Vec<String> {
         ddl::statements(plan)
     }

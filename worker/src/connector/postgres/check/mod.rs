@@ -21,6 +21,7 @@ mod left;
 mod log;
 mod objects;
 pub mod rows;
+mod schemas;
 mod server;
 mod source;
 mod target;

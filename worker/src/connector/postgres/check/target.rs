@@ -5,22 +5,20 @@ use common::code::Code;
 use common::job::{Purpose, TargetMode};
 
 use super::super::define::{empty, replace};
-use super::super::quote::{ident, qualified, text};
+use super::super::quote::ident;
 use super::ask::Asker;
-use super::{objects, triggers};
+use super::{objects, schemas, triggers};
 use crate::connector::answers::{listed, with_fixes};
 use crate::connector::{Error, Result};
 
 /// Prepared transactions that a job of a few workers has at a time.
 const PREPARED_MIN: i64 = 8;
-/// A name nobody has: what is made under it never outlives its transaction.
-const PROBE: &str = "sterna_check_probe";
 
 pub async fn run(ask: &mut Asker<'_>) -> Vec<Check> {
     let mut checks = Vec::new();
     let answer = read_only(ask).await;
     checks.push(ask.settled("read-only", answer).await);
-    let answer = privileges(ask).await;
+    let answer = schemas::privileges(ask).await;
     checks.push(ask.settled("privileges", answer).await);
     let answer = existing(ask).await;
     checks.push(ask.settled("existing-tables", answer).await);
@@ -108,51 +106,6 @@ async fn read_only(ask: &mut Asker<'_>) -> Result<Check> {
 }
 
 /// Makes a table as the job would, and rolls it back.
-async fn privileges(ask: &mut Asker<'_>) -> Result<Check> {
-    let name = "privileges";
-    if !ask.request.writes() || ask.session.facts.in_recovery {
-        return Ok(ask.passed(name, "nothing is made here"));
-    }
-    let schema = ask.host.schema.clone();
-    let there = format!(
-        "SELECT 'true' FROM pg_catalog.pg_namespace WHERE nspname = {}",
-        text(&schema)
-    );
-    let there = ask.line(&there).await?.is(0);
-    let make = if there {
-        format!("CREATE TABLE {} (x int)", qualified(&schema, PROBE))
-    } else {
-        format!("CREATE SCHEMA {}", ident(&schema))
-    };
-    // A default of reading only is another check's to tell.
-    ask.session.run("BEGIN READ WRITE").await?;
-    let made = ask.session.run(&make).await;
-    ask.session.run("ROLLBACK").await?;
-    let failed = match made {
-        Ok(_) => {
-            let found = format!("tables can be made in schema {schema} (tried and rolled back)");
-            return Ok(ask.passed(name, found));
-        }
-        Err(failed) => failed,
-    };
-    if failed.error.failure.code != Code::Privileges {
-        return Err(failed.into());
-    }
-    let user = ident(&ask.host.link.user);
-    let fix = if there {
-        format!("GRANT CREATE, USAGE ON SCHEMA {} TO {user}", ident(&schema))
-    } else {
-        format!(
-            "GRANT CREATE ON DATABASE {} TO {user}",
-            ident(&ask.host.database)
-        )
-    };
-    Ok(ask
-        .failed(name, Code::Privileges, failed.error.failure.what)
-        .means("the job makes its tables there")
-        .fix(fix))
-}
-
 /// Tables of the job's that are there already: whether the job may do with them what it says.
 async fn existing(ask: &mut Asker<'_>) -> Result<Check> {
     let name = "existing-tables";

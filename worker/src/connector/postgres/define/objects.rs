@@ -17,7 +17,7 @@ use super::super::objects;
 use super::super::quote::text;
 use super::super::session::Session;
 use super::{Made, Target, create_table, outdated};
-use crate::connector::replaced::{Namesake, refuse_namesakes};
+use crate::connector::replaced::{self, Namesake, refuse_namesakes};
 use crate::connector::{DefineWork, Error, Result, at_target};
 use crate::faults;
 
@@ -126,35 +126,15 @@ async fn namesakes<'a>(
     session: &mut Session,
     objects: &'a [SchemaObject],
 ) -> Result<Vec<Namesake<'a>>> {
-    let is_relation = |object: &&SchemaObject| {
-        matches!(
-            object.kind.as_str(),
-            "view" | "materialized view" | "sequence"
-        )
-    };
-    let relations: BTreeMap<&str, _> = objects
-        .iter()
-        .filter(is_relation)
-        .map(|one| (one.name.as_str(), one))
-        .collect();
+    let relations = replaced::relations(objects);
     if relations.is_empty() {
         return Ok(Vec::new());
     }
     let sql = "SELECT c.oid::regclass::text, o.type, o.identity FROM pg_catalog.pg_class c, \
                pg_catalog.pg_identify_object(c.tableoid, c.oid, 0) o WHERE c.relkind IN ('r', 'p', 'f', 'v', 'm', 'S')";
     let rows = session.rows(sql).await?;
-    let found = rows.iter().filter_map(|row| {
-        let [Some(name), Some(kind), Some(full)] = row.as_slice() else {
-            return None;
-        };
-        let of = relations.get(name.as_str()).filter(|of| of.kind != *kind)?;
-        Some(Namesake {
-            of,
-            kind: kind.clone(),
-            removal: format!("DROP {} {full} CASCADE", kind.to_uppercase()),
-        })
-    });
-    Ok(found.collect())
+    let removal = |kind: &str, name: &str| format!("DROP {kind} {name} CASCADE");
+    Ok(replaced::namesakes(&relations, &rows, removal))
 }
 
 /// A policy can only be about roles that the target has; they aren't a database's own.

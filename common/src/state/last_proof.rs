@@ -1,0 +1,156 @@
+//! The last proof of a copy: first what the catalogues say, then the rows.
+
+use crate::change::{Mark, Secured};
+use crate::code::Failure;
+use crate::id::TableNo;
+use crate::state::{Job, Phase};
+use crate::task::{Compared, Survey, TaskKind};
+use crate::verify::{SchemaDifference, keys, since};
+
+impl Job {
+    /// The proof of a copy begins with what the source's catalogue has become.
+    pub(super) fn add_proofs(&mut self) {
+        if !self.is_verifiable() {
+            return;
+        }
+        if self.is_older() {
+            // What the log didn't name was taken for what had been copied.
+            self.unmoved = (0..self.totals.len() as u32).map(TableNo).collect();
+            return self.prove_rows();
+        }
+        let mark = self.mark.clone();
+        self.add_task(TaskKind::Catalogue { mark });
+    }
+
+    /// False if that is done, or there are no tables.
+    pub(super) fn add_proofs_of_rows(&mut self) -> bool {
+        let last = self.live_tasks().last();
+        if !last.is_some_and(|task| matches!(task.kind, TaskKind::Catalogue { .. })) {
+            return false;
+        }
+        let before = self.tasks.len();
+        self.prove_rows();
+        self.tasks.len() > before
+    }
+
+    /// Reads back every table. Where the source's changes were applied, neither its log nor our copy
+    /// is believed: all rows are compared with the source's as they are now, unless its server says
+    /// that they are those that were copied.
+    fn prove_rows(&mut self) {
+        for totals in &mut self.totals {
+            totals.verified = false;
+            totals.written_since = false;
+        }
+        let (Some(mark), Some(secured)) = (&self.followed, &self.secured) else {
+            return self.add_verify(false);
+        };
+        let at = Secured {
+            position: mark.position.clone(),
+            identity: secured.identity.clone(),
+        };
+        for table in (0..self.totals.len() as u32).map(TableNo) {
+            if self.apart.aside.contains_key(&table) {
+                // The source has no such table any more.
+                continue;
+            }
+            if self.is_as_copied(table) {
+                self.add_verify_of(table, false);
+                continue;
+            }
+            let parts = if self.is_older() {
+                Vec::new()
+            } else {
+                self.parts_of(table, false)
+            };
+            self.totals[table.0 as usize].unread = parts.len().max(1) as u32;
+            let parts = match parts.len() {
+                0 | 1 => vec![None],
+                _ => parts.into_iter().map(Some).collect(),
+            };
+            for part in parts {
+                self.add_task(TaskKind::Compare {
+                    table,
+                    at: at.clone(),
+                    part,
+                    spec: None,
+                    still: false,
+                });
+            }
+        }
+    }
+
+    /// Its rows at the source are those that were copied, by the server's own word.
+    pub fn is_as_copied(&self, table: TableNo) -> bool {
+        // Of a table that was copied again since, the first copy's digest says nothing.
+        let other =
+            |mark: &Mark| mark.touched.contains(&table) || mark.altered.contains_key(&table);
+        let other = self.followed.as_ref().is_some_and(other);
+        self.unmoved.contains(&table) && !other && !self.spec.has_rows()
+    }
+
+    /// What can't be carried any more is told of; a table or column that one end lacks is an error.
+    pub(super) fn take_surveyed(&mut self, found: Survey) -> Result<(), Failure> {
+        self.unmoved = found.unmoved;
+        self.take_changed(found.changed);
+        let plan = self
+            .plan
+            .as_deref()
+            .expect("there is nothing to survey before");
+        let lost = since::lost(&self.changed, plan, &self.spec);
+        if lost.is_empty() {
+            self.take_missing_keys(found.missing_keys)
+        } else {
+            let missed: Vec<&str> = lost.iter().map(|one| one.object.as_str()).collect();
+            let failure = since::failure(&lost, &self.spec, self.is_followed());
+            Err(self.with_reason(failure, &missed))
+        }
+    }
+
+    /// They fail the last proof. A cutover only warns: whoever leads it may have put them off on purpose.
+    fn take_missing_keys(&mut self, mut missing: Vec<SchemaDifference>) -> Result<(), Failure> {
+        // The report says of these tables which foreign keys couldn't be made, and why.
+        let tables = self
+            .plan
+            .iter()
+            .flat_map(|plan| (0u32..).map(TableNo).zip(&plan.tables));
+        let noted = tables.filter(|(no, _)| self.noted.contains_key(no));
+        let noted: Vec<String> = noted.map(|(_, table)| table.source.full_name()).collect();
+        missing.retain(|one| one.kind != "foreign_key" || !noted.contains(&one.object));
+        if self.phase == Phase::Verifying && !missing.is_empty() {
+            return Err(keys::failure(&missing, &self.spec, self.is_followed()));
+        }
+        self.changed.extend(missing);
+        Ok(())
+    }
+
+    /// What was dropped while its rows were followed stays at the target.
+    pub(super) fn take_changed(&mut self, mut changed: Vec<SchemaDifference>) {
+        let gone = self.gone_tables();
+        changed.retain(|one| one.kind != "table" || !gone.contains(&one.object));
+        self.changed = changed;
+    }
+
+    /// Equal is proven. A row that differs is a difference if it wasn't written to at the source
+    /// beyond the position.
+    pub(super) fn take_compared(
+        &mut self,
+        table: TableNo,
+        compared: Compared,
+    ) -> Result<(), Failure> {
+        let totals = &mut self.totals[table.0 as usize];
+        let equal = compared.at_source == compared.at_target;
+        if equal || compared.written_since {
+            totals.unread = totals.unread.saturating_sub(1);
+            totals.written_since |= !equal;
+            totals.verified = totals.unread == 0 && !totals.written_since;
+            return Ok(());
+        }
+        let plan = self.plan.as_ref().expect("verifying follows planning");
+        let name = plan.table(table).source.full_name();
+        let failure = since::differences(&name, &compared, &self.spec);
+        Err(match compared.missed {
+            Some(missed) => self.reload_below(&missed, failure),
+            None => failure,
+        })
+    }
+}

@@ -1,0 +1,68 @@
+//! The keys that a job had to make, as its last proof finds them at the target. Equal rows don't tell of them, and
+//! without them the target takes rows that the source would refuse.
+
+use std::collections::BTreeSet;
+
+use crate::code::{Code, Failure};
+use crate::job::JobSpec;
+use crate::plan::Plan;
+use crate::schema::{TableSchema, There};
+use crate::verify::{SchemaDifference, schema, since};
+
+/// Whether the target's keys are the job's own work, and made before its proof: those of a reload may wait for the
+/// job that it joins.
+pub fn are_due(plan: &Plan, spec: &JobSpec) -> bool {
+    spec.makes_tables() && spec.reload.is_none() && plan.target.archive.is_none()
+}
+
+/// Primary, unique and foreign keys of `now` that the target's `tables` lack. What is `told` came to the source since
+/// the job was planned, and wasn't the job's to make.
+pub fn missing(
+    now: &Plan,
+    alike: bool,
+    tables: Vec<TableSchema>,
+    told: &[SchemaDifference],
+) -> Vec<SchemaDifference> {
+    let objects = Vec::new();
+    let there = There { tables, objects };
+    let is_unique = |one: &SchemaDifference| {
+        let own = { now.tables.iter() }.filter(|table| table.source.full_name() == one.object);
+        let mut indexes = own.flat_map(|table| &table.target.indexes);
+        indexes.any(|index| index.unique && index.name == one.name)
+    };
+    let is_key = |one: &SchemaDifference| match one.kind.as_str() {
+        "primary_key" | "foreign_key" => true,
+        "index" => is_unique(one),
+        _ => false,
+    };
+    let mut found = schema::differences(&now.target, alike, &now.tables, &[], &there);
+    found.retain(|one| {
+        one.found.is_none() && is_key(one) && !told.iter().any(|other| other.is_about(one))
+    });
+    found
+}
+
+/// The error for those that are [`missing`]; `followed` is whether the job can copy a table again.
+pub fn failure(missing: &[SchemaDifference], spec: &JobSpec, followed: bool) -> Failure {
+    let said = |one: &SchemaDifference| {
+        let key = match one.kind.as_str() {
+            "primary_key" => "the primary key".to_owned(),
+            "foreign_key" => format!("the foreign key {}", one.name),
+            _ => format!("the unique key {}", one.name),
+        };
+        let over = one.expected.as_deref().unwrap_or_default();
+        format!("{} of {}: {over}", key.trim_end(), one.object)
+    };
+    let what = format!(
+        "the target lacks {}",
+        since::in_one_line(missing.iter().map(said))
+    );
+    let mut failure = Failure::new(Code::SchemaDiffers, what)
+        .fix("make what is missing at the target (`sterna plan --ddl --target-mode recreate` only prints the statements), \
+              then resume the job");
+    if followed {
+        let tables: BTreeSet<&str> = missing.iter().map(|one| one.object.as_str()).collect();
+        failure = failure.fix(spec.reload_advice(&Vec::from_iter(tables).join(",")));
+    }
+    failure
+}

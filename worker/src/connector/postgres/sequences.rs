@@ -1,0 +1,81 @@
+//! Sequences whose values the job's user may not read. In a database that several applications share, most of them
+//! are none of the job's business; without the value of one that is, keys would be given a second time.
+
+use std::collections::BTreeSet;
+
+use common::code::Code;
+use serde::Deserialize;
+
+use super::inspect_sql::{SCHEMAS, ask, own};
+use super::quote::ident;
+use super::session::Session;
+use crate::connector::{Error, Result, listed};
+
+/// A condition on the sequence `c`.
+pub const READABLE: &str =
+    "(has_table_privilege(c.oid, 'SELECT') AND has_schema_privilege(c.relnamespace, 'USAGE'))";
+
+/// One of them.
+#[derive(Debug, Deserialize)]
+pub struct Unreadable {
+    pub oid: u32,
+    /// As SQL has it.
+    pub name: String,
+    schema: String,
+    schema_is_open: bool,
+    user: String,
+    /// The table whose column it belongs to.
+    owner: Option<u32>,
+    /// Tables with a default that asks it.
+    askers: Vec<u32>,
+    /// The tables of its schema, where it belongs to none.
+    neighbours: Vec<u32>,
+}
+
+impl Unreadable {
+    /// Whether a job of these `tables` needs its value; `carried` is whether sequences of no table are copied.
+    pub fn is_needed(&self, tables: &BTreeSet<u32>, carried: bool) -> bool {
+        let others = self.askers.iter().chain(&self.neighbours);
+        let mut about = self.owner.iter().chain(others.filter(|_| carried));
+        about.any(|table| tables.contains(table))
+    }
+}
+
+pub async fn unreadable(session: &mut Session) -> Result<Vec<Unreadable>> {
+    let sql = format!(
+        "SELECT c.oid::int8 AS oid, c.oid::regclass::text AS name, n.nspname AS schema, \
+         has_schema_privilege(n.oid, 'USAGE') AS schema_is_open, current_user AS user, d.refobjid::int8 AS owner, \
+         ARRAY(SELECT a.adrelid::int8 FROM pg_depend u JOIN pg_attrdef a ON a.oid = u.objid WHERE u.classid = \
+         'pg_attrdef'::regclass AND u.refclassid = 'pg_class'::regclass AND u.refobjid = c.oid) AS askers, \
+         ARRAY(SELECT t.oid::int8 FROM pg_class t WHERE d.refobjid IS NULL AND t.relnamespace = n.oid AND \
+         t.relkind IN ('r', 'p')) AS neighbours FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
+         LEFT JOIN pg_depend d ON d.classid = 'pg_class'::regclass AND d.objid = c.oid AND \
+         d.refclassid = 'pg_class'::regclass AND d.refobjsubid > 0 AND d.deptype IN ('a', 'i') \
+         WHERE c.relkind = 'S' AND {SCHEMAS} AND {} AND NOT {READABLE} ORDER BY c.oid",
+        own("pg_class", "c.oid")
+    );
+    ask(session, &sql).await
+}
+
+/// # Errors
+///
+/// [`Code::Privileges`] with the rights that are lacking, if any is `needed`.
+pub fn refuse(needed: &[Unreadable]) -> Result<()> {
+    let Some(first) = needed.first() else {
+        return Ok(());
+    };
+    let user = ident(&first.user);
+    let names: Vec<String> = needed.iter().map(|one| one.name.clone()).collect();
+    let what = format!(
+        "{user} can't read the sequence {}: the target wouldn't know where to count on",
+        listed(&names)
+    );
+    let mut error = Error::permanent(Code::Privileges, what);
+    let closed = needed.iter().filter(|one| !one.schema_is_open);
+    let closed: BTreeSet<String> = closed.map(|one| ident(&one.schema)).collect();
+    let open = |schema| format!("GRANT USAGE ON SCHEMA {schema} TO {user}");
+    error.failure.fixes.extend(closed.iter().map(open));
+    let grant = format!("GRANT SELECT ON SEQUENCE {} TO {user}", names.join(", "));
+    error.failure.fixes.push(grant);
+    Err(error)
+}
