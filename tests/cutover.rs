@@ -3,7 +3,7 @@
 mod choices;
 mod late;
 pub mod pairs;
-mod scene;
+pub mod scene;
 mod stop;
 mod told;
 mod undone;

@@ -1,7 +1,9 @@
 //! A database that several applications share, and a user with rights on one of them: what is the others' is in
 //! nobody's way, at either end.
 
+use crate::cutover::scene::Scene;
 use crate::harness::lab::{Database, Kind, Lab};
+use crate::harness::process::Dir;
 
 /// The same database for a user without a password.
 fn seen_by(user: &str, database: &Database) -> Database {
@@ -77,6 +79,80 @@ async fn only_the_schemas_that_get_something_must_be_open() {
     lab.copy(&source, &to, &[]).await;
     let copied = r#"SELECT count(*) = 1 FROM "Re.ports".v"#;
     assert_eq!(target.says(copied).await, Ok(true));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_application_is_cut_over_by_its_own_user() {
+    let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
+    let source = lab.database(Kind::Postgres, "moving").await;
+    let target = lab.database(Kind::Postgres, "moving_copy").await;
+    source.exec(&["CREATE ROLE mover LOGIN REPLICATION"]).await;
+    for end in [&source, &target] {
+        let grant = format!("GRANT CREATE ON DATABASE {} TO mover", end.name);
+        end.exec(&[OTHERS, &grant]).await;
+    }
+    let own = "SET ROLE mover; CREATE SCHEMA app; CREATE TABLE app.t (id serial PRIMARY KEY); INSERT INTO app.t DEFAULT VALUES";
+    source.exec(&[own]).await;
+    let (from, to) = (seen_by("mover", &source), seen_by("mover", &target));
+    let scene = Scene::follow_by(Dir::new(), (&from.url, &to.url), "", &[], &["-t", "app.*"]).await;
+    scene.lead("cutover").await;
+    target.exec(&["INSERT INTO app.t DEFAULT VALUES"]).await;
+    scene.lead("reverse").await;
+    source.exec(&["INSERT INTO app.t DEFAULT VALUES"]).await;
+    scene.complete().await;
+    assert_eq!(source.says("SELECT sum(id) = 6 FROM app.t").await, Ok(true));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_sequence_that_others_use_is_set_back() {
+    let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
+    let source = lab.database(Kind::Postgres, "counted").await;
+    let target = lab.database(Kind::Postgres, "counted_copy").await;
+    let tables = "CREATE TABLE mine (id serial PRIMARY KEY); CREATE TABLE theirs (id serial PRIMARY KEY); CREATE \
+                  SEQUENCE ahead; CREATE SEQUENCE behind; CREATE SEQUENCE down INCREMENT -1";
+    let here = "INSERT INTO mine DEFAULT VALUES; SELECT setval('behind', 7)";
+    let there = "SELECT setval('mine_id_seq', 50), setval('theirs_id_seq', 50), setval('ahead', 50), setval('down', -50)";
+    source.exec(&[tables, here]).await;
+    target.exec(&[tables, there]).await;
+    let stand = async |mine: u32| {
+        let all = format!(
+            "SELECT array_agg(last_value ORDER BY sequencename) = '{{50,7,-50,{mine},50}}' FROM pg_sequences"
+        );
+        assert_eq!(target.says(&all).await, Ok(true), "{mine}");
+    };
+    // Rows among others' can't be verified.
+    let appended = lab
+        .clone(&source, &target, &["--target-mode", "append"])
+        .run()
+        .await;
+    assert_eq!(appended.code, 11, "{appended}");
+    stand(50).await;
+    lab.copy(
+        &source,
+        &target,
+        &["-t", "mine", "--target-mode", "truncate"],
+    )
+    .await;
+    stand(1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sequence_of_mariadb_is_not_made_anew_for_one_table() {
+    let lab = Lab::new(&[Kind::Mariadb]).await.expect("never off");
+    let source = lab.database(Kind::Mariadb, "counted").await;
+    let target = lab.database(Kind::Mariadb, "counted_copy").await;
+    let sequence = "CREATE SEQUENCE ticket NOCACHE";
+    source
+        .exec(&[sequence, "CREATE TABLE mine (id int PRIMARY KEY)"])
+        .await;
+    target.exec(&[sequence, "DO SETVAL(ticket, 50)"]).await;
+    lab.copy(
+        &source,
+        &target,
+        &["-t", "mine", "--target-mode", "recreate"],
+    )
+    .await;
+    assert_eq!(target.says("SELECT NEXTVAL(ticket) = 51").await, Ok(true));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,5 +1,6 @@
 //! What an endpoint holds: tables, columns, keys; and the canonical types between engines.
 
+pub mod needs;
 mod object;
 
 use serde::{Deserialize, Serialize};

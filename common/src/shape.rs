@@ -17,6 +17,7 @@ use crate::naming;
 use crate::rules::{ColumnRule, HASH_CHARS, Mask, TableRule, TypeCast};
 use crate::schema::{
     CanonicalType, Catalog, CellForm, Column, Engine, InspectedTable, SchemaObject, TableSchema,
+    needs,
 };
 
 /// The tables of a catalog after the job's rules.
@@ -134,11 +135,13 @@ fn idle_casts(sources: &[&TableSchema], spec: &JobSpec) -> Vec<String> {
 
 /// The objects that can still be made: those that name a renamed or left out thing can't.
 pub fn objects(
-    objects: Vec<SchemaObject>,
+    mut objects: Vec<SchemaObject>,
     tables: &[InspectedTable],
     spec: &JobSpec,
     notes: &mut Vec<String>,
 ) -> Vec<SchemaObject> {
+    let remembered = tables.iter().filter(|_| spec.target.is_archive());
+    needs::settle(&mut objects, remembered.map(|table| &table.schema));
     let rules = spec.rules_by_table();
     let changed: Vec<&TableSchema> = tables
         .iter()

@@ -9,6 +9,7 @@ mod increments;
 mod living;
 mod lost;
 mod others;
+mod some;
 
 use crate::harness::dataset::sqlite_exec;
 use crate::harness::process::{Dir, Sterna};

@@ -6,7 +6,7 @@ use std::slice;
 use super::JobSpec;
 use super::patterns::{Pattern, patterns};
 use crate::family::Family;
-use crate::schema::{Engine, SchemaObject, TableSchema};
+use crate::schema::{Engine, ObjectStage, SchemaObject, TableSchema};
 
 /// A job's patterns, ready to be compared.
 struct Choice<'a> {
@@ -110,6 +110,32 @@ impl JobSpec {
     /// Whether one of `exclude` matches it.
     pub fn excludes(&self, table: &str) -> bool {
         is_match(&patterns(&self.exclude), &[table])
+    }
+
+    /// Whether the target keeps its own of this object, however it differs: a restore of some tables puts these back
+    /// among others, which have gone on since, and so have the types and routines that all of them share.
+    pub fn leaves_alone(&self, object: &SchemaObject) -> bool {
+        const ROUTINES: [&str; 6] = [
+            "function",
+            "procedure",
+            "package",
+            "package body",
+            "library",
+            "event",
+        ];
+        let is_shared =
+            object.stage == ObjectStage::BeforeTables || ROUTINES.contains(&object.kind.as_str());
+        self.restores_some() && (is_shared || object.optional)
+    }
+
+    /// Whether it has no patterns that leave anything out.
+    pub fn takes_all(&self) -> bool {
+        self.include.is_empty() && self.exclude.is_empty()
+    }
+
+    /// Whether it takes tables that it names out of an archive.
+    pub fn restores_some(&self) -> bool {
+        self.source.is_archive() && !self.include.is_empty()
     }
 
     /// The one of `exclude` that matches an object's title. It spells the kind out, so that no pattern for tables does.

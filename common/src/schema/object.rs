@@ -19,6 +19,10 @@ pub struct SchemaObject {
     /// It is made only if the target takes it: it needs what isn't carried, or came after the plan. A note says so.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub optional: bool,
+    /// The tables and views that it belongs to or reads, by full name. A plan keeps them for an archive only: see
+    /// [`super::needs`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub needs: Vec<String>,
 }
 
 impl SchemaObject {

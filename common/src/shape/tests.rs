@@ -409,6 +409,7 @@ fn objects_that_name_what_is_renamed_are_left_out() {
         statements: vec![statement.to_owned()],
         undo: Vec::new(),
         optional: false,
+        needs: Vec::new(),
     };
     let views = vec![
         view("a", "CREATE VIEW a AS SELECT * FROM \"Users\""),

@@ -164,7 +164,7 @@ impl Archive {
             facts: schema.facts(&backup.name),
             tables,
             mark: Some(SourceMark(backup.name)),
-            objects: schema.objects.clone(),
+            objects: schema.objects_for(spec, &mut notes),
             notes,
         })
     }

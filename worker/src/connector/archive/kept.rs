@@ -1,10 +1,15 @@
 //! What a backup's `schema.json` holds: the source's tables and all else of its schema, as a plan for
 //! another server of the kind has them.
 
+use std::collections::BTreeMap;
+
 use common::archive::sha256;
 use common::code::Code;
+use common::job::JobSpec;
 use common::plan::TablePlan;
-use common::schema::{CellForm, EndpointFacts, Engine, SchemaObject, TableSchema};
+use common::schema::{
+    CellForm, EndpointFacts, Engine, ObjectStage, SchemaObject, TableSchema, needs,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::connector::{Error, Result};
@@ -45,12 +50,42 @@ impl Schema {
             form: table.form,
             schema: table.target.clone(),
         };
+        let called = |table: &TablePlan| (table.source.full_name(), table.target.full_name());
+        let called: BTreeMap<String, String> = tables.iter().map(called).collect();
+        let mut objects = objects.to_vec();
+        for name in objects.iter_mut().flat_map(|object| &mut object.needs) {
+            *name = called.get(name).unwrap_or(name).clone();
+        }
         Schema {
             engine,
             version,
             tables: tables.iter().map(kept).collect(),
-            objects: objects.to_vec(),
+            objects,
         }
+    }
+
+    /// The objects that go with the tables which a job chooses.
+    pub fn objects_for(&self, spec: &JobSpec, notes: &mut Vec<String>) -> Vec<SchemaObject> {
+        let chosen = spec.choose(self.engine, self.tables.iter().map(|table| &table.schema));
+        let mut objects = needs::of_chosen(&self.objects, &chosen, notes);
+        // They may take or hold the rows of any table, and don't say of which.
+        let may_need = |object: &&mut SchemaObject| {
+            let kinds = ["function", "procedure", "aggregate", "type", "domain"];
+            object.stage == ObjectStage::BeforeTables && kinds.contains(&object.kind.as_str())
+        };
+        if chosen.len() < self.tables.len() {
+            let mut tried = objects.iter_mut().filter(may_need).peekable();
+            if tried.peek().is_some() {
+                notes.push(
+                    "a routine or type that needs a table which is not copied is made only if the target has that"
+                        .to_owned(),
+                );
+            }
+            tried.for_each(|object| object.optional = true);
+        }
+        // The version that an application has given its file is that of all its tables.
+        objects.retain(|object| object.kind != "pragma" || !spec.restores_some());
+        objects
     }
 
     pub fn to_text(&self) -> Result<Vec<u8>> {

@@ -46,6 +46,7 @@ pub async fn read(host: &Host, plan: &Plan) -> Result<Vec<SchemaObject>> {
             statements,
             undo: Vec::new(),
             optional: false,
+            needs: Vec::new(),
         });
     }
     Ok(accounts)

@@ -74,7 +74,10 @@ pub async fn refuse_others(session: &mut Session, database: &str, work: &DefineW
     let there = objects_of(session, database, work).await?;
     let is_other =
         |object: &&SchemaObject| find(object, &there).is_some_and(|found| !is_same(found, object));
-    let others: Vec<&SchemaObject> = work.objects.iter().filter(is_other).collect();
+    // A value is no definition, and the server sets none back.
+    let is_made = |one: &&SchemaObject| !one.is_value() && !work.spec.leaves_alone(one);
+    let made = work.objects.iter().filter(is_made);
+    let others: Vec<&SchemaObject> = made.filter(is_other).collect();
     if others.is_empty() {
         Ok(())
     } else {
@@ -99,11 +102,15 @@ fn stands(
     again: bool,
 ) -> Result<Stands> {
     let recreate = work.spec.target_mode == TargetMode::Recreate;
+    let is_shared = object.kind == "sequence" && !work.spec.takes_all();
     // Every sequence has a value, which is set again.
     match find(object, there).filter(|_| !object.is_value()) {
         None => Ok(Stands::Absent),
         // The first copy has made it, whatever the source has by now.
         Some(_) if work.spec.reload.is_some() => Ok(Stands::Done),
+        Some(_) if work.spec.leaves_alone(object) => Ok(Stands::Done),
+        // Made anew it would give out again what tables beside the job's have got from it.
+        Some(found) if is_shared && is_same(found, object) => Ok(Stands::Done),
         Some(_) if recreate => Ok(Stands::Replaced),
         Some(found) if is_same(found, object) => Ok(Stands::Made),
         // By an earlier owner of the task; this server prints it in other words.

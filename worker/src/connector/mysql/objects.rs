@@ -140,6 +140,7 @@ async fn sequences(session: &mut Session, database: &str, found: &mut Collection
             statements: vec![create.to_owned()],
             name: name.clone(),
             optional: false,
+            needs: Vec::new(),
         });
         found.objects.push(SchemaObject {
             kind: VALUE.to_owned(),
@@ -148,6 +149,7 @@ async fn sequences(session: &mut Session, database: &str, found: &mut Collection
             statements: vec![value(session, database, &name).await?],
             name,
             optional: false,
+            needs: Vec::new(),
         });
     }
     Ok(())
@@ -278,7 +280,10 @@ async fn views(
         missing.insert(name);
     }
     for (name, statements) in views {
-        found.add("view", &name, statements).optional = broken.contains(&name);
+        let read = statements.last().map(|sql| idents_in(sql));
+        let view = found.add("view", &name, statements);
+        view.optional = broken.contains(&name);
+        view.needs.extend(read.into_iter().flatten());
     }
     Ok(())
 }
@@ -318,7 +323,7 @@ async fn triggers(
         };
         let mut statements = made_under(shown.cell(1), shown.cell(4));
         statements.push(own_name::without_home(create));
-        found.add("trigger", name, statements);
+        found.add("trigger", name, statements).needs = vec![table.clone()];
     }
     Ok(())
 }
@@ -383,6 +388,7 @@ impl Collection {
             undo: mode.into_iter().chain([drop]).collect(),
             statements,
             optional: false,
+            needs: Vec::new(),
         });
         self.objects.last_mut().expect("one was added")
     }

@@ -71,6 +71,7 @@ fn role(name: String, statements: Vec<String>) -> SchemaObject {
         statements,
         undo: Vec::new(),
         optional: false,
+        needs: Vec::new(),
     }
 }
 

@@ -10,6 +10,7 @@ pub mod objects;
 pub mod outdated;
 pub mod rehearsal;
 pub mod replace;
+mod values;
 
 use common::code::{Code, ErrorClass};
 use common::fault::Fault;

@@ -81,7 +81,7 @@ async fn source(session: &mut Session, host: &Host, spec: &JobSpec) -> Result<In
     } else {
         Wanting::new()
     };
-    let objects = objects::without(all, &left_out, &wanting, &mut notes);
+    let objects = objects::without(all, (&found, &left_out), &wanting, &mut notes);
     for found in &found {
         if let Some(needs) = wanting.get(&found.oid) {
             let table = found.table.full_name();

@@ -1,13 +1,14 @@
 //! What a database holds besides its tables, with the statements that make it. Read at the source
 //! to be carried, and at the target to know what is there.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use common::job::JobSpec;
 use common::schema::{ObjectStage, SchemaObject};
 use serde::Deserialize;
 
 use super::inspect_sql::{SCHEMAS, ask, own};
+use super::inspect_tables::Catalogued;
 use super::objects_after;
 use super::objects_operators::{self, OF_OTHERS};
 use super::objects_sql::{self, PLAIN};
@@ -119,6 +120,7 @@ async fn read_into(
             statements: row.statements,
             undo: row.undo,
             optional: false,
+            needs: Vec::new(),
         },
         relation: row.relation,
         own: row.own,
@@ -174,6 +176,7 @@ fn value_of(sequence: &SequenceRow, value: &ValueRow) -> Dependent {
             statements: vec![statement],
             undo: Vec::new(),
             optional: false,
+            needs: Vec::new(),
         },
         // A sequence that isn't an identity's is made whether or not its table is.
         relation: sequence.relation.filter(|_| sequence.identity),
@@ -187,7 +190,7 @@ fn value_of(sequence: &SequenceRow, value: &ValueRow) -> Dependent {
 /// What is `wanting` anything else is tried: the target may have that.
 pub fn without(
     found: Vec<Dependent>,
-    left_out: &[u32],
+    (tables, left_out): (&[Catalogued], &[u32]),
     wanting: &Wanting,
     notes: &mut Vec<String>,
 ) -> Vec<SchemaObject> {
@@ -208,6 +211,11 @@ pub fn without(
         }
         gone.extend(more);
     }
+    let views = found
+        .iter()
+        .filter_map(|item| Some((item.own?, item.object.name.clone())));
+    let tables = tables.iter().map(|one| (one.oid, one.table.full_name()));
+    let names: BTreeMap<u32, String> = views.chain(tables).collect();
     let mut kept = Vec::with_capacity(found.len());
     for mut item in found {
         let (kind, name) = (&item.object.kind, &item.object.name);
@@ -224,6 +232,8 @@ pub fn without(
             ));
             item.object.optional = true;
         }
+        let needed = item.relation.iter().chain(&item.needs);
+        item.object.needs = needed.filter_map(|oid| names.get(oid).cloned()).collect();
         kept.push(item.object);
     }
     kept

@@ -246,6 +246,7 @@ mod tests {
             statements: vec!["CREATE DOMAIN code AS character(3) NOT NULL".to_owned()],
             undo: Vec::new(),
             optional: false,
+            needs: Vec::new(),
         };
         for (native_type, canonical_type, native, canonical) in [
             ("text", text(None), "a\\tb\\\\", "a\tb\\"),

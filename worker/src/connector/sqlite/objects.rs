@@ -1,8 +1,7 @@
 //! Views, triggers and numbers in the file's header: what a file holds beside its tables. Carried
 //! to another SQLite file as the statements that made them.
 
-use std::collections::BTreeSet;
-
+use common::engine::spelling::mentions;
 use common::fault::Fault;
 use common::job::{JobSpec, TargetMode};
 use common::schema::{ObjectStage, SchemaObject};
@@ -22,10 +21,7 @@ pub async fn objects(
     chosen: &[&str],
 ) -> Result<(Vec<SchemaObject>, Vec<String>)> {
     let (mut objects, mut notes) = virtuals::objects(session, chosen).await?;
-    let mut owners: BTreeSet<String> = chosen
-        .iter()
-        .map(|name| name.to_ascii_lowercase())
-        .collect();
+    let mut owners: Vec<String> = chosen.iter().map(|name| (*name).to_owned()).collect();
     // Views before triggers, each in the order they were made in: a trigger may be on a view.
     let sql = "SELECT type, name, tbl_name, sql FROM sqlite_master \
                WHERE type IN ('view', 'trigger') ORDER BY type = 'trigger', rowid";
@@ -35,9 +31,14 @@ pub async fn objects(
         if is_bookkeeping(&name) {
             continue;
         }
+        let is_needed = |one: &&String| match kind.as_str() {
+            "view" => mentions(&statement, one),
+            _ => one.eq_ignore_ascii_case(&owner),
+        };
+        let needs: Vec<String> = owners.iter().filter(is_needed).cloned().collect();
         if kind == "view" {
-            owners.insert(name.to_ascii_lowercase());
-        } else if !owners.contains(&owner.to_ascii_lowercase()) {
+            owners.push(name.clone());
+        } else if needs.is_empty() {
             notes.push(format!(
                 "trigger {name} is not carried: its table {owner} isn't"
             ));
@@ -53,6 +54,7 @@ pub async fn objects(
             stage: ObjectStage::AfterData,
             statements: vec![statement],
             optional: false,
+            needs,
         });
     }
     objects.extend(settings(session).await?);
@@ -73,6 +75,7 @@ pub async fn settings(session: &mut Session) -> Result<Vec<SchemaObject>> {
                 statements: vec![format!("PRAGMA {pragma} = {value}")],
                 undo: Vec::new(),
                 optional: false,
+                needs: Vec::new(),
             }),
         }
     }
@@ -87,6 +90,7 @@ pub async fn make(session: &mut Session, work: &DefineWork) -> Result<()> {
         let replaces = work.spec.target_mode == TargetMode::Recreate;
         match stands(object, &there) {
             Stands::AsPlanned => continue,
+            Stands::Otherwise if work.spec.leaves_alone(object) => continue,
             Stands::Otherwise if !replaces && object.optional => continue,
             Stands::Otherwise if !replaces => return Err(replaced::refusal(&[object])),
             Stands::Otherwise => {
@@ -121,7 +125,9 @@ pub async fn refuse_others(
     if spec.target_mode == TargetMode::Recreate {
         return Ok(());
     }
-    let is_other = |object: &&SchemaObject| stands(object, &there) == Stands::Otherwise;
+    let is_other = |object: &&SchemaObject| {
+        stands(object, &there) == Stands::Otherwise && !spec.leaves_alone(object)
+    };
     let others: Vec<&SchemaObject> = objects.iter().filter(is_other).collect();
     if others.is_empty() {
         Ok(())

@@ -127,11 +127,13 @@ pub async fn objects(
             ));
             continue;
         }
-        let mut statements = vec![create.clone()];
+        let (mut statements, mut needs) = (vec![create.clone()], Vec::new());
         match holds(&module, options) {
             Holds::Rows => continue,
             Holds::Nothing => {}
             Holds::IndexOf(table) if chosen.iter().any(|one| one.eq_ignore_ascii_case(&table)) => {
+                let indexed = chosen.iter().filter(|one| one.eq_ignore_ascii_case(&table));
+                needs.extend(indexed.map(|one| (*one).to_owned()));
                 let name = quote(&name);
                 statements.push(format!("INSERT INTO {name} ({name}) VALUES ('rebuild')"));
             }
@@ -156,6 +158,7 @@ pub async fn objects(
             stage: ObjectStage::AfterData,
             statements,
             optional: false,
+            needs,
         });
     }
     Ok((objects, notes))

@@ -16,7 +16,7 @@ use super::super::labels;
 use super::super::objects;
 use super::super::quote::text;
 use super::super::session::Session;
-use super::{Made, Target, create_table, outdated};
+use super::{Made, Target, create_table, outdated, values};
 use crate::connector::replaced::{self, Namesake, refuse_namesakes};
 use crate::connector::{DefineWork, Error, Result, at_target};
 use crate::faults;
@@ -32,7 +32,7 @@ pub type There = BTreeMap<(String, String), Vec<String>>;
 
 /// Objects that tables need, and the tables.
 pub async fn with_tables(at: &mut Target, work: &DefineWork) -> Result<()> {
-    let mut there = there(&mut at.session, &work.objects).await?;
+    let mut there = there_for(&mut at.session, &work.spec, &work.objects).await?;
     if work.spec.reload.is_some() {
         follow_labels(at, work, &mut there).await?;
         take_as_they_are(at, work, &mut there).await?;
@@ -111,7 +111,7 @@ pub async fn refuse_others(
     if spec.reload.is_none() {
         refuse_namesakes(&namesakes(session, objects).await?)?;
     }
-    let there = there(session, objects).await?;
+    let there = there_for(session, spec, objects).await?;
     // Types may have got labels since a reload's job has made them.
     let is_asked =
         |object: &&SchemaObject| spec.reload.is_none() || object.stage == ObjectStage::AfterData;
@@ -180,7 +180,12 @@ pub async fn after_data(at: &mut Target, work: &DefineWork) -> Result<()> {
     let mut there = there(&mut at.session, &work.objects).await?;
     follow_labels(at, work, &mut there).await?;
     let late = of_stage(work, ObjectStage::BeforeTables).filter(|object| may_come_later(object));
-    let all = late.chain(of_stage(work, ObjectStage::AfterData));
+    let suited = values::suited(at, work).await?;
+    let all = late.chain(
+        suited
+            .iter()
+            .filter(|object| object.stage == ObjectStage::AfterData),
+    );
     let items = all.map(Item::Object).collect();
     let left = until_no_progress(at, None, items, &there).await?;
     let is_needed =
@@ -239,6 +244,21 @@ pub async fn there(session: &mut Session, wanted: &[SchemaObject]) -> Result<The
     let found = objects::read(session).await?;
     let found = found.into_iter().map(|found| found.object);
     Ok(found.map(|o| (key(&o), o.statements)).collect())
+}
+
+/// The same, where what the job [leaves alone](JobSpec::leaves_alone) counts as planned.
+async fn there_for(
+    session: &mut Session,
+    spec: &JobSpec,
+    wanted: &[SchemaObject],
+) -> Result<There> {
+    let mut there = there(session, wanted).await?;
+    for object in wanted.iter().filter(|object| spec.leaves_alone(object)) {
+        if let Some(found) = there.get_mut(&key(object)) {
+            found.clone_from(&object.statements);
+        }
+    }
+    Ok(there)
 }
 
 /// How an object of the plan stands at the target.

@@ -78,8 +78,10 @@ pub async fn doomed(
     };
     own.retain(|one| !one.object.undo.is_empty() && planned.contains_key(&key(&one.object)));
     let is_replaced = |Dependent { object, .. }: &Dependent| {
-        object.stage == ObjectStage::AfterData
-            || !is_same(&object.statements, &planned[&key(object)].statements)
+        let planned = planned[&key(object)];
+        let is_due = object.stage == ObjectStage::AfterData
+            || !is_same(&object.statements, &planned.statements);
+        is_due && !spec.leaves_alone(planned)
     };
     let replaced = own.iter().filter(|one| is_replaced(one));
     let replaced: Vec<String> = replaced.map(|one| one.number().to_string()).collect();

@@ -9,6 +9,7 @@ use serde::Deserialize;
 
 use super::super::inspect_sql::{SCHEMAS, ask, own};
 use super::super::quote::text;
+use super::super::sequences::READABLE;
 use super::super::session::{Host, Session};
 use super::names;
 use crate::connector::{GuardWork, Result};
@@ -38,6 +39,7 @@ struct Next {
     next: Option<i64>,
 }
 
+/// Those of the job's tables, and those of no table. One of these that may not be read is another application's.
 async fn sequences(session: &mut Session, host: &Host, work: &GuardWork) -> Result<Vec<Sequence>> {
     // Each name is looked up once: in a join's condition it would be for each sequence again.
     let sql = format!(
@@ -51,7 +53,7 @@ async fn sequences(session: &mut Session, host: &Host, work: &GuardWork) -> Resu
          c.oid AND o.refclassid = 'pg_class'::regclass AND o.refobjsubid > 0 AND o.deptype IN ('a', 'i') \
          LEFT JOIN pg_attribute a ON a.attrelid = o.refobjid AND a.attnum = o.refobjsubid LEFT JOIN v ON \
          v.oid = o.refobjid WHERE {SCHEMAS} AND {} AND \
-         (o.refobjid IS NULL OR v.no IS NOT NULL) ORDER BY c.oid",
+         (o.refobjid IS NULL AND {READABLE} OR v.no IS NOT NULL) ORDER BY c.oid",
         names(host, &work.tables),
         own("pg_class", "c.oid")
     );

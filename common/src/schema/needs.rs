@@ -1,0 +1,59 @@
+//! Which tables an object is about. A server knows that when it is asked; an archive has to remember it, so that a
+//! restore of some tables leaves the views and triggers of the others alone.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{SchemaObject, TableSchema};
+
+/// Makes what each object [needs](SchemaObject::needs) a list of `tables` alone: a view stands for those that it reads.
+pub fn settle<'a>(objects: &mut [SchemaObject], tables: impl Iterator<Item = &'a TableSchema>) {
+    let tables: BTreeSet<String> = tables.map(TableSchema::full_name).collect();
+    let views = objects
+        .iter()
+        .filter(|one| one.owner_kind().ends_with("view") && !one.is_state());
+    let views: BTreeMap<String, Vec<String>> = views
+        .map(|view| (view.name.clone(), view.needs.clone()))
+        .collect();
+    for object in objects {
+        let (mut next, mut seen) = (std::mem::take(&mut object.needs), BTreeSet::new());
+        while let Some(name) = next.pop() {
+            if let (Some(read), false) = (views.get(&name), seen.contains(&name)) {
+                next.extend_from_slice(read);
+            }
+            seen.insert(name);
+        }
+        object.needs = seen.intersection(&tables).cloned().collect();
+    }
+}
+
+/// The objects for a job of the `chosen` tables, by full name. One that is about others too is made where the target
+/// has those.
+pub fn of_chosen(
+    objects: &[SchemaObject],
+    chosen: &BTreeSet<String>,
+    notes: &mut Vec<String>,
+) -> Vec<SchemaObject> {
+    let mut kept = Vec::new();
+    for object in objects {
+        let (own, others): (Vec<_>, Vec<_>) =
+            object.needs.iter().partition(|one| chosen.contains(*one));
+        let (kind, name) = (&object.kind, &object.name);
+        match (own.first(), others.first()) {
+            (_, None) => kept.push(object.clone()),
+            (None, Some(_)) if object.is_state() => {}
+            (None, Some(_)) => notes.push(format!(
+                "{kind} {name} is left out: it is about a table that is not copied"
+            )),
+            (Some(_), Some(other)) => {
+                notes.push(format!(
+                    "{kind} {name} needs {other}, which is not copied: it is made only if the target has that"
+                ));
+                kept.push(SchemaObject {
+                    optional: true,
+                    ..object.clone()
+                });
+            }
+        }
+    }
+    kept
+}

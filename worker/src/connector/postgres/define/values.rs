@@ -1,0 +1,85 @@
+//! The values of sequences, at a target where others count too. A sequence that is set back gives out keys that rows
+//! have already, so only the job's own are set to just what the source's were.
+
+use std::collections::BTreeMap;
+
+use common::job::TargetMode;
+use common::schema::SchemaObject;
+use serde::Deserialize;
+
+use super::super::ddl;
+use super::super::inspect_sql::ask;
+use super::super::quote::text;
+use super::Target;
+use crate::connector::{DefineWork, Result};
+
+/// A sequence of the target.
+#[derive(Debug, Deserialize)]
+struct Sequence {
+    /// As SQL.
+    name: String,
+    /// Whether the table that it belongs to is the job's; None = it belongs to none.
+    is_own: Option<bool>,
+    /// By a default of one of the job's tables.
+    is_asked: bool,
+    step: i64,
+}
+
+/// The job's objects with values that suit the target: none for the sequence of another table, and only onwards for
+/// one that others may have used.
+pub async fn suited(at: &mut Target, work: &DefineWork) -> Result<Vec<SchemaObject>> {
+    let mut objects = work.objects.clone();
+    if !objects.iter().any(SchemaObject::is_value) {
+        return Ok(objects);
+    }
+    let there = sequences(at, work).await?;
+    let spec = &work.spec;
+    objects.retain_mut(|object| {
+        let Some(sequence) = there.get(&object.name).filter(|_| object.is_value()) else {
+            return true;
+        };
+        if spec.target_mode == TargetMode::Append || !sequence.is_own.unwrap_or(spec.takes_all()) {
+            for statement in &mut object.statements {
+                *statement = onwards(sequence, statement).unwrap_or_else(|| statement.clone());
+            }
+        }
+        sequence.is_own != Some(false) || sequence.is_asked
+    });
+    Ok(objects)
+}
+
+async fn sequences(at: &mut Target, work: &DefineWork) -> Result<BTreeMap<String, Sequence>> {
+    let tables = ddl::numbers(work.tables.iter().map(|plan| &plan.target), &at.schema);
+    let sql = format!(
+        "WITH own AS MATERIALIZED (SELECT oid FROM pg_class WHERE oid = ANY ({tables})) SELECT \
+         q.seqrelid::regclass::text AS name, CASE WHEN d.refobjid IS NOT NULL THEN d.refobjid IN (TABLE own) END AS \
+         is_own, EXISTS (SELECT FROM pg_depend u JOIN pg_attrdef a ON a.oid = u.objid WHERE u.classid = \
+         'pg_attrdef'::regclass AND u.refclassid = 'pg_class'::regclass AND u.refobjid = q.seqrelid AND a.adrelid IN \
+         (TABLE own)) AS is_asked, q.seqincrement AS step FROM pg_sequence q LEFT JOIN pg_depend d ON d.classid = \
+         'pg_class'::regclass AND d.objid = q.seqrelid AND d.refclassid = 'pg_class'::regclass AND d.refobjsubid > 0 \
+         AND d.deptype IN ('a', 'i')"
+    );
+    let found: Vec<Sequence> = ask(&mut at.session, &sql).await?;
+    Ok(found
+        .into_iter()
+        .map(|one| (one.name.clone(), one))
+        .collect())
+}
+
+/// What does the same as a plan's `setval(…, 5, true)`, unless the sequence is further on. The value is read from the
+/// statement, which is all that plans and archives keep of it.
+fn onwards(sequence: &Sequence, setval: &str) -> Option<String> {
+    let (end, is_called) = [true, false]
+        .into_iter()
+        .filter_map(|is_called| Some((setval.rfind(&format!(", {is_called})"))?, is_called)))
+        .max()?;
+    let value: i64 = setval[..end].rsplit_once(", ")?.1.parse().ok()?;
+    let Sequence { name, step, .. } = sequence;
+    let next = i128::from(value) + i128::from(if is_called { *step } else { 0 });
+    let behind = if *step > 0 { "<" } else { ">" };
+    Some(format!(
+        "SELECT pg_catalog.setval({}, {value}, {is_called}) FROM {name} WHERE last_value::numeric + CASE WHEN \
+         is_called THEN {step} ELSE 0 END {behind} {next}",
+        text(name)
+    ))
+}
