@@ -137,7 +137,7 @@ async fn no_sequence_that_others_use_is_set_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_sequence_of_mariadb_is_not_made_anew_for_one_table() {
+async fn a_sequence_of_mariadb_is_not_made_anew_beside_other_tables() {
     let lab = Lab::new(&[Kind::Mariadb]).await.expect("never off");
     let source = lab.database(Kind::Mariadb, "counted").await;
     let target = lab.database(Kind::Mariadb, "counted_copy").await;
@@ -145,13 +145,12 @@ async fn a_sequence_of_mariadb_is_not_made_anew_for_one_table() {
     source
         .exec(&[sequence, "CREATE TABLE mine (id int PRIMARY KEY)"])
         .await;
-    target.exec(&[sequence, "DO SETVAL(ticket, 50)"]).await;
-    lab.copy(
-        &source,
-        &target,
-        &["-t", "mine", "--target-mode", "recreate"],
-    )
-    .await;
+    let theirs = "CREATE TABLE theirs (id int DEFAULT NEXTVAL(ticket))";
+    target
+        .exec(&[sequence, theirs, "DO SETVAL(ticket, 50)"])
+        .await;
+    lab.copy(&source, &target, &["--target-mode", "recreate"])
+        .await;
     assert_eq!(target.says("SELECT NEXTVAL(ticket) = 51").await, Ok(true));
 }
 

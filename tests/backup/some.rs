@@ -60,6 +60,8 @@ async fn of_postgres() {
         "CREATE FUNCTION n_of(other) RETURNS int LANGUAGE sql RETURN $1.n",
         "CREATE TABLE counts (a serial, b int GENERATED ALWAYS AS IDENTITY); CREATE SEQUENCE ticket",
         "CREATE SCHEMA kept",
+        "CREATE FUNCTION others() RETURNS bigint LANGUAGE sql RETURN (SELECT count(*) FROM other)",
+        "CREATE VIEW by_function AS SELECT others(); CREATE POLICY late ON lost USING (others() > 0)",
     ];
     let since = [
         "DROP TRIGGER refuses ON other; COMMENT ON SCHEMA kept IS 'since'",

@@ -128,11 +128,6 @@ impl JobSpec {
         self.restores_some() && (is_shared || object.optional)
     }
 
-    /// Whether it has no patterns that leave anything out.
-    pub fn takes_all(&self) -> bool {
-        self.include.is_empty() && self.exclude.is_empty()
-    }
-
     /// Whether it takes tables that it names out of an archive.
     pub fn restores_some(&self) -> bool {
         self.source.is_archive() && !self.include.is_empty()

@@ -7,9 +7,7 @@ use common::archive::sha256;
 use common::code::Code;
 use common::job::JobSpec;
 use common::plan::TablePlan;
-use common::schema::{
-    CellForm, EndpointFacts, Engine, ObjectStage, SchemaObject, TableSchema, needs,
-};
+use common::schema::{CellForm, EndpointFacts, Engine, SchemaObject, TableSchema, needs};
 use serde::{Deserialize, Serialize};
 
 use crate::connector::{Error, Result};
@@ -68,21 +66,6 @@ impl Schema {
     pub fn objects_for(&self, spec: &JobSpec, notes: &mut Vec<String>) -> Vec<SchemaObject> {
         let chosen = spec.choose(self.engine, self.tables.iter().map(|table| &table.schema));
         let mut objects = needs::of_chosen(&self.objects, &chosen, notes);
-        // They may take or hold the rows of any table, and don't say of which.
-        let may_need = |object: &&mut SchemaObject| {
-            let kinds = ["function", "procedure", "aggregate", "type", "domain"];
-            object.stage == ObjectStage::BeforeTables && kinds.contains(&object.kind.as_str())
-        };
-        if chosen.len() < self.tables.len() {
-            let mut tried = objects.iter_mut().filter(may_need).peekable();
-            if tried.peek().is_some() {
-                notes.push(
-                    "a routine or type that needs a table which is not copied is made only if the target has that"
-                        .to_owned(),
-                );
-            }
-            tried.for_each(|object| object.optional = true);
-        }
         // The version that an application has given its file is that of all its tables.
         objects.retain(|object| object.kind != "pragma" || !spec.restores_some());
         objects

@@ -2,12 +2,15 @@
 //! another are tried again once that one is there. What is at the target under the name of one is
 //! left as it is if it is the same, replaced if the job recreates, and refused else.
 
+use std::collections::BTreeSet;
+
 use common::code::ErrorClass;
 use common::fault::Fault;
 use common::job::TargetMode;
 use common::schema::{ObjectStage, SchemaObject};
 
 use super::error::{Failed, LACKS_RIGHT, MISSING};
+use super::fence::BESIDE;
 use super::inspect::called;
 use super::objects::{self, definer};
 use super::own_name;
@@ -32,6 +35,13 @@ pub async fn run(
     }
     let there = objects_of(&mut at.session, database, work).await?;
     at.session.run(&format!("USE {}", ident(database))).await?;
+    // Made anew, a sequence would give out again what the other tables have got from it.
+    let is_kept = |one: &SchemaObject| {
+        one.kind == "sequence" && find(one, &there).is_some_and(|found| is_same(found, one))
+    };
+    if waiting.iter().any(|one| is_kept(one)) && has_others(&mut at.session, work).await? {
+        waiting.retain(|one| !is_kept(one));
+    }
     loop {
         let mut left = Vec::new();
         let mut last: Option<(Failed, &SchemaObject)> = None;
@@ -60,6 +70,16 @@ pub async fn run(
         }
         waiting = left;
     }
+}
+
+/// Whether the database in use has tables beside the job's.
+async fn has_others(session: &mut Session, work: &DefineWork) -> Result<bool> {
+    let sql = "SELECT table_name FROM information_schema.tables WHERE table_schema = DATABASE() AND table_type \
+               NOT IN ('VIEW', 'SEQUENCE')";
+    let own = work.tables.iter().map(|table| table.target.name.as_str());
+    let own: BTreeSet<&str> = own.chain(BESIDE).collect();
+    let mut names = session.rows(sql).await?.into_iter().flatten().flatten();
+    Ok(names.any(|name| !own.contains(name.as_str())))
 }
 
 /// Names every object of the target that a job's would take the place of, before anything is made.
@@ -102,15 +122,12 @@ fn stands(
     again: bool,
 ) -> Result<Stands> {
     let recreate = work.spec.target_mode == TargetMode::Recreate;
-    let is_shared = object.kind == "sequence" && !work.spec.takes_all();
     // Every sequence has a value, which is set again.
     match find(object, there).filter(|_| !object.is_value()) {
         None => Ok(Stands::Absent),
         // The first copy has made it, whatever the source has by now.
         Some(_) if work.spec.reload.is_some() => Ok(Stands::Done),
         Some(_) if work.spec.leaves_alone(object) => Ok(Stands::Done),
-        // Made anew it would give out again what tables beside the job's have got from it.
-        Some(found) if is_shared && is_same(found, object) => Ok(Stands::Done),
         Some(_) if recreate => Ok(Stands::Replaced),
         Some(found) if is_same(found, object) => Ok(Stands::Made),
         // By an earlier owner of the task; this server prints it in other words.

@@ -75,13 +75,16 @@ async fn source(session: &mut Session, host: &Host, spec: &JobSpec) -> Result<In
     }
     let left_out = left_out(spec, &found);
     admit_unreadable(session, &found, &left_out, same_engine, &mut notes).await?;
-    let all = objects::read(session).await?;
+    let mut all = objects::read(session).await?;
+    if spec.target.is_archive() {
+        objects::name_needs(session, &mut all, &found).await?;
+    }
     let wanting = if same_engine {
         wanting::read(session, &left_out).await?
     } else {
         Wanting::new()
     };
-    let objects = objects::without(all, (&found, &left_out), &wanting, &mut notes);
+    let objects = objects::without(all, &left_out, &wanting, &mut notes);
     for found in &found {
         if let Some(needs) = wanting.get(&found.oid) {
             let table = found.table.full_name();

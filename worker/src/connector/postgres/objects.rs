@@ -15,7 +15,7 @@ use super::objects_sql::{self, PLAIN};
 use super::quote::text;
 use super::sequences::READABLE;
 use super::session::Session;
-use super::wanting::Wanting;
+use super::wanting::{self, Wanting};
 use crate::connector::Result;
 
 /// Names of one kind that are shown.
@@ -186,11 +186,31 @@ fn value_of(sequence: &SequenceRow, value: &ValueRow) -> Dependent {
     }
 }
 
+/// Tells each object which of `tables`, and which view, it [needs](SchemaObject::needs).
+pub async fn name_needs(
+    session: &mut Session,
+    found: &mut [Dependent],
+    tables: &[Catalogued],
+) -> Result<()> {
+    let further = wanting::tables(session).await?;
+    let views = found
+        .iter()
+        .filter_map(|item| Some((item.own?, item.object.name.clone())));
+    let tables = tables.iter().map(|one| (one.oid, one.table.full_name()));
+    let names: BTreeMap<u32, String> = views.chain(tables).collect();
+    for item in found {
+        let further = further.get(&item.number()).into_iter().flatten();
+        let needed = item.relation.iter().chain(further);
+        item.object.needs = needed.filter_map(|oid| names.get(oid).cloned()).collect();
+    }
+    Ok(())
+}
+
 /// Takes out what is about tables that aren't copied, directly or through views, and says so.
 /// What is `wanting` anything else is tried: the target may have that.
 pub fn without(
     found: Vec<Dependent>,
-    (tables, left_out): (&[Catalogued], &[u32]),
+    left_out: &[u32],
     wanting: &Wanting,
     notes: &mut Vec<String>,
 ) -> Vec<SchemaObject> {
@@ -211,11 +231,6 @@ pub fn without(
         }
         gone.extend(more);
     }
-    let views = found
-        .iter()
-        .filter_map(|item| Some((item.own?, item.object.name.clone())));
-    let tables = tables.iter().map(|one| (one.oid, one.table.full_name()));
-    let names: BTreeMap<u32, String> = views.chain(tables).collect();
     let mut kept = Vec::with_capacity(found.len());
     for mut item in found {
         let (kind, name) = (&item.object.kind, &item.object.name);
@@ -232,8 +247,6 @@ pub fn without(
             ));
             item.object.optional = true;
         }
-        let needed = item.relation.iter().chain(&item.needs);
-        item.object.needs = needed.filter_map(|oid| names.get(oid).cloned()).collect();
         kept.push(item.object);
     }
     kept

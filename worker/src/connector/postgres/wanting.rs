@@ -29,21 +29,44 @@ pub async fn read(session: &mut Session, left_out: &[u32]) -> Result<Wanting> {
     {
         return Ok(Wanting::new());
     }
-    // A view is its rule's, a composite type its relation's. A table is named, and leads no further: it is copied,
-    // or the job stops at it.
     let sql = format!(
-        "WITH RECURSIVE g(class, id, needs, is_root) AS (SELECT class, id, pg_describe_object(class, id, 0) COLLATE \"C\", \
-         true FROM ({roots}) r(class, id) UNION SELECT x.class, x.id, g.needs, false FROM g CROSS JOIN LATERAL (\
+        "{} SELECT id::int8, min(pg_describe_object(root_class, root, 0) COLLATE \"C\") AS needs FROM g GROUP BY id \
+         HAVING NOT bool_or(is_root)",
+        reached(&roots)
+    );
+    let rows: Vec<Row> = ask(session, &sql).await?;
+    Ok(rows.into_iter().map(|row| (row.id, row.needs)).collect())
+}
+
+/// By the number of an object: the tables that it needs, by however many steps.
+pub async fn tables(session: &mut Session) -> Result<BTreeMap<u32, Vec<u32>>> {
+    #[derive(Deserialize)]
+    struct Row {
+        id: u32,
+        tables: Vec<u32>,
+    }
+    let roots = "SELECT tableoid, oid FROM pg_class WHERE oid >= 16384 AND relkind IN ('r', 'p')";
+    let sql = format!(
+        "{} SELECT id::int8, array_agg(DISTINCT root::int8) AS tables FROM g GROUP BY id HAVING NOT bool_or(is_root)",
+        reached(roots)
+    );
+    let rows: Vec<Row> = ask(session, &sql).await?;
+    Ok(rows.into_iter().map(|row| (row.id, row.tables)).collect())
+}
+
+/// `g`: the `roots`, and what needs each. A view is its rule's, a composite type its relation's. A table is named, and
+/// leads no further: it is copied, or the job stops at it.
+fn reached(roots: &str) -> String {
+    format!(
+        "WITH RECURSIVE g(class, id, root_class, root, is_root) AS (SELECT class, id, class, id, true FROM ({roots}) \
+         r(class, id) UNION SELECT x.class, x.id, g.root_class, g.root, false FROM g CROSS JOIN LATERAL (\
          SELECT d.classid, d.objid FROM pg_depend d WHERE d.refclassid = g.class AND d.refobjid = g.id AND (d.classid = \
          ANY ('{{pg_proc, pg_type, pg_rewrite, pg_trigger, pg_policy, pg_operator, pg_cast}}'::regclass[]) OR (d.classid = \
          'pg_class'::regclass AND d.objsubid > 0)) UNION ALL SELECT d.refclassid, d.refobjid FROM pg_depend d WHERE \
          d.classid = g.class AND d.objid = g.id AND d.deptype = 'i' AND d.refclassid = ANY ('{{pg_class, \
          pg_type}}'::regclass[])) x(class, id) WHERE g.is_root OR NOT EXISTS (SELECT FROM pg_class c WHERE c.oid = \
-         g.id AND c.relkind IN ('r', 'p'))) SELECT id::int8, min(needs) AS needs FROM g GROUP BY id HAVING NOT \
-         bool_or(is_root)"
-    );
-    let rows: Vec<Row> = ask(session, &sql).await?;
-    Ok(rows.into_iter().map(|row| (row.id, row.needs)).collect())
+         g.id AND c.relkind IN ('r', 'p')))"
+    )
 }
 
 /// (catalogue, number) of what isn't carried and may be needed.

@@ -8,7 +8,7 @@ use common::schema::SchemaObject;
 use serde::Deserialize;
 
 use super::super::ddl;
-use super::super::inspect_sql::ask;
+use super::super::inspect_sql::{SCHEMAS, ask, own};
 use super::super::quote::text;
 use super::Target;
 use crate::connector::{DefineWork, Result};
@@ -32,13 +32,19 @@ pub async fn suited(at: &mut Target, work: &DefineWork) -> Result<Vec<SchemaObje
     if !objects.iter().any(SchemaObject::is_value) {
         return Ok(objects);
     }
-    let there = sequences(at, work).await?;
-    let spec = &work.spec;
+    let tables = ddl::numbers(work.tables.iter().map(|plan| &plan.target), &at.schema);
+    let there = sequences(at, &tables).await?;
+    let others = format!(
+        "SELECT 1::text FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.relkind IN ('r', 'p') AND \
+         {SCHEMAS} AND {} AND c.oid <> ALL ({tables}) LIMIT 1",
+        own("pg_class", "c.oid")
+    );
+    let is_alone = at.session.cell(&others).await?.is_none();
     objects.retain_mut(|object| {
         let Some(sequence) = there.get(&object.name).filter(|_| object.is_value()) else {
             return true;
         };
-        if spec.target_mode == TargetMode::Append || !sequence.is_own.unwrap_or(spec.takes_all()) {
+        if work.spec.target_mode == TargetMode::Append || !sequence.is_own.unwrap_or(is_alone) {
             for statement in &mut object.statements {
                 *statement = onwards(sequence, statement).unwrap_or_else(|| statement.clone());
             }
@@ -48,8 +54,8 @@ pub async fn suited(at: &mut Target, work: &DefineWork) -> Result<Vec<SchemaObje
     Ok(objects)
 }
 
-async fn sequences(at: &mut Target, work: &DefineWork) -> Result<BTreeMap<String, Sequence>> {
-    let tables = ddl::numbers(work.tables.iter().map(|plan| &plan.target), &at.schema);
+/// `tables` are the job's, as an array of their numbers in SQL.
+async fn sequences(at: &mut Target, tables: &str) -> Result<BTreeMap<String, Sequence>> {
     let sql = format!(
         "WITH own AS MATERIALIZED (SELECT oid FROM pg_class WHERE oid = ANY ({tables})) SELECT \
          q.seqrelid::regclass::text AS name, CASE WHEN d.refobjid IS NOT NULL THEN d.refobjid IN (TABLE own) END AS \
