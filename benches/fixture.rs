@@ -40,6 +40,7 @@ pub fn catalog(partitions: u32) -> Catalog {
         version: "bench".to_owned(),
         durable_prepare: true,
         writers_max: u32::MAX,
+        schema: None,
     };
     let bounds = (1..partitions * 4).map(|bound| KeyBound(vec![(bound * 77).to_string()]));
     let int = CanonicalType::Int {

@@ -354,3 +354,42 @@ async fn tables_take_the_names_of_others() {
         assert_eq!(sqlite_rows(&target, refers).await, [old]);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_of_sqlite_is_restored_as_its_file_is_copied() {
+    const LOG: &str = "CREATE TABLE log (what TEXT, n INT, day DATE);
+        INSERT INTO log VALUES (' a ', 1, '2026-12-28'), ('gone', 2, NULL), ('b ', 3, 20261228), ('c', 4, 1.5);
+        DELETE FROM log WHERE n = 2";
+    const TRIM: &str = "[[table]]\nname = 'log'\n[[table.column]]\nname = 'what'\ntrim = 'both'\n";
+    let dir = Dir::new();
+    dataset::sqlite_exec(&dir.file("log.db"), LOG).await;
+    let file = format!("sqlite:{}", dir.file("log.db"));
+    let archive = format!("file://{}", dir.file("archive"));
+    let backup = job(&dir, &file, &archive, "");
+    clone(&dir, &backup, "backup").ok().await;
+    let ways: [(&str, &str, &[&str]); 3] = [
+        ("rule", TRIM, &[]),
+        ("cast", "", &["--cast", "int=bigint"]),
+        (
+            "append",
+            "",
+            &["--target-mode", "append", "--verify", "none"],
+        ),
+    ];
+    for (way, rules, options) in ways {
+        let mut made = Vec::new();
+        for (no, source) in [&file, &archive].into_iter().enumerate() {
+            let name = format!("{way}-{no}");
+            let target = dir.file(&format!("{name}.db"));
+            if way == "append" {
+                dataset::sqlite_exec(&target, LOG).await;
+            }
+            let job = job(&dir, source, &format!("sqlite:{target}"), rules);
+            clone(&dir, &job, &name).args(options).ok().await;
+            let all = "SELECT sql FROM sqlite_schema UNION ALL \
+                       SELECT quote(what) || quote(n) || quote(day) FROM log ORDER BY 1";
+            made.push(sqlite_rows(&target, all).await);
+        }
+        assert_eq!(made[0], made[1], "{way}");
+    }
+}

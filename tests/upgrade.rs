@@ -14,6 +14,11 @@ const SHOP: &str = "CREATE TABLE system_user (id int PRIMARY KEY, system_user te
     CREATE FUNCTION helper(text) RETURNS text LANGUAGE sql IMMUTABLE AS 'SELECT lower($1)';
     CREATE FUNCTION plain(text) RETURNS text LANGUAGE sql IMMUTABLE AS 'SELECT helper($1)';
     CREATE INDEX plainly ON visit (plain(v));
+    CREATE FUNCTION late(t text) RETURNS text LANGUAGE plpgsql IMMUTABLE STRICT AS 'BEGIN RETURN helper(t); END';
+    CREATE INDEX lately ON visit (late(v));
+    CREATE FUNCTION picky(t text) RETURNS text LANGUAGE plpgsql IMMUTABLE STRICT AS 'BEGIN ASSERT t IS NOT NULL; RETURN t; END';
+    CREATE FUNCTION visits() RETURNS bigint LANGUAGE plpgsql STABLE AS 'BEGIN RETURN count(*) FROM visit; END';
+    CREATE MATERIALIZED VIEW totals AS SELECT visits(), picky('a');
     CREATE FUNCTION json_exists(jsonb) RETURNS bool LANGUAGE sql AS 'SELECT true'";
 
 #[tokio::test(flavor = "multi_thread")]
@@ -39,13 +44,25 @@ async fn what_it_refuses_is_known_first_and_the_rest_means_the_same() {
     for verb in ["check", "plan", "clone"] {
         let refused = run(verb, &["--grants"]).await;
         assert_eq!(refused.code, 8, "{refused}");
-        for word in ["index plainly of visit", "ALTER FUNCTION", left_out[1]] {
+        let named = [
+            "index plainly of visit",
+            "late(text) for visit",
+            "-x 'materialized view totals'",
+        ];
+        assert!(
+            !refused.to_string().contains("picky(text) for"),
+            "{refused}"
+        );
+        for word in named.into_iter().chain(["ALTER FUNCTION", left_out[1]]) {
             assert!(refused.to_string().contains(word), "{word}: {refused}");
         }
     }
     let made = "SELECT count(*) FROM pg_class WHERE relnamespace = 'public'::regnamespace";
     assert_eq!(new.sql("shop", made), "0");
-    old.sql("shop", "ALTER FUNCTION plain SET search_path = public");
+    for name in ["plain", "late", "visits"] {
+        let path = format!("ALTER FUNCTION {name} SET search_path = public");
+        old.sql("shop", &path);
+    }
     let with_roles = [&left_out[..], &["--grants"]].concat();
     run("clone", &with_roles).await.expect_ok();
     run("verify", &left_out).await.expect_ok();

@@ -7,6 +7,8 @@ mod onto;
 use std::collections::BTreeMap;
 use std::fmt;
 
+use crate::code::Failure;
+use crate::engine::archive;
 use crate::job::{Endpoint, JobSpec};
 use crate::schema::{Engine, ForeignKey, Member, TableRef, TableSchema};
 
@@ -76,6 +78,15 @@ pub fn moves(spec: &JobSpec) -> BTreeMap<String, String> {
     spec.schema_map.iter().rev().cloned().collect()
 }
 
+/// See [`crate::engine::Dialect::refuse_moves`]; both ends are of `engine`.
+pub fn refuse_moves(spec: &JobSpec, engine: Engine) -> Result<(), Failure> {
+    let [from, to] =
+        [&spec.source, &spec.target].map(|end| default_schema(end).unwrap_or_default());
+    engine
+        .dialect()
+        .refuse_moves(&spec.schema_map, (&from, &to))
+}
+
 /// What the source's default schema is called at the target, if otherwise: the URLs say it.
 pub fn default_move(spec: &JobSpec) -> Option<(String, String)> {
     let both = default_schema(&spec.source).zip(default_schema(&spec.target));
@@ -83,10 +94,10 @@ pub fn default_move(spec: &JobSpec) -> Option<(String, String)> {
     both.filter(|(from, to)| same && from != to)
 }
 
-/// The name of an endpoint's default schema, as far as its URL says it.
+/// The name of an endpoint's default schema, as far as its URL says it: an archive's once it was looked at.
 pub fn default_schema(endpoint: &Endpoint) -> Option<String> {
     if endpoint.is_archive() {
-        return None;
+        return archive::planned(&endpoint.url)?.schema;
     }
     endpoint.engine()?.dialect().default_schema(&endpoint.url)
 }

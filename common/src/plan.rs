@@ -245,14 +245,14 @@ pub fn plan(catalog: Catalog, spec: &JobSpec, seed: u64, slots: u32) -> Result<P
 /// The same for tables that are to be among others at the target, or to replace some of them: they get
 /// the names and types they would have if all were planned at once.
 pub fn plan_among(
-    catalog: Catalog,
+    mut catalog: Catalog,
     spec: &JobSpec,
     seed: u64,
     slots: u32,
     others: &[TablePlan],
 ) -> Result<Plan, Failure> {
     let archived = catalog.source.archive.is_some() || catalog.target.archive.is_some();
-    let mut catalog = catalog;
+    let spec = &spec.reading(&catalog.source);
     let others = still_there(others, spec, &catalog.tables);
     let others = &*others;
     let (from, to) = (catalog.source.engine, catalog.target.engine);
@@ -385,7 +385,8 @@ fn carried(catalog: &mut Catalog, spec: &JobSpec, notes: &mut Vec<String>) -> Ve
         notes.extend(named.map(not_carried));
         return Vec::new();
     }
-    let mut objects = shape::objects(objects, &catalog.tables, spec, notes);
+    let tables = Vec::from_iter(catalog.tables.iter().map(|table| &table.schema));
+    let mut objects = shape::objects(objects, &tables, spec, notes);
     if spec.reverse.is_some() {
         // They are there.
         objects.clear();

@@ -442,6 +442,9 @@ pub struct EndpointFacts {
     /// [`crate::engine::archive::Named`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive: Option<String>,
+    /// What the default schema was called where that backup was made; None = the URL says it, or nothing does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schema: Option<String>,
 }
 
 /// In which form cells travel.

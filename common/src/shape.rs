@@ -10,14 +10,13 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::code::{Code, Failure};
+use crate::code::Failure;
 use crate::engine::{Renamed, spelling};
 use crate::job::JobSpec;
 use crate::naming;
 use crate::rules::{ColumnRule, HASH_CHARS, Mask, TableRule, TypeCast};
 use crate::schema::{
-    CanonicalType, Catalog, CellForm, Column, Engine, InspectedTable, SchemaObject, TableSchema,
-    needs,
+    CanonicalType, Catalog, CellForm, Column, Engine, SchemaObject, TableSchema, needs,
 };
 
 /// The tables of a catalog after the job's rules.
@@ -50,10 +49,7 @@ pub fn shape_among(
 ) -> Result<Shaping, Failure> {
     let sources: Vec<&TableSchema> = catalog.tables.iter().map(|table| &table.schema).collect();
     let engines = (catalog.source.engine, catalog.target.engine);
-    let problems = check::problems(&sources, spec, engines);
-    if !problems.is_empty() {
-        return Err(Failure::new(Code::RuleInvalid, problems.join("; ")));
-    }
+    check::refuse(&sources, spec, engines)?;
     let mut shaping = Shaping::default();
     shaping.notes.extend(idle_casts(&sources, spec));
     let rules = spec.rules_by_table();
@@ -136,16 +132,16 @@ fn idle_casts(sources: &[&TableSchema], spec: &JobSpec) -> Vec<String> {
 /// The objects that can still be made: those that name a renamed or left out thing can't.
 pub fn objects(
     mut objects: Vec<SchemaObject>,
-    tables: &[InspectedTable],
+    tables: &[&TableSchema],
     spec: &JobSpec,
     notes: &mut Vec<String>,
 ) -> Vec<SchemaObject> {
     let remembered = tables.iter().filter(|_| spec.target.is_archive());
-    needs::settle(&mut objects, remembered.map(|table| &table.schema));
+    needs::settle(&mut objects, remembered.copied());
     let rules = spec.rules_by_table();
     let changed: Vec<&TableSchema> = tables
         .iter()
-        .map(|table| &table.schema)
+        .copied()
         .filter(|table| {
             let names = |rule: &TableRule| {
                 let columns = |rule: &ColumnRule| rule.drop || rule.rename.is_some();

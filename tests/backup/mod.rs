@@ -8,6 +8,7 @@ mod encrypted;
 mod increments;
 mod living;
 mod lost;
+mod moved;
 mod others;
 mod some;
 

@@ -1,6 +1,7 @@
 //! One table of a backup, into an empty database and back among the others, which have gone on since.
 
 use crate::harness::lab::{Database, Kind, Lab};
+use crate::harness::process::Sterna;
 
 const TABLES: [&str; 6] = [
     "CREATE TABLE lost (id int PRIMARY KEY)",
@@ -30,6 +31,12 @@ async fn restored(kind: Kind, before: &[&str], since: &[&str], is_as_since: &str
         "{copied}"
     );
     assert_eq!(empty.says(is_back).await, Ok(true));
+    let verify = ["verify", &archive.url, &empty.url, "-t", "lost"];
+    Sterna::new(lab.dir.path(), &verify).ok().await;
+    if kind == Kind::Sqlite {
+        let one = "SELECT user_version = 1 FROM pragma_user_version";
+        assert_eq!(empty.says(one).await, Ok(true));
+    }
 
     let wider = [
         "DROP VIEW of_view",

@@ -7,6 +7,7 @@ use common::job::{JobSpec, TargetMode};
 use common::mapping;
 use common::naming;
 use common::schema::{EndpointFacts, SchemaObject, TableRef, TableSchema};
+use common::shape;
 
 use crate::connector::{
     self, CheckRequest, Connector, Error, Inspection, Occupied, Result, Role, listed,
@@ -41,12 +42,12 @@ pub async fn run(spec: &JobSpec, secrets: &Secrets) -> Vec<Check> {
         (Ok(from), Ok(to)) => {
             let all: Vec<&TableSchema> = tables.iter().collect();
             let engines = (from.facts.engine, to.facts.engine);
-            naming::onto(spec, &all, &to.tables, engines)
+            naming::onto(&spec.reading(&from.facts), &all, &to.tables, engines)
         }
         _ => spec.clone(),
     };
     let objects = match (&at_source, &at_target) {
-        (Ok(from), Ok(to)) => made(spec, &from.objects, (&from.facts, &to.facts)),
+        (Ok(from), Ok(to)) => made(spec, &tables, &from.objects, (&from.facts, &to.facts)),
         _ => Vec::new(),
     };
     let facts = |end: &Result<Inspection>| end.as_ref().ok().map(|found| found.facts.clone());
@@ -109,7 +110,7 @@ pub async fn before_job(
     objects: &[SchemaObject],
 ) -> Vec<Check> {
     let at_target = CheckRequest {
-        objects: made(spec, objects, (from, to)),
+        objects: made(spec, tables, objects, (from, to)),
         ..request(spec, Role::Target, tables, Some(from.clone()))
     };
     let (mut checks, at_target, of_both) = tokio::join!(
@@ -178,18 +179,18 @@ fn request(
     }
 }
 
-/// What the job makes beside its tables, where that is certain before there is a plan.
+/// What the job makes beside its tables, as the plan will have it.
 fn made(
     spec: &JobSpec,
+    tables: &[TableSchema],
     objects: &[SchemaObject],
     (from, to): (&EndpointFacts, &EndpointFacts),
 ) -> Vec<SchemaObject> {
     let is_own = from.engine == to.engine && !mapping::other_flavour(from, to);
-    let has_own_names = spec.rules.is_empty() && spec.schema_map.is_empty();
     let makes = spec.purpose.is_migration() && !spec.has_rows() && spec.reload.is_none();
-    if is_own && has_own_names && makes {
-        let is_made = |object: &&SchemaObject| spec.excluding(object).is_none();
-        objects.iter().filter(is_made).cloned().collect()
+    if is_own && makes {
+        let tables = Vec::from_iter(tables);
+        shape::objects(objects.to_vec(), &tables, spec, &mut Vec::new())
     } else {
         Vec::new()
     }

@@ -7,6 +7,7 @@ use super::catalogue::Entries;
 use super::facts::Facts;
 use super::spelling::{Spelled, is_texty};
 use super::theirs::{Said, Theirs};
+use crate::code::Failure;
 use crate::fidelity::Loss;
 use crate::schema::{CanonicalType, Column, EndpointFacts, Engine, SchemaObject, TableSchema};
 
@@ -203,6 +204,17 @@ pub trait Dialect: Sync {
     /// The options of a table that has lost its primary key.
     fn without_key(&self, options: &mut String) {
         let _ = options;
+    }
+
+    /// Refuses a schema map that the engine's own definitions can't follow. `defaults` are the names of the source's
+    /// and the target's default schemas.
+    fn refuse_moves(
+        &self,
+        map: &[(String, String)],
+        defaults: (&str, &str),
+    ) -> Result<(), Failure> {
+        let _ = (map, defaults);
+        Ok(())
     }
 
     /// A table's own definitions for a target that calls schemas otherwise.

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::{DriftMode, Endpoint, FollowMode, JobSpec, Purpose, TargetMode};
 use crate::engine::archive::{self, Until};
 use crate::id::JobUid;
+use crate::schema::EndpointFacts;
 
 /// What a backup has to do with others.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,6 +63,13 @@ impl JobSpec {
         if let (true, Some(engine)) = (spec.target.is_archive(), spec.source.engine()) {
             spec.target.url = archive::taking(&spec.target.url, engine);
         }
+        spec
+    }
+
+    /// An archive that is read is the database that it was made from, of which its `facts` tell.
+    pub fn reading(&self, facts: &EndpointFacts) -> JobSpec {
+        let mut spec = self.clone();
+        spec.source.url = archive::as_planned(&spec.source.url, facts);
         spec
     }
 }

@@ -120,6 +120,7 @@ fn cell(from: Engine, to: Engine, version: &str, entry: &catalogue::Entry) -> St
         version: version.to_owned(),
         durable_prepare: false,
         writers_max: 1,
+        schema: None,
     };
     let table = table(entry);
     let spec = spec(from, to);

@@ -94,6 +94,7 @@ fn what_is_accepted_later_is_called_as_at_the_source() {
         version: version.to_owned(),
         durable_prepare: true,
         writers_max: 1,
+        schema: None,
     };
     let schema = serde_json::json!({
         "name": "Orders", "primary_key": [], "indexes": [], "foreign_keys": [], "auto_increment": null,

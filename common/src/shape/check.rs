@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use cel::Value;
 
+use crate::code::{Code, Failure};
 use crate::engine::spelling::{self, mentions};
 use crate::expression::{Expression, computed, no_column};
 use crate::job::JobSpec;
@@ -12,13 +13,36 @@ use crate::nearest::nearest;
 use crate::rules::{ColumnRule, Mask, TableRule};
 use crate::schema::{CanonicalType, Column, Engine, TableSchema};
 
-/// The problems, each with the table (and column) it is about.
-pub fn problems(
+/// Refuses rules that don't fit, and tables that would be one in the target.
+pub fn refuse(
     sources: &[&TableSchema],
     spec: &JobSpec,
-    (from, target): (Engine, Engine),
-) -> Vec<String> {
-    let mut problems = same_names(sources, spec, (from, target));
+    engines: (Engine, Engine),
+) -> Result<(), Failure> {
+    let same = same_names(sources, spec, engines);
+    let mut all: Vec<String> = { same.iter() }
+        .map(|(name, tables)| format!("{} would all be called {name}", tables.join(", ")))
+        .collect();
+    let of_rules = problems(sources, spec, engines.1);
+    let rules_fit = of_rules.is_empty();
+    all.extend(of_rules);
+    if all.is_empty() {
+        return Ok(());
+    }
+    let failure = Failure::new(Code::RuleInvalid, all.join("; "));
+    let first = same.values().next().filter(|_| rules_fit);
+    Err(match first.and_then(|tables| tables.last()) {
+        Some(table) => failure.fix(format!(
+            "give all but one of them another name in a job file ([[table]] name = {table:?}, rename = \"…\"; \
+             docs/rules.md), or leave them out with -x"
+        )),
+        None => failure,
+    })
+}
+
+/// The problems of the rules, each with the table (and column) it is about.
+fn problems(sources: &[&TableSchema], spec: &JobSpec, target: Engine) -> Vec<String> {
+    let mut problems = Vec::new();
     let names: Vec<String> = sources.iter().map(|table| table.full_name()).collect();
     let known: Vec<&str> = names.iter().map(String::as_str).collect();
     for (no, rule) in spec.rules.iter().enumerate() {
@@ -50,23 +74,20 @@ pub fn problems(
     problems
 }
 
-/// Tables that would be one in the target.
+/// Tables that would be one in the target, by their name there.
 fn same_names(
     sources: &[&TableSchema],
     spec: &JobSpec,
     (from, to): (Engine, Engine),
-) -> Vec<String> {
+) -> BTreeMap<String, Vec<String>> {
     let mut named: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for table in sources {
         let name = naming::target(spec, table, from, to).to_string();
         let name = to.facts().names.folded_table(&name, false);
         named.entry(name).or_default().push(table.full_name());
     }
+    named.retain(|_, tables| tables.len() > 1);
     named
-        .into_iter()
-        .filter(|(_, tables)| tables.len() > 1)
-        .map(|(name, tables)| format!("{} would all be called {name}", tables.join(", ")))
-        .collect()
 }
 
 /// What is wrong with the rule of one table.

@@ -1,6 +1,7 @@
 //! Shaping: what rules make of tables, and every mistake at once.
 
 use super::*;
+use crate::code::Code;
 use crate::job::{Endpoint, SecretRef};
 use crate::rules::{ComputedColumn, Trim, TypeCast};
 use crate::schema::{
@@ -99,6 +100,7 @@ fn catalog(tables: Vec<TableSchema>) -> Catalog {
         version: "3".to_owned(),
         durable_prepare: false,
         writers_max: 1,
+        schema: None,
     };
     let tables = tables.into_iter().map(|schema| InspectedTable {
         schema,
@@ -418,7 +420,7 @@ fn objects_that_name_what_is_renamed_are_left_out() {
     let mut notes = Vec::new();
     let kept = objects(
         views,
-        &catalog(shop()).tables,
+        &Vec::from_iter(&shop()),
         &spec(vec![users]),
         &mut notes,
     );
@@ -432,8 +434,9 @@ fn objects_that_name_what_is_renamed_are_left_out() {
 fn names_are_one_where_the_target_takes_them_for_one() {
     let shaped = |one: &str, two: &str| {
         let tables = [one, two].map(|name| table(name, vec![column("id", INT)]));
-        shape(&catalog(tables.into()), &spec(Vec::new())).is_ok()
+        shape(&catalog(tables.into()), &spec(Vec::new()))
     };
-    assert!(shaped("Ä", "ä"));
-    assert!(!shaped("A", "a"));
+    assert!(shaped("Ä", "ä").is_ok());
+    let refused = shaped("A", "a").expect_err("one name");
+    assert!(refused.fixes[0].contains("name = \"a\", rename"));
 }

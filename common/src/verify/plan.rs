@@ -26,6 +26,7 @@ pub fn plan(mut catalog: Catalog, spec: &JobSpec, seed: u64, slots: u32) -> Resu
         .map(|table| &table.schema)
         .collect();
     let engines = (catalog.source.engine, catalog.target.engine);
+    let spec = &spec.reading(&catalog.source);
     let spec = &naming::onto(spec, &sources, &there.tables, engines);
     let mut plan = plan::plan(catalog, &migration(spec), seed, slots)?;
     // It is compared as it is, not as it would be written.
@@ -37,19 +38,15 @@ pub fn plan(mut catalog: Catalog, spec: &JobSpec, seed: u64, slots: u32) -> Resu
     let alike = ends.alike;
     plan.schema_differences =
         schema::differences(&plan.target, alike, &plan.tables, &plan.objects, &there);
-    if let Purpose::Verify(options) = &spec.purpose
-        && options.following.is_some()
-    {
-        // It makes these when it is completed: they would act on what it applies.
-        let is_to_come = |missing: &SchemaDifference| {
-            let mut later = { plan.objects.iter() }.filter(|o| o.stage == ObjectStage::AfterData);
-            missing.found.is_none()
-                && later.any(|o| o.kind == missing.kind && o.name == missing.object)
-        };
-        plan.schema_differences
-            .retain(|difference| !is_to_come(difference));
+    let follows = matches!(&spec.purpose, Purpose::Verify(options) if options.following.is_some());
+    for object in std::mem::take(&mut plan.objects) {
+        // A job that follows makes these when it is completed: they would act on what it applies.
+        if object.optional || (follows && object.stage == ObjectStage::AfterData) {
+            plan.schema_differences.retain(|one| {
+                one.found.is_some() || one.kind != object.kind || one.object != object.name
+            });
+        }
     }
-    plan.objects.clear();
     // They say what a copy leaves behind.
     plan.notes.clear();
     let options = match &spec.purpose {

@@ -43,6 +43,7 @@ pub fn catalog(tables: u8, durable_prepare: bool) -> Catalog {
         version: "3".to_owned(),
         durable_prepare,
         writers_max: 64,
+        schema: None,
     };
     let table = |no: u8| InspectedTable {
         schema: schema(&format!("t{no}")),

@@ -320,6 +320,7 @@ pub fn catalog(durable: bool) -> Catalog {
         version: "3".to_owned(),
         durable_prepare,
         writers_max: 64,
+        schema: None,
     };
     let bounds = [10, 20]
         .map(|bound: u32| KeyBound(vec![bound.to_string()]))

@@ -43,6 +43,7 @@ pub fn catalog(dialect: Dialect) -> Catalog {
         version: "3".to_owned(),
         durable_prepare,
         writers_max,
+        schema: None,
     };
     let bounds = (1..12)
         .map(|bound: u32| KeyBound(vec![(bound * 10).to_string()]))

@@ -154,6 +154,7 @@ pub fn catalog(buckets: u32) -> Catalog {
         version: "3".to_owned(),
         durable_prepare: true,
         writers_max: 1_000,
+        schema: None,
     };
     let table = |name: &str, buckets: u32| InspectedTable {
         schema: TableSchema {

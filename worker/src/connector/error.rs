@@ -23,6 +23,12 @@ impl Error {
         }
     }
 
+    /// The same of what the core has refused.
+    pub fn refused(failure: Failure) -> Error {
+        let class = ErrorClass::Permanent;
+        Error { class, failure }
+    }
+
     pub fn transient(code: Code, what: impl Into<String>) -> Error {
         Error {
             class: ErrorClass::Transient,

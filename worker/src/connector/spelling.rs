@@ -4,6 +4,7 @@
 //! Canonical is here what the engine's own reader yields in that form, letter by letter.
 
 use common::change::LogOrder;
+use common::job::JobSpec;
 use common::schema::{Column, SchemaObject, TableSchema};
 use common::value::RowBatch;
 
@@ -49,10 +50,10 @@ pub struct Archived {
     pub moments: fn(&str) -> Option<&'static str>,
 }
 
-/// Types follow from the values there: for another engine both are looked at.
+/// Types follow from the values there: for another engine and under rules both are looked at.
 pub struct Dynamic {
-    /// Gives a table the types that another engine needs, by some of its native rows; returns notes.
-    pub survey: fn(&mut TableSchema, &[RowBatch]) -> Vec<String>,
+    /// Gives a table the types that another engine or the job's rules need, by some of its native rows; returns notes.
+    pub survey: fn(&mut TableSchema, &[RowBatch], &JobSpec) -> Vec<String>,
     /// What makes the canonical batches of a request of native ones.
     pub canonical: fn(&ReadRequest) -> Read<Reshape>,
 }

@@ -59,10 +59,7 @@ pub async fn if_changed(
     } else {
         Failure::new(Code::SourceChanged, what).fix(PLAN_ANEW)
     };
-    Error {
-        class: ErrorClass::Permanent,
-        failure,
-    }
+    Error::refused(failure)
 }
 
 /// Whether both have the same columns. An enum type gets labels without a word in its column's type.

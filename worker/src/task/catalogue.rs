@@ -6,7 +6,6 @@
 use std::collections::BTreeSet;
 
 use common::change::{Apart, FollowMode, Mark};
-use common::code::ErrorClass;
 use common::id::TableNo;
 use common::job::{JobSpec, TargetMode};
 use common::mapping::other_flavour;
@@ -136,10 +135,7 @@ pub fn replan(ctx: &TaskContext, mut seen: Inspection) -> Result<(Plan, JobSpec)
     let now = match own.and_then(|own| plan::plan(own, &as_made(spec), 0, 1).ok()) {
         Some(now) => now,
         // What has come meanwhile, an application's tables may lack: the comparison names it.
-        None => since::replan(catalog, spec).map_err(|failure| Error {
-            class: ErrorClass::Permanent,
-            failure,
-        })?,
+        None => since::replan(catalog, spec).map_err(Error::refused)?,
     };
     Ok((now, JobSpec::clone(spec)))
 }

@@ -210,15 +210,11 @@ async fn way_back(ctx: &TaskContext, step: &Move, (old, new): (&End, &End)) -> R
 async fn led_back(stream: &JobSpec, old: &End, new: &End) -> Result<Plan> {
     let (source, target) = (&*new.connector, &*old.connector);
     let mut seen = inspect::look(source, target, stream).await?;
-    let permanent = |failure| Error {
-        class: ErrorClass::Permanent,
-        failure,
-    };
     if let Some(failure) = seen.in_the_way.take() {
-        return Err(permanent(failure));
+        return Err(Error::refused(failure));
     }
     let catalog = seen.catalog(source, stream, 1).await?;
-    plan::plan(catalog, stream, 0, 1).map_err(permanent)
+    plan::plan(catalog, stream, 0, 1).map_err(Error::refused)
 }
 
 /// Tables at the side with the authority that the other one isn't fed with: its stream has those of the

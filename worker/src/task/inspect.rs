@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use common::change::FollowMode;
 use common::check::Check;
-use common::code::{Code, ErrorClass, Failure};
+use common::code::{Code, Failure};
 use common::fault::Fault;
 use common::job::{JobSpec, Purpose, TargetMode};
 use common::mapping;
@@ -38,8 +38,7 @@ pub async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
     }
     let mut seen = look(&*source, &*target, spec).await?;
     if let Some(failure) = seen.in_the_way.take() {
-        let class = ErrorClass::Permanent;
-        return Err(Error { class, failure });
+        return Err(Error::refused(failure));
     }
     if spec.reverse.is_some() {
         source.followable()?.identify(&seen.tables).await?;
@@ -111,6 +110,7 @@ pub async fn look(source: &dyn Connector, target: &dyn Connector, spec: &JobSpec
         (Err(error), _) | (_, Err(error)) => return Err(error),
     };
     at_target.facts = at_target.facts.after(&at_source.facts);
+    let spec = &spec.reading(&at_source.facts);
     let mut notes = std::mem::take(&mut at_source.notes);
     let (from, to) = (at_source.facts.engine, at_target.facts.engine);
     let tables = naming::candidates(std::mem::take(&mut at_source.tables), from, to);
@@ -256,7 +256,12 @@ impl Seen {
         let there = self.there.as_ref();
         let there = there.map_or(&[][..], |there| &there.tables);
         let tables: Vec<&TableSchema> = self.tables.iter().collect();
-        let spec = &naming::onto(spec, &tables, there, (from.engine, to.engine));
+        let spec = &naming::onto(
+            &spec.reading(from),
+            &tables,
+            there,
+            (from.engine, to.engine),
+        );
         let objects = &self.at_source.objects;
         let tables = (&self.tables[..], &self.at_target[..]);
         checks::before_job((source, from), (target, to), spec, tables, objects).await

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use async_trait::async_trait;
 use common::change::FollowMode;
-use common::code::{Code, ErrorClass, Failure};
+use common::code::Code;
 use common::plan::TablePlan;
 use common::rules::{Mask, TableRule};
 use common::transform::{Freed, Transform};
@@ -27,7 +27,7 @@ pub fn transform(ctx: &TaskContext, table: &TablePlan) -> Result<Option<Transfor
         FollowMode::Off => Freed::Anew,
         _ => Freed::Alone,
     };
-    let transform = Transform::compile(table, &salts).map_err(permanent)?;
+    let transform = Transform::compile(table, &salts).map_err(Error::refused)?;
     Ok(transform.map(|transform| transform.freed(freed)))
 }
 
@@ -103,15 +103,8 @@ impl SourceReader for Shaped {
             .map_err(|_| Error::transient(Code::Internal, "a rule was cut short"))?;
         let rows = transform.left_out() - before;
         self.transform = Some(transform);
-        let batch = batch.map_err(permanent)?;
+        let batch = batch.map_err(Error::refused)?;
         (self.left_out)((rows, read.saturating_sub(batch.bytes()) as u64));
         Ok(Some(batch))
-    }
-}
-
-fn permanent(failure: Failure) -> Error {
-    Error {
-        class: ErrorClass::Permanent,
-        failure,
     }
 }

@@ -54,6 +54,7 @@ fn with(spec: &JobSpec, more: Vec<Column>) -> Plan {
         writers_max: 1,
         folds_names: false,
         archive: None,
+        schema: None,
     });
     let int = CanonicalType::Int {
         bits: 32,

@@ -36,6 +36,8 @@ pub struct Planned<'a> {
     pub engine: Engine,
     /// Of the server that they are from.
     pub version: String,
+    /// See [`EndpointFacts::schema`].
+    pub schema: Option<String>,
     /// See [`Named`]; empty before one is chosen.
     pub backup: &'a str,
 }
@@ -44,21 +46,25 @@ pub struct Planned<'a> {
 pub fn planned(url: &str) -> Option<Planned<'_>> {
     let (_, added) = url.split_once('#').filter(|_| is_archive(url))?;
     let (server, backup) = added.split_once('/')?;
-    let (scheme, version) = server.split_once(':')?;
+    let mut parts = server.split(':');
+    let (scheme, version) = (parts.next()?, parts.next()?);
     let known = |engine: &Engine| engine.facts().schemes.contains(&scheme);
     Some(Planned {
         engine: Engine::ALL.into_iter().find(known)?,
         version: decoded(version),
+        schema: parts.next().map(decoded),
         backup,
     })
 }
 
 /// The URL with what a plan knows of this end.
 pub fn as_planned(url: &str, facts: &EndpointFacts) -> String {
-    match &facts.archive {
-        Some(backup) => with(url, facts.engine, &facts.version, backup),
-        None => url.to_owned(),
-    }
+    let Some(backup) = &facts.archive else {
+        return url.to_owned();
+    };
+    let known = [&facts.version].into_iter().chain(&facts.schema);
+    let known: Vec<String> = known.map(|text| encoded(text)).collect();
+    with(url, facts.engine, &known.join(":"), backup)
 }
 
 /// The URL of an archive that takes tables of `engine`.
@@ -66,9 +72,9 @@ pub fn taking(url: &str, engine: Engine) -> String {
     with(url, engine, "", "")
 }
 
-fn with(url: &str, engine: Engine, version: &str, backup: &str) -> String {
-    let (scheme, version) = (engine.facts().schemes[0], encoded(version));
-    format!("{}#{scheme}:{version}/{backup}", place(url))
+fn with(url: &str, engine: Engine, known: &str, backup: &str) -> String {
+    let scheme = engine.facts().schemes[0];
+    format!("{}#{scheme}:{known}/{backup}", place(url))
 }
 
 #[cfg(test)]
@@ -86,11 +92,13 @@ mod tests {
                 writers_max: 1,
                 folds_names: false,
                 archive: Some("2026-12-18T170000Z-7f3a9c01".to_owned()),
+                schema: Some("My:/shop".to_owned()),
             };
             let planned_url = as_planned(url, &facts);
             let planned = planned(&planned_url).expect("it is");
             assert_eq!((planned.engine, &planned.version), (engine, &facts.version));
             assert_eq!(Some(planned.backup), facts.archive.as_deref());
+            assert_eq!(planned.schema, facts.schema);
             assert_eq!(place(&planned_url), url);
             assert_eq!(Engine::of_url(&planned_url), Some(engine));
             assert_eq!(Engine::of_url(&taking(url, engine)), Some(engine));

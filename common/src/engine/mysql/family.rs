@@ -399,6 +399,7 @@ mod tests {
             version: version.to_owned(),
             durable_prepare: true,
             writers_max: 1,
+            schema: None,
         }
     }
 

@@ -21,6 +21,7 @@ use super::{
     Objects, Renamed,
 };
 use crate::cell::Words;
+use crate::code::Failure;
 use crate::fidelity::Loss;
 use crate::schema::{CanonicalType, Column, SchemaObject, TableSchema};
 
@@ -309,6 +310,14 @@ impl Dialect for Postgres {
             }
             _ => None,
         }
+    }
+
+    fn refuse_moves(
+        &self,
+        map: &[(String, String)],
+        defaults: (&str, &str),
+    ) -> Result<(), Failure> {
+        schemas::refuse(map, defaults)
     }
 
     fn rename_schemas(&self, table: &mut TableSchema, moves: &BTreeMap<String, String>) {

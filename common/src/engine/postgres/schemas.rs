@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::words::{Token, each_text, tokens};
+use crate::code::{Code, Failure};
 use crate::engine::Renamed;
 use crate::schema::{SchemaObject, TableSchema};
 
@@ -211,6 +212,25 @@ fn is_a_schema(tokens: &[Token<'_>], at: usize) -> bool {
     let after_words = before(tokens, at)
         .is_some_and(|(_, token)| token.is_word(&BEFORE_A_SCHEMA) || token == Token::Sign(":"));
     after_words || tokens.get(at + 3) == Some(&Token::Sign("("))
+}
+
+/// See [`crate::engine::Dialect::refuse_moves`]: definitions don't name the default schema, so it is another one by
+/// the URLs alone.
+pub fn refuse(map: &[(String, String)], (source, target): (&str, &str)) -> Result<(), Failure> {
+    for (from, to) in map {
+        let (end, name) = match (from == source, to == target) {
+            (true, false) => ("target", to),
+            (false, true) => ("source", from),
+            _ => continue,
+        };
+        let what = format!(
+            "--map-schema {from}={to} is about a default schema, which the URLs choose between two PostgreSQL \
+             databases"
+        );
+        let fix = format!("?schema={name} in the {end}'s URL, in place of that");
+        return Err(Failure::new(Code::Usage, what).fix(fix));
+    }
+    Ok(())
 }
 
 /// See [`crate::engine::Dialect::rename_schemas`].

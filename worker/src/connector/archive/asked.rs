@@ -3,11 +3,11 @@
 use common::code::Code;
 use common::engine::archive;
 use common::id::PartitionNo;
-use common::schema::{Column, KeyBound, TableSchema};
+use common::schema::{CellForm, Column, KeyBound, TableSchema};
 use common::task::Part;
 
 use super::layout::Layout;
-use crate::connector::{Error, ReadRequest, Result};
+use crate::connector::{Error, Portion, ReadRequest, Result, Room};
 
 /// Where the columns that are asked for are among those that are kept.
 pub fn places(layout: &Layout, table: &TableSchema) -> Result<Vec<usize>> {
@@ -43,4 +43,20 @@ pub fn partitions(request: &ReadRequest) -> Option<Part> {
         first: no(run.start),
         end: no(run.end),
     })
+}
+
+/// Every row of a table.
+pub fn whole(table: &TableSchema, form: CellForm) -> ReadRequest {
+    ReadRequest {
+        table: table.clone(),
+        canonical: table.clone(),
+        form,
+        key: Vec::new(),
+        ranges: Vec::new(),
+        losses: Vec::new(),
+        pinned: false,
+        binary: false,
+        portion: Portion::default(),
+        room: Room::default(),
+    }
 }

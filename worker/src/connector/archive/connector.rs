@@ -15,6 +15,7 @@ use common::family::Family;
 use common::fault::Fault;
 use common::id::JobUid;
 use common::job::{Endpoint, JobSpec};
+use common::naming;
 use common::plan::{Plan, TablePlan};
 use common::schema::{
     CellForm, EndpointFacts, Engine, InspectedTable, KeyBound, KeySample, Member, SchemaObject,
@@ -23,15 +24,15 @@ use common::schema::{
 use common::task::TaskKind;
 use tokio::sync::OnceCell;
 
-use super::abroad;
 use super::apply::{self, Applier};
-use super::asked::{partitions, places, runs};
+use super::asked::{partitions, places, runs, whole};
 use super::backup::{self, Backup};
 use super::books::{BOOKS, Books, OBJECTS, Opened};
 use super::bucket::Bucket;
 use super::chain;
 use super::decode::Wanted;
-use super::kept::{Schema, Table};
+use super::fit;
+use super::kept::{Schema, Table, objects_of};
 use super::layout::Layout;
 use super::merge;
 use super::parent;
@@ -41,15 +42,12 @@ use super::source::{Files, Reader};
 use super::writer::Writer;
 use crate::connector::answers::unasked;
 use crate::connector::{
-    ApplyWork, CheckRequest, Connector, DefineWork, Error, Inspection, Occupied, Portion,
-    ReadRequest, ResolveWork, Result, Role, Room, Sign, Signs, SourceReader, TargetApplier,
-    TargetWriter, Writable, archived,
+    ApplyWork, CheckRequest, Connector, DefineWork, Error, Inspection, Occupied, ReadRequest,
+    ResolveWork, Result, Role, Sign, Signs, SourceReader, TargetApplier, TargetWriter, Writable,
+    archived,
 };
 use crate::faults;
 use crate::secret::Secrets;
-
-/// Rows that are looked at for their types.
-const SURVEY_BYTES: usize = 8 << 20;
 
 /// See the module.
 pub struct Archive {
@@ -130,6 +128,7 @@ impl Archive {
             writers_max: super::WRITERS_MAX,
             folds_names: false,
             archive: Some(self.backup.clone()),
+            schema: None,
         };
         Ok(Inspection {
             facts,
@@ -143,10 +142,7 @@ impl Archive {
     async fn inspect_source(&self, spec: &JobSpec) -> Result<Inspection> {
         let backup = self.open().await?;
         let schema = &backup.schema;
-        let other = spec
-            .target
-            .engine()
-            .is_some_and(|engine| engine != schema.engine);
+        let facts = schema.facts(&backup.name);
         let mut tables: Vec<TableSchema> = schema
             .tables
             .iter()
@@ -157,50 +153,21 @@ impl Archive {
             let said = (archived(schema.engine).moments)(&schema.version);
             notes.extend(said.map(str::to_owned));
         }
-        if other {
-            notes.extend(self.abroad(&mut tables, schema.engine, spec).await?);
+        let abroad = fit::is_abroad(schema.engine, spec);
+        if !abroad && spec.source.is_archive() {
+            naming::refuse_moves(&spec.reading(&facts), schema.engine).map_err(Error::refused)?;
+        }
+        // A job's target that is read back is what the job's rules have made.
+        if abroad || spec.source.is_archive() {
+            notes.extend(fit::tables(self, &mut tables, schema.engine, spec).await?);
         }
         Ok(Inspection {
-            facts: schema.facts(&backup.name),
+            facts,
             tables,
             mark: Some(SourceMark(backup.name)),
             objects: schema.objects_for(spec, &mut notes),
             notes,
         })
-    }
-
-    /// Tables for another engine, as the source itself would show them. Returns what there is to say.
-    async fn abroad(
-        &self,
-        tables: &mut [TableSchema],
-        engine: Engine,
-        spec: &JobSpec,
-    ) -> Result<Vec<String>> {
-        let mut notes = abroad::fit(tables, engine);
-        let Some(dynamic) = &archived(engine).dynamic else {
-            return Ok(notes);
-        };
-        for table in tables {
-            if spec.select(&[&table.full_name()]).0.is_empty() {
-                continue;
-            }
-            let mut rows = Vec::new();
-            let mut request = whole(table, CellForm::Native);
-            for column in &mut request.canonical.columns {
-                // Its values are there.
-                column.generated = None;
-            }
-            let mut reader = self.read(request).await?;
-            let mut bytes = 0;
-            while bytes < SURVEY_BYTES
-                && let Some(batch) = reader.next().await?
-            {
-                bytes += batch.bytes();
-                rows.push(batch);
-            }
-            notes.extend((dynamic.survey)(table, &rows));
-        }
-        Ok(notes)
     }
 
     /// The files that a request is about, table by table.
@@ -254,12 +221,7 @@ impl Archive {
             return Ok(());
         }
         faults::point(Fault::CreateBeforeBooks).await?;
-        let schema = Schema::of(
-            self.engine,
-            self.version.clone(),
-            &work.tables,
-            &work.objects,
-        );
+        let schema = Schema::of(self.engine, self.version.clone(), work);
         let parent = work.spec.since().map(|since| since.backup.clone());
         if let Some(parent) = &parent {
             parent::check_tables(&self.bucket, (&work.spec, parent), &schema).await?;
@@ -290,22 +252,6 @@ pub async fn name_for(job: &JobUid, spec: &JobSpec) -> String {
     // More than that is another machine's clock.
     tokio::time::sleep(Duration::from_millis(left.min(1_000))).await;
     backup_name(now().0, job)
-}
-
-/// Every row of a table.
-fn whole(table: &TableSchema, form: CellForm) -> ReadRequest {
-    ReadRequest {
-        table: table.clone(),
-        canonical: table.clone(),
-        form,
-        key: Vec::new(),
-        ranges: Vec::new(),
-        losses: Vec::new(),
-        pinned: false,
-        binary: false,
-        portion: Portion::default(),
-        room: Room::default(),
-    }
 }
 
 #[async_trait]
@@ -434,7 +380,7 @@ impl Writable for Archive {
             // As it is by now; what it was was kept with the tables.
             TaskKind::Objects => {
                 let books = Books(self.folder()?);
-                books.put(OBJECTS, &work.objects).await.map(drop)
+                books.put(OBJECTS, &objects_of(&work)).await.map(drop)
             }
             // Keys and all else are in the schema.
             _ => Ok(()),

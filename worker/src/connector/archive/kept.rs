@@ -6,11 +6,12 @@ use std::collections::BTreeMap;
 use common::archive::sha256;
 use common::code::Code;
 use common::job::JobSpec;
+use common::naming;
 use common::plan::TablePlan;
 use common::schema::{CellForm, EndpointFacts, Engine, SchemaObject, TableSchema, needs};
 use serde::{Deserialize, Serialize};
 
-use crate::connector::{Error, Result};
+use crate::connector::{DefineWork, Error, Result};
 
 /// Characters of a table's name in that of its folder: any may be followed by an escape of three.
 const SHOWN_MAX: usize = 40;
@@ -21,6 +22,9 @@ pub struct Schema {
     pub engine: Engine,
     /// As the server said it.
     pub version: String,
+    /// What the source called the schema of tables that name none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub default_schema: Option<String>,
     pub tables: Vec<Table>,
     pub objects: Vec<SchemaObject>,
 }
@@ -37,28 +41,18 @@ pub struct Table {
 }
 
 impl Schema {
-    pub fn of(
-        engine: Engine,
-        version: String,
-        tables: &[TablePlan],
-        objects: &[SchemaObject],
-    ) -> Schema {
+    pub fn of(engine: Engine, version: String, work: &DefineWork) -> Schema {
         let kept = |table: &TablePlan| Table {
             folder: folder(&table.target.full_name()),
             form: table.form,
             schema: table.target.clone(),
         };
-        let called = |table: &TablePlan| (table.source.full_name(), table.target.full_name());
-        let called: BTreeMap<String, String> = tables.iter().map(called).collect();
-        let mut objects = objects.to_vec();
-        for name in objects.iter_mut().flat_map(|object| &mut object.needs) {
-            *name = called.get(name).unwrap_or(name).clone();
-        }
         Schema {
             engine,
             version,
-            tables: tables.iter().map(kept).collect(),
-            objects,
+            default_schema: naming::default_schema(&work.spec.source),
+            tables: work.tables.iter().map(kept).collect(),
+            objects: objects_of(work),
         }
     }
 
@@ -67,7 +61,9 @@ impl Schema {
         let chosen = spec.choose(self.engine, self.tables.iter().map(|table| &table.schema));
         let mut objects = needs::of_chosen(&self.objects, &chosen, notes);
         // The version that an application has given its file is that of all its tables.
-        objects.retain(|object| object.kind != "pragma" || !spec.restores_some());
+        for object in objects.iter_mut().filter(|one| one.kind == "pragma") {
+            object.optional |= spec.restores_some();
+        }
         objects
     }
 
@@ -91,6 +87,7 @@ impl Schema {
             writers_max: super::WRITERS_MAX,
             folds_names: false,
             archive: Some(backup.to_owned()),
+            schema: self.default_schema.clone(),
         }
     }
 
@@ -104,6 +101,17 @@ impl Schema {
             Error::permanent(Code::ArchiveDamaged, what)
         })
     }
+}
+
+/// A job's objects, with the tables that they need called as the backup calls them.
+pub fn objects_of(work: &DefineWork) -> Vec<SchemaObject> {
+    let called = |table: &TablePlan| (table.source.full_name(), table.target.full_name());
+    let called: BTreeMap<String, String> = work.tables.iter().map(called).collect();
+    let mut objects = work.objects.clone();
+    for name in objects.iter_mut().flat_map(|object| &mut object.needs) {
+        *name = called.get(name).unwrap_or(name).clone();
+    }
+    objects
 }
 
 /// `orders-1f3a9c02`: people find it, and no two tables share one, whatever a file system thinks of case

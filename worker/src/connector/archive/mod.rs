@@ -8,7 +8,6 @@
 //! An incremental backup goes on from another, its `parent`: `journal` keeps the source's transactions since, and
 //! `keepers` says for whom the source keeps its log.
 
-mod abroad;
 mod apply;
 mod asked;
 mod backup;
@@ -23,6 +22,7 @@ mod decode;
 mod encode;
 mod error;
 mod exact;
+mod fit;
 mod fold;
 mod gone;
 mod journal;

@@ -102,10 +102,7 @@ pub async fn check_tables(
     let failure = Failure::new(Code::SchemaDrift, what)
         .fix(spec.full_backup())
         .fix("if other tables are asked for than then: repeat its -t, -x, --cast and rules");
-    Err(Error {
-        class: ErrorClass::Permanent,
-        failure,
-    })
+    Err(Error::refused(failure))
 }
 
 fn differences(before: &Schema, now: &Schema) -> Vec<String> {

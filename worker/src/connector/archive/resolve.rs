@@ -299,6 +299,7 @@ mod tests {
         let noted = Schema {
             engine: Engine::Sqlite,
             version: "3".to_owned(),
+            default_schema: None,
             tables: Vec::new(),
             objects: Vec::new(),
         };
@@ -344,6 +345,7 @@ mod tests {
         let noted = Schema {
             engine: Engine::Sqlite,
             version: "3".to_owned(),
+            default_schema: None,
             tables: vec![table],
             objects: Vec::new(),
         };
@@ -424,6 +426,7 @@ mod tests {
         let noted = Schema {
             engine: Engine::Sqlite,
             version: "3".to_owned(),
+            default_schema: None,
             tables: Vec::new(),
             objects: Vec::new(),
         };

@@ -14,7 +14,7 @@ use common::archive::{
     GivenUp, Kind, MANIFEST, Manifest, Moment, Source, given_up, is_backup_name, taken_at,
 };
 use common::change::Position;
-use common::code::{Code, ErrorClass, Failure};
+use common::code::{Code, Failure};
 use common::id::{JobUid, Millis};
 use futures::{StreamExt, TryStreamExt};
 
@@ -32,13 +32,6 @@ const LONGEST_MS: u64 = 31 * 86_400_000;
 /// The time of this machine, for people.
 pub fn now() -> Moment {
     Moment(Millis(now_ms()))
-}
-
-fn permanent(failure: Failure) -> Error {
-    Error {
-        class: ErrorClass::Permanent,
-        failure,
-    }
 }
 
 /// A folder that is called as a backup is.
@@ -213,7 +206,7 @@ async fn newest(archive: &Bucket) -> Result<Option<String>> {
                 whole.push((name, Summary::of(&manifest)));
             }
             // A damaged one isn't passed over in silence for an older one.
-            Err(failure) if whole.is_empty() => return Err(permanent(failure)),
+            Err(failure) if whole.is_empty() => return Err(Error::refused(failure)),
             Err(_) => {}
         }
     }
@@ -309,7 +302,7 @@ async fn link(child: &Link, parent: &str) -> Result<Link> {
 pub async fn finished(backup: &Bucket) -> Result<Option<Manifest>> {
     let name = backup.name().unwrap_or_default();
     let text = backup.get(MANIFEST).await?;
-    text.map(|text| Manifest::parse(name, &text).map_err(permanent))
+    text.map(|text| Manifest::parse(name, &text).map_err(Error::refused))
         .transpose()
 }
 
@@ -353,7 +346,7 @@ pub async fn publish(backup: &Bucket, manifest: &Manifest) -> Result<Manifest> {
         Created::New => Ok(manifest.clone()),
         Created::There(text) => {
             let name = backup.name().unwrap_or_default();
-            let found = Manifest::parse(name, &text).map_err(permanent)?;
+            let found = Manifest::parse(name, &text).map_err(Error::refused)?;
             if found.job == manifest.job {
                 return Ok(found);
             }

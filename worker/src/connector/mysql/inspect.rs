@@ -35,6 +35,7 @@ pub async fn inspect(host: &Host, role: Role, spec: &JobSpec) -> Result<Inspecti
         version: session.facts.version.clone(),
         durable_prepare: !session.facts.galera,
         writers_max: WRITERS_MAX,
+        schema: None,
     };
     let mut notes = Vec::new();
     let mut objects = Vec::new();

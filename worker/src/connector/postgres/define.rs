@@ -10,6 +10,7 @@ pub mod objects;
 pub mod outdated;
 pub mod rehearsal;
 pub mod replace;
+mod unqualified;
 mod values;
 
 use common::code::{Code, ErrorClass};

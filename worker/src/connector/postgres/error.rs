@@ -53,6 +53,12 @@ impl Failed {
         self.sqlstate.is_empty() || self.error.failure.code == Code::Unreachable
     }
 
+    /// A function has named something without its schema, which `search_path` doesn't have.
+    pub fn lacks_path(&self) -> bool {
+        let mut fixes = self.error.failure.fixes.iter();
+        fixes.any(|fix| fix.starts_with("ALTER FUNCTION "))
+    }
+
     /// Says first what it is about.
     pub fn about(mut self, subject: &str) -> Failed {
         let what = &mut self.error.failure.what;

@@ -48,6 +48,7 @@ fn facts(session: &Session, writers_max: u32) -> EndpointFacts {
         version: session.facts.version.clone(),
         durable_prepare: session.facts.max_prepared_transactions > 0,
         writers_max,
+        schema: None,
     }
 }
 
@@ -62,7 +63,7 @@ async fn source(session: &mut Session, host: &Host, spec: &JobSpec) -> Result<In
     let same_engine = spec.target.engine() == Some(Engine::Postgres);
     let found = inspect_tables::tables(session, &host.schema, !same_engine, &mut notes).await?;
     match same_engine {
-        true => refuse_moves(spec, host)?,
+        true => naming::refuse_moves(spec, Engine::Postgres).map_err(Error::refused)?,
         false if spec.large_objects => {
             let what =
                 "large objects can be copied to PostgreSQL only: no other engine has such things";
@@ -139,27 +140,6 @@ async fn check_schema(session: &mut Session, host: &Host) -> Result<()> {
             Err(error)
         }
     }
-}
-
-/// The source's own definitions don't name the default schema: it is another one by the URLs alone.
-fn refuse_moves(spec: &JobSpec, host: &Host) -> Result<()> {
-    let target = naming::default_schema(&spec.target).unwrap_or_default();
-    for (from, to) in &spec.schema_map {
-        let (end, name) = match (*from == host.schema, *to == target) {
-            (true, false) => ("target", to),
-            (false, true) => ("source", from),
-            _ => continue,
-        };
-        let what = format!(
-            "--map-schema {from}={to} is about a default schema, which the URLs choose between two PostgreSQL \
-             databases"
-        );
-        let mut error = Error::permanent(Code::Usage, what);
-        let fix = format!("?schema={name} in the {end}'s URL, in place of that");
-        error.failure.fixes.push(fix);
-        return Err(error);
-    }
-    Ok(())
 }
 
 /// The tables that the job doesn't choose.

@@ -1,10 +1,12 @@
-//! Rows of SQLite that lie in an archive, on their way to another engine: what the file's own survey and
-//! reader would make of them. Cells are native there, each with its storage class.
+//! Rows of SQLite that lie in an archive, on their way to another engine or through a rule: what the file's
+//! own survey and reader would make of them. Cells are native there, each with its storage class.
 
-use common::schema::TableSchema;
+use common::job::JobSpec;
+use common::schema::{Engine, TableSchema};
 use common::value::{CellCursor, RowBatch};
 
 use super::cells::read_any;
+use super::forms::{leave_dynamic, without_key};
 use super::layout::Layout;
 use super::row::{Columns, Stored};
 use super::survey::judge;
@@ -51,9 +53,9 @@ pub fn canonical(request: &ReadRequest) -> Result<Reshape> {
     }))
 }
 
-/// Gives a table the types that another engine needs, by some of its rows, and a key that holds no NULL.
+/// Gives a table the types that the job needs, by some of its rows, and for another engine a key that holds no NULL.
 /// Returns what there is to say.
-pub fn survey(table: &mut TableSchema, rows: &[RowBatch]) -> Vec<String> {
+pub fn survey(table: &mut TableSchema, rows: &[RowBatch], spec: &JobSpec) -> Vec<String> {
     let mut notes = judge(table, |take| {
         for batch in rows {
             let _ = each::<()>(batch, |row| {
@@ -62,6 +64,10 @@ pub fn survey(table: &mut TableSchema, rows: &[RowBatch]) -> Vec<String> {
             });
         }
     });
+    if spec.target.engine() == Some(Engine::Sqlite) {
+        leave_dynamic(table, spec);
+        return notes;
+    }
     let key = |name: &String| table.columns.iter().position(|column| column.name == *name);
     let places: Vec<usize> = table.primary_key.iter().filter_map(key).collect();
     let mut holds_null = false;
@@ -74,7 +80,7 @@ pub fn survey(table: &mut TableSchema, rows: &[RowBatch]) -> Vec<String> {
         });
     }
     if holds_null {
-        notes.push(super::forms::without_key(table));
+        notes.push(without_key(table));
     }
     notes
 }

@@ -6,7 +6,6 @@
 use common::change::FollowMode;
 use common::engine::HIDDEN_ROWID;
 use common::job::{JobSpec, TargetMode};
-use common::rules::TableRule;
 use common::schema::{CanonicalType, Column, Engine, Index, IndexColumn, TableSchema};
 
 use super::rowid::rowid_name;
@@ -55,10 +54,11 @@ pub async fn fit(
         if spec.select(&[&table.name]).0.is_empty() {
             continue;
         }
-        let rule = spec.rules.iter().find(|rule| rule.table == table.name);
+        let has_rule = spec.rules.iter().any(|rule| rule.table == table.name);
         let hidden = is_hidden(table).then(|| rowid_name(table)).flatten();
-        match (same_engine, rule) {
-            (true, None) if spec.casts.is_empty() => {
+        let is_renumbered = |table: &TableSchema| hidden.is_some() && table.primary_key.is_empty();
+        match (same_engine, has_rule) {
+            (true, false) if spec.casts.is_empty() => {
                 // The source's own statement makes the table, so nothing else is lost by it.
                 // Unasked, nothing is followed here.
                 let follows = !matches!(spec.follow, FollowMode::Off | FollowMode::Auto);
@@ -70,16 +70,20 @@ pub async fn fit(
                         table.name
                     ));
                 }
-                match hidden.filter(|_| spec.target_mode != TargetMode::Append) {
+                match hidden
+                    .clone()
+                    .filter(|_| spec.target_mode != TargetMode::Append)
+                {
                     Some(name) => table.columns.push(rowid_column(name)),
                     None if is_hidden(table) => renumbered.push(table.name.clone()),
                     None => {}
                 }
             }
-            (true, rule) => {
+            (true, _) => {
                 notes.extend(survey(session, table).await?);
-                if let Some(rule) = rule.filter(|_| spec.casts.is_empty()) {
-                    leave_dynamic(table, rule);
+                leave_dynamic(table, spec);
+                if is_renumbered(table) {
+                    renumbered.push(table.name.clone());
                 }
             }
             (false, _) => {
@@ -87,7 +91,7 @@ pub async fn fit(
                 notes.extend(folded(session, table).await?);
                 notes.extend(free_key(session, table).await?);
                 notes.extend(orphans(session, table, spec).await?);
-                if hidden.is_some() && table.primary_key.is_empty() {
+                if is_renumbered(table) {
                     renumbered.push(table.name.clone());
                 }
             }
@@ -136,8 +140,12 @@ fn rowid_column(name: String) -> Column {
     }
 }
 
-/// Columns a rule doesn't mention keep every storage class.
-fn leave_dynamic(table: &mut TableSchema, rule: &TableRule) {
+/// Columns that the table's rule doesn't mention keep every storage class. Casts choose columns by their types.
+pub fn leave_dynamic(table: &mut TableSchema, spec: &JobSpec) {
+    let rule = spec.rules.iter().find(|rule| rule.table == table.name);
+    let Some(rule) = rule.filter(|_| spec.casts.is_empty()) else {
+        return;
+    };
     let computed = rule.computed.iter().map(|column| &column.expression);
     let expressions: Vec<String> = rule
         .filter

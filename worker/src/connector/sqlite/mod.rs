@@ -223,6 +223,7 @@ async fn facts(session: &mut Session) -> Result<EndpointFacts> {
         version: version.unwrap_or_default(),
         durable_prepare: false,
         writers_max: 1,
+        schema: None,
     })
 }
 

@@ -86,6 +86,11 @@ pub async fn settings(session: &mut Session) -> Result<Vec<SchemaObject>> {
 /// transaction, so it is none that an earlier run of it made.
 pub async fn make(session: &mut Session, work: &DefineWork) -> Result<()> {
     let there = there(session).await?;
+    let own = settings(session).await?;
+    let is_set = |pragma: &SchemaObject| {
+        let name = pragma.name.split(' ').next();
+        pragma.kind == "pragma" && own.iter().any(|own| own.name.split(' ').next() == name)
+    };
     for object in &work.objects {
         let replaces = work.spec.target_mode == TargetMode::Recreate;
         match stands(object, &there) {
@@ -98,6 +103,7 @@ pub async fn make(session: &mut Session, work: &DefineWork) -> Result<()> {
                     change(session, work, statement).await?;
                 }
             }
+            Stands::Absent if work.spec.leaves_alone(object) && is_set(object) => continue,
             Stands::Absent => {}
         }
         for statement in &object.statements {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use common::change::net::{Net, Row, each};
 use common::change::{ChangeBatch, ChangeCounts, Op};
-use common::code::{Code, ErrorClass, Failure};
+use common::code::{Code, Failure};
 use common::id::TableNo;
 use common::plan::TablePlan;
 use common::transform::Transform;
@@ -99,7 +99,7 @@ impl Table {
                 Some(mut transform) => {
                     let shaped = self.shape(&mut transform, image, batch.old_is_key);
                     self.transform = Some(transform);
-                    images.extend(shaped.map_err(permanent)?);
+                    images.extend(shaped.map_err(Error::refused)?);
                 }
             }
         }
@@ -188,7 +188,7 @@ impl Table {
     /// Rows read at the source, as they are written.
     pub fn rows(&mut self, batch: RowBatch) -> Result<RowBatch> {
         match &mut self.transform {
-            Some(transform) => transform.apply(batch).map_err(permanent),
+            Some(transform) => transform.apply(batch).map_err(Error::refused),
             None => Ok(batch),
         }
     }
@@ -196,10 +196,3 @@ impl Table {
 
 /// All tables of a plan.
 pub type Tables = BTreeMap<TableNo, Table>;
-
-fn permanent(failure: Failure) -> Error {
-    Error {
-        class: ErrorClass::Permanent,
-        failure,
-    }
-}

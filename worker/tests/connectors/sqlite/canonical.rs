@@ -38,6 +38,7 @@ fn facts(engine: Engine) -> EndpointFacts {
         version: "10.11.19-MariaDB".into(),
         durable_prepare: false,
         writers_max: 1,
+        schema: None,
     }
 }
 

@@ -246,6 +246,7 @@ async fn the_torture_database_can_be_read_by_other_engines() {
                 version: "10.11.19-MariaDB".into(),
                 durable_prepare: true,
                 writers_max: 4,
+                schema: None,
             },
             tables: { tables.iter() }
                 .map(|table| InspectedTable {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use common::check::Check;
 use common::code::Code;
-use common::schema::{Engine, SchemaObject};
+use common::schema::SchemaObject;
 
 use super::super::define::objects::{key, there};
 use super::super::quote::{ident, qualified, text};
@@ -101,10 +101,7 @@ async fn of_tables(ask: &mut Asker<'_>) -> Result<BTreeSet<String>> {
     });
     let made = places.filter(|place| !filled.contains(place));
     let mut schemas: BTreeSet<String> = made.map(|place| place[0].clone()).collect();
-    let spec = &request.spec;
-    let are_renamed = !spec.rules.is_empty() || !spec.schema_map.is_empty();
-    if request.tables.is_empty() || (are_renamed && spec.source.engine() == Some(Engine::Postgres))
-    {
+    if request.tables.is_empty() {
         schemas.insert(host.schema.clone());
     }
     Ok(schemas)

@@ -153,12 +153,10 @@ async fn dependents(ask: &mut Asker<'_>) -> Result<Option<Check>> {
     };
     let tables =
         format!("array_remove(ARRAY(SELECT to_regclass(n)::oid FROM unnest({list}) n), NULL)");
-    // Under other names only the plan knows which objects are the job's: it is asked before the first one is dropped.
-    let knows_objects = spec.rules.is_empty() && spec.schema_map.is_empty();
     let session = &mut ask.session;
     let asked = match spec.target_mode {
         TargetMode::Truncate => empty::refuse_filled(session, &tables).await,
-        TargetMode::Recreate if knows_objects => {
+        TargetMode::Recreate => {
             let doomed = replace::doomed(session, spec, &tables, &request.objects);
             doomed.await.map(drop)
         }

@@ -9,7 +9,7 @@ use super::super::error::{Failed, UNDEFINED_TABLE};
 use super::super::quote::ident;
 use super::super::session::{Duty, Host};
 use super::objects::{There, is_early, key, there};
-use super::{SETTINGS, Target, occupied};
+use super::{SETTINGS, Target, occupied, unqualified};
 use crate::connector::{Current, Occupied, Refused, Rehearsed, Result, Role};
 
 /// The transaction keeps a lock on all that it makes, in memory that every session of the server needs.
@@ -50,8 +50,18 @@ pub async fn run(host: &Host, plan: &Plan) -> Result<Option<Rehearsed>> {
         same_engine: true,
     };
     let (left, untried) = until_no_progress(&mut at, steps(plan, &there, &host.schema)).await?;
+    let is_made = |one: &&SchemaObject| one.kind == "function" && !there.contains_key(&key(one));
+    let made = plan.objects.iter().filter(is_made);
+    let made = Vec::from_iter(made.map(|function| function.name.as_str()));
+    let mut rehearsed = judged(left, untried);
+    // A function may fail for what wasn't made.
+    if rehearsed.untried.is_none() && !made.is_empty() {
+        rehearsed
+            .refused
+            .extend(unqualified::refused(&mut at, plan, &made).await?);
+    }
     at.session.run("ROLLBACK").await?;
-    Ok(Some(judged(left, untried)))
+    Ok(Some(rehearsed))
 }
 
 fn has_parents_there(plan: &Plan) -> bool {

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use common::code::Code;
 use common::job::TargetMode;
 use common::schema::SchemaObject;
 use serde::Deserialize;
@@ -11,7 +12,7 @@ use super::super::ddl;
 use super::super::inspect_sql::{SCHEMAS, ask, own};
 use super::super::quote::text;
 use super::Target;
-use crate::connector::{DefineWork, Result};
+use crate::connector::{DefineWork, Error, Result};
 
 /// A sequence of the target.
 #[derive(Debug, Deserialize)]
@@ -40,17 +41,24 @@ pub async fn suited(at: &mut Target, work: &DefineWork) -> Result<Vec<SchemaObje
         own("pg_class", "c.oid")
     );
     let is_alone = at.session.cell(&others).await?.is_none();
-    objects.retain_mut(|object| {
-        let Some(sequence) = there.get(&object.name).filter(|_| object.is_value()) else {
-            return true;
-        };
-        if work.spec.target_mode == TargetMode::Append || !sequence.is_own.unwrap_or(is_alone) {
-            for statement in &mut object.statements {
-                *statement = onwards(sequence, statement).unwrap_or_else(|| statement.clone());
-            }
-        }
-        sequence.is_own != Some(false) || sequence.is_asked
+    let sequence_of = |object: &SchemaObject| there.get(&object.name).filter(|_| object.is_value());
+    objects.retain(|object| {
+        sequence_of(object)
+            .is_none_or(|sequence| sequence.is_own != Some(false) || sequence.is_asked)
     });
+    let appends = work.spec.target_mode == TargetMode::Append;
+    for object in &mut objects {
+        let is_shared = |sequence: &&Sequence| appends || !sequence.is_own.unwrap_or(is_alone);
+        let Some(sequence) = sequence_of(object).filter(is_shared) else {
+            continue;
+        };
+        for statement in &mut object.statements {
+            *statement = onwards(sequence, statement).ok_or_else(|| {
+                let what = format!("no value of sequence {} is in: {statement}", sequence.name);
+                Error::permanent(Code::Internal, what)
+            })?;
+        }
+    }
     Ok(objects)
 }
 

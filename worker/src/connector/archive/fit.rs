@@ -1,0 +1,92 @@
+//! An archive's tables as their own source would show them to a job: for another engine, under rules and casts, or
+//! to be appended to others.
+
+use common::family::Family;
+use common::job::{JobSpec, TargetMode};
+use common::schema::{CellForm, Column, Engine, Member, TableSchema};
+use common::value::RowBatch;
+
+use super::asked::whole;
+use crate::connector::{Connector, Result, archived};
+
+/// Rows that are looked at for their types.
+const SURVEY_BYTES: usize = 8 << 20;
+
+/// Whether tables of `engine` go to another one.
+pub fn is_abroad(engine: Engine, spec: &JobSpec) -> bool {
+    spec.target.engine().is_some_and(|other| other != engine)
+}
+
+/// Fits the tables of `archive`, which are of `engine`. Returns what there is to say.
+pub async fn tables(
+    archive: &dyn Connector,
+    tables: &mut [TableSchema],
+    engine: Engine,
+    spec: &JobSpec,
+) -> Result<Vec<String>> {
+    let abroad = is_abroad(engine, spec);
+    if abroad {
+        count_partitions(tables, engine);
+    }
+    let Some(dynamic) = &archived(engine).dynamic else {
+        return Ok(Vec::new());
+    };
+    let rules = spec.rules_by_table();
+    let hidden = |column: &Column| engine.dialect().is_hidden(column);
+    let (mut notes, mut renumbered) = (Vec::new(), Vec::new());
+    for table in tables {
+        let name = table.full_name();
+        if spec.select(&[&name]).0.is_empty() {
+            continue;
+        }
+        let typed = abroad || !spec.casts.is_empty() || rules.contains_key(name.as_str());
+        let appended = spec.target_mode == TargetMode::Append;
+        if (typed || appended) && table.columns.iter().any(hidden) {
+            table.columns.retain(|column| !hidden(column));
+            renumbered.push(name);
+        }
+        if typed {
+            let rows = first_rows(archive, table).await?;
+            notes.extend((dynamic.survey)(table, &rows, spec));
+        }
+    }
+    if !renumbered.is_empty() {
+        notes.push(format!(
+            "the numbers that {} itself gives to rows are not carried in: {}",
+            engine.title(),
+            renumbered.join(", ")
+        ));
+    }
+    Ok(notes)
+}
+
+/// To another engine a partitioned table is one, with the rows of all its partitions.
+fn count_partitions(tables: &mut [TableSchema], engine: Engine) {
+    let all = tables.to_vec();
+    let family = Family::new(engine, &all);
+    for (at, table) in tables.iter_mut().enumerate() {
+        if table.member == Some(Member::Root) {
+            let leaves = family.partitions(at);
+            let leaves = || leaves.iter().map(|at| &all[*at]);
+            table.rows_estimate = leaves().map(|leaf| leaf.rows_estimate).sum();
+            table.bytes_estimate = leaves().map(|leaf| leaf.bytes_estimate).sum();
+        }
+    }
+}
+
+async fn first_rows(archive: &dyn Connector, table: &TableSchema) -> Result<Vec<RowBatch>> {
+    let mut request = whole(table, CellForm::Native);
+    for column in &mut request.canonical.columns {
+        // Its values are there.
+        column.generated = None;
+    }
+    let mut reader = archive.read(request).await?;
+    let (mut rows, mut bytes) = (Vec::new(), 0);
+    while bytes < SURVEY_BYTES
+        && let Some(batch) = reader.next().await?
+    {
+        bytes += batch.bytes();
+        rows.push(batch);
+    }
+    Ok(rows)
+}
