@@ -393,3 +393,66 @@ async fn a_backup_of_sqlite_is_restored_as_its_file_is_copied() {
         assert_eq!(made[0], made[1], "{way}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keys_and_indexes_hold_under_other_names() {
+    const TABLES: [&str; 7] = [
+        "CREATE TABLE t (id int PRIMARY KEY, mail varchar(9) UNIQUE, n int CHECK (n > 0), x varchar(9))",
+        "CREATE UNIQUE INDEX some_x ON t (lower(x)) WHERE n > 1",
+        "INSERT INTO t VALUES (1, 'a', 2, 'x')",
+        "CREATE TABLE u (id int PRIMARY KEY, mail varchar(9) UNIQUE, x varchar(9), gone int UNIQUE)",
+        "CREATE UNIQUE INDEX any_x ON u (lower(x))",
+        "CREATE INDEX by_both ON u (x, mail)",
+        "INSERT INTO u VALUES (1, 'a', 'x', 1)",
+    ];
+    const NAMES: &str = "[[table]]\nname = 't'\nrename = 'Other t'\n[[table]]\nname = 'u'\n\
+        [[table.column]]\nname = 'mail'\nrename = 'email'\n[[table.column]]\nname = 'gone'\ndrop = true\n";
+    let kinds = [Kind::Postgres, Kind::Sqlite];
+    let lab = Lab::new(&kinds).await.expect("never off");
+    for (from, to) in kinds
+        .into_iter()
+        .flat_map(|from| kinds.map(|to| (from, to)))
+    {
+        let (source, target) = (
+            lab.database(from, "named").await,
+            lab.database(to, "renamed").await,
+        );
+        source.exec(&TABLES).await;
+        let job = job(&lab.dir, &source.url, &target.url, NAMES);
+        clone(&lab.dir, &job, &format!("{from:?}-{to:?}"))
+            .ok()
+            .await;
+        let mut refused = vec![
+            "\"Other t\" VALUES (2, 'a', 1, 'y')",
+            "\"Other t\" VALUES (2, 'b', 0, 'y')",
+            "u VALUES (2, 'a', 'y')",
+        ];
+        if from == to {
+            refused.extend([
+                "\"Other t\" VALUES (2, 'b', 2, 'X')",
+                "u VALUES (2, 'b', 'X')",
+            ]);
+        }
+        for row in refused {
+            let insert = format!("INSERT INTO {row}");
+            let said = if to == Kind::Sqlite {
+                let mut conn = sqlx::SqliteConnection::connect(&target.url)
+                    .await
+                    .expect("opened");
+                let done = sqlx::query(sqlx::AssertSqlSafe(insert))
+                    .execute(&mut conn)
+                    .await;
+                done.map(|_| true).map_err(|error| error.to_string())
+            } else {
+                target.says(&insert).await
+            };
+            assert!(
+                said.is_err_and(|why| why.contains("constraint")),
+                "{from:?} to {to:?}: {row}"
+            );
+        }
+        target
+            .exec(&["INSERT INTO \"Other t\" VALUES (2, 'b', 1, 'X')"])
+            .await;
+    }
+}

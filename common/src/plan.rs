@@ -1,5 +1,6 @@
 //! From a catalog to a plan: which tables, mapped how, cut into which partitions.
 
+mod generated;
 mod keyless;
 mod others;
 mod respell;
@@ -20,8 +21,8 @@ use crate::naming;
 use crate::partition::{Split, buckets_of, partitions_of};
 use crate::rules::TableRule;
 use crate::schema::{
-    CanonicalType, Catalog, CellForm, Column, EndpointFacts, Engine, Generated, InspectedTable,
-    KeyRange, KeySample, LogFacts, ObjectStage, SchemaObject, TableSchema, There,
+    CanonicalType, Catalog, CellForm, Column, EndpointFacts, Engine, InspectedTable, KeyRange,
+    KeySample, LogFacts, ObjectStage, SchemaObject, TableSchema, There,
 };
 use crate::shape;
 use crate::value::Held;
@@ -57,8 +58,8 @@ fn not_followed() -> FollowMode {
 }
 
 /// One table of a plan. Rows are read as `source` says, changed on the way if the job has a rule
-/// for them, and travel on as [`TablePlan::rows`]; the copied columns of `rows` and `target`
-/// correspond one to one, in order.
+/// for them, and travel on as [`TablePlan::rows`]; the copied columns of `rows` and
+/// [`TablePlan::written`] correspond one to one, in order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TablePlan {
     pub source: TableSchema,
@@ -87,10 +88,15 @@ impl TablePlan {
         self.shaped.as_ref().unwrap_or(&self.source)
     }
 
+    /// The target's columns for the copied ones of [`TablePlan::rows`]: an archive takes generated ones too.
+    pub fn written(&self) -> impl Iterator<Item = &Column> {
+        let all = self.rows().copied_columns().count() == self.target.columns.len();
+        { self.target.columns.iter() }.filter(move |column| all || column.generated.is_none())
+    }
+
     /// Places of copied columns that the target holds otherwise, as the user accepted.
     pub fn held(&self) -> Vec<(usize, Held)> {
-        let target = self.target.copied_columns();
-        let pairs = self.rows().copied_columns().zip(target);
+        let pairs = self.rows().copied_columns().zip(self.written());
         let held = |((row, target), verdict): ((&Column, &Column), &ColumnVerdict)| {
             let (row, target) = (&row.canonical, &target.canonical);
             let mut losses = verdict.losses.iter();
@@ -257,8 +263,7 @@ pub fn plan_among(
     let others = &*others;
     let (from, to) = (catalog.source.engine, catalog.target.engine);
     let mut notes = std::mem::take(&mut catalog.notes);
-    let made = made_ordinary(&mut catalog);
-    let generated = generated(&catalog);
+    let generated = generated::abroad(&catalog);
     for table in &mut catalog.tables {
         notes.extend(mapping::as_read(&mut table.schema, spec, from, to));
     }
@@ -270,10 +275,7 @@ pub fn plan_among(
     let there = there.map_or(&[][..], |there| &there.tables);
     let spec = &as_planned(spec, others, &sources);
     let spec = &naming::onto(spec, &sources, there, (from, to));
-    let shaping = shaped(&catalog, spec, others)?;
-    let schemas: Vec<&TableSchema> = shaping.tables.iter().map(|table| &table.schema).collect();
-    let mut mapped = map_among(&catalog, &schemas, others, spec)?;
-    made_again(&mut mapped, made);
+    let (shaping, mapped) = at_target(&mut catalog, spec, others)?;
     notes.extend(shaping.notes);
     notes.extend(mapped.notes);
     let objects = carried(&mut catalog, spec, &mut notes);
@@ -314,6 +316,27 @@ pub fn plan_among(
     })))
 }
 
+/// The tables after their rules, and as the target is to have them.
+fn at_target(
+    catalog: &mut Catalog,
+    spec: &JobSpec,
+    others: &[TablePlan],
+) -> Result<(shape::Shaping, Mapped), Failure> {
+    // With generated columns as such: a mask isn't to leave its value in a column that is made from it.
+    let mut shaping = shaped(catalog, spec, others)?;
+    let mut made = None;
+    if catalog.target.archive.is_some() {
+        made = Some(generated::made_ordinary(catalog, shaping));
+        shaping = shaped(catalog, spec, others)?;
+    }
+    let schemas: Vec<&TableSchema> = shaping.tables.iter().map(|table| &table.schema).collect();
+    let mut mapped = map_among(catalog, &schemas, others, spec)?;
+    if let Some(made) = made {
+        made.again(&mut mapped);
+    }
+    Ok((shaping, mapped))
+}
+
 /// Values are looked at on their way into a table that is `taken` as it is.
 fn form_of(shape: &shape::Shaped, target: &TableSchema, taken: &BTreeSet<String>) -> CellForm {
     if taken.contains(&target.full_name()) {
@@ -335,44 +358,6 @@ fn shaped(
     let others = others.iter();
     let others: Vec<_> = others.map(|of| (&of.source, of.rule.as_ref())).collect();
     shape::shape_among(catalog, &with_own_rules(spec, catalog), &others)
-}
-
-/// Columns of each table whose values its server makes, and another engine's doesn't.
-fn generated(catalog: &Catalog) -> Vec<Vec<String>> {
-    let alike = catalog.source.engine == catalog.target.engine;
-    let of = |table: &InspectedTable| {
-        let columns = table.schema.columns.iter();
-        let made = columns.filter(|column| !alike && column.generated.is_some());
-        made.map(|column| column.name.clone()).collect()
-    };
-    catalog.tables.iter().map(of).collect()
-}
-
-/// The place of a table, a column of it, and what makes that.
-type Made = (usize, String, Generated);
-
-/// An archive keeps the values of generated columns too, for engines that can't make them. Returns what
-/// they were.
-fn made_ordinary(catalog: &mut Catalog) -> Vec<Made> {
-    let mut made = Vec::new();
-    let tables = catalog.tables.iter_mut().enumerate();
-    for (at, table) in tables.filter(|_| catalog.target.archive.is_some()) {
-        for column in &mut table.schema.columns {
-            let generated = column.generated.take();
-            made.extend(generated.map(|generated| (at, column.name.clone(), generated)));
-        }
-    }
-    made
-}
-
-/// In the archive's schema they are what they were.
-fn made_again(mapped: &mut Mapped, made: Vec<Made>) {
-    for (at, name, made) in made {
-        let mut columns = mapped.tables[at].0.columns.iter_mut();
-        if let Some(column) = columns.find(|column| column.name == name) {
-            column.generated = Some(made);
-        }
-    }
 }
 
 /// What is made beside the tables.

@@ -8,9 +8,11 @@ mod follow;
 #[cfg(test)]
 mod tests;
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::code::Failure;
+use crate::condition;
 use crate::engine::{Renamed, spelling};
 use crate::job::JobSpec;
 use crate::naming;
@@ -47,19 +49,25 @@ pub fn shape_among(
     spec: &JobSpec,
     others: &[(&TableSchema, Option<&TableRule>)],
 ) -> Result<Shaping, Failure> {
-    let sources: Vec<&TableSchema> = catalog.tables.iter().map(|table| &table.schema).collect();
     let engines = (catalog.source.engine, catalog.target.engine);
+    let rules = spec.rules_by_table();
+    let rule_of = |table: &TableSchema| rules.get(table.full_name().as_str()).copied();
+    let is_native = |table: &TableSchema| {
+        engines.0 == engines.1 && rule_of(table).is_none() && !is_cast(table, spec)
+    };
+    let sources: Vec<Cow<'_, TableSchema>> = { catalog.tables.iter() }
+        .map(|table| match &table.schema {
+            table if engines.0 != engines.1 || is_native(table) => Cow::Borrowed(table),
+            table => Cow::Owned(spelled_out(table, rule_of(table), engines.0, spec)),
+        })
+        .collect();
+    let sources: Vec<&TableSchema> = sources.iter().map(AsRef::as_ref).collect();
     check::refuse(&sources, spec, engines)?;
     let mut shaping = Shaping::default();
     shaping.notes.extend(idle_casts(&sources, spec));
-    let rules = spec.rules_by_table();
     for source in &sources {
-        let rule = rules.get(source.full_name().as_str()).copied();
-        let cast = spec.casts.iter().any(|cast| {
-            let mut columns = source.copied_columns();
-            columns.any(|column| cast.takes_column(column))
-        });
-        let form = if engines.0 == engines.1 && rule.is_none() && !cast {
+        let rule = rule_of(source);
+        let form = if is_native(source) {
             CellForm::Native
         } else {
             CellForm::Canonical
@@ -85,16 +93,42 @@ pub fn shape_among(
             }
         }
     }
-    for (source, shaped) in sources.iter().zip(&mut shaping.tables) {
-        if shaped.rule.is_some() && !shaped.schema.checks.is_empty() {
-            shaped.schema.checks.clear();
-            shaping.notes.push(format!(
-                "{}: a table with a rule is made from its columns; its CHECK constraints are left out",
-                source.full_name()
-            ));
+    Ok(shaping)
+}
+
+fn is_cast(table: &TableSchema, spec: &JobSpec) -> bool {
+    let takes = |cast: &TypeCast| table.copied_columns().any(|one| cast.takes_column(one));
+    spec.casts.iter().any(takes)
+}
+
+/// A table that its engine is to make from its parts, with what only its own definition says.
+fn spelled_out(
+    source: &TableSchema,
+    rule: Option<&TableRule>,
+    engine: Engine,
+    spec: &JobSpec,
+) -> TableSchema {
+    let mut table = source.clone();
+    table.indexes.extend(engine.dialect().key_as_index(source));
+    let retypes = |rule: &TableRule| {
+        let text = engine.dialect().text_column(HASH_CHARS, true).0;
+        let retyped = |change: &ColumnRule| {
+            let new = change.cast.as_ref().or(change.mask.as_ref().map(|_| &text));
+            let both = new.zip(source.column(&change.column));
+            both.is_some_and(|(new, old)| *new != old.native_type)
+        };
+        !rule.computed.is_empty() || rule.columns.iter().any(retyped)
+    };
+    // SQLite's catalogue has no expressions. Where names alone change it alters the table, and these with it.
+    if spec.target.is_archive() || is_cast(source, spec) || rule.is_some_and(retypes) {
+        let create = source.native_ddl.as_deref().unwrap_or_default();
+        let generated = table.columns.iter_mut().flat_map(|one| &mut one.generated);
+        let unsaid = generated.filter(|one| one.expression.is_empty());
+        for (generated, expression) in unsaid.zip(condition::generated(create, engine)) {
+            generated.expression = expression;
         }
     }
-    Ok(shaping)
+    table
 }
 
 /// The others behind the tables that are shaped, and the job with the rules of all.
@@ -136,23 +170,22 @@ pub fn objects(
     spec: &JobSpec,
     notes: &mut Vec<String>,
 ) -> Vec<SchemaObject> {
-    let remembered = tables.iter().filter(|_| spec.target.is_archive());
-    needs::settle(&mut objects, remembered.copied());
+    needs::settle(&mut objects, tables.iter().copied());
     let rules = spec.rules_by_table();
     let changed: Vec<&TableSchema> = tables
         .iter()
         .copied()
         .filter(|table| {
-            let names = |rule: &TableRule| {
+            let renames = |rule: &TableRule| {
                 let columns = |rule: &ColumnRule| rule.drop || rule.rename.is_some();
                 rule.rename.is_some() || rule.columns.iter().any(columns)
             };
             let rule = rules.get(table.full_name().as_str()).copied();
-            rule.is_some_and(names)
+            rule.is_some_and(renames)
         })
         .collect();
     let mut kept = Vec::new();
-    for object in objects {
+    for mut object in objects {
         if spec.excluding(&object).is_some() {
             let note = format!("{} is left out", object.title());
             if !notes.contains(&note) {
@@ -160,10 +193,10 @@ pub fn objects(
             }
             continue;
         }
-        let about = changed.iter().find(|table| {
-            let mut texts = object.statements.iter();
-            texts.any(|text| spelling::mentions(text, &table.name))
-        });
+        let about = changed.iter().find(|table| names(&object, table));
+        if !spec.target.is_archive() {
+            object.needs.clear();
+        }
         match about {
             None => kept.push(object),
             Some(table) => notes.push(format!(
@@ -175,6 +208,17 @@ pub fn objects(
         }
     }
     renamed(kept, spec, notes)
+}
+
+/// Whether an object's definition names the table. In what columns are made of, such a word is more often a label, a
+/// field or `CACHE`, and their tables can't do without it.
+fn names(object: &SchemaObject, table: &TableSchema) -> bool {
+    let may = match object.owner_kind() {
+        "sequence" | "schema" | "extension" | "collation" => false,
+        "type" | "domain" => object.needs.contains(&table.full_name()),
+        _ => true,
+    };
+    may && { object.statements.iter() }.any(|text| spelling::mentions(text, &table.name))
 }
 
 /// Objects by the names that their schemas have at the target.
@@ -245,6 +289,7 @@ fn apply(
 ) {
     let full_name = table.full_name();
     follow::keys(rule, table, from, notes);
+    follow::checks(rule, table, notes);
     if let Some(name) = &rule.rename {
         table.name.clone_from(name);
     }

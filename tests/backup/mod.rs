@@ -10,6 +10,7 @@ mod living;
 mod lost;
 mod moved;
 mod others;
+mod ruled;
 mod some;
 
 use crate::harness::dataset::sqlite_exec;

@@ -35,6 +35,19 @@ pub fn checks(create: &str, engine: Engine) -> Vec<CheckConstraint> {
     found
 }
 
+/// The expressions of the generated columns of a CREATE TABLE, in their order.
+pub fn generated(create: &str, engine: Engine) -> Vec<String> {
+    let words = words(create, engine);
+    // No type begins with a parenthesis, so this is no CAST.
+    let expression = |at: usize| {
+        let end = closing(&words, at + 1)?;
+        let text = create.get(words[at + 2].start..words[end - 1].end)?;
+        Some(text.to_owned())
+    };
+    let made = (0..words.len()).filter(|at| is(&words, *at, "as"));
+    made.filter_map(expression).collect()
+}
+
 /// Whether a part of a definition is about a CHECK constraint.
 pub fn is_of_check(part: &str, engine: Engine) -> bool {
     let words = words(part, engine);
@@ -55,6 +68,26 @@ pub fn where_clause(create: &str, engine: Engine) -> Option<String> {
         }
     }
     last.map(|end| create[end..].trim().to_owned())
+}
+
+/// The definition of an index, or of a key that ALTER TABLE adds, for its table under another name. None = it names
+/// the table once more.
+pub fn index_on(create: &str, engine: Engine, table: &str) -> Option<String> {
+    let words = words(create, engine);
+    let is_dot = |at: usize| words.get(at).is_some_and(|one| one.word == Word::Mark("."));
+    let mut at = (0..words.len()).find(|at| is(&words, *at, "on") || is(&words, *at, "table"))? + 1;
+    at += usize::from(is(&words, at, "only"));
+    at += 2 * usize::from(is_dot(at + 1));
+    let old = words.get(at)?;
+    let name = |at: usize| match &words[at].word {
+        Word::Bare(name) | Word::Name(name) | Word::Text(name) => Some(name.to_lowercase()),
+        _ => None,
+    };
+    let is_again = |later: usize| is_dot(later + 1) && name(later) == name(at);
+    (name(at).is_some() && !(at + 1..words.len()).any(is_again)).then(|| {
+        let (before, after) = (&create[..old.start], &create[old.end..]);
+        format!("{before}\"{}\"{after}", table.replace('"', "\"\""))
+    })
 }
 
 /// For each REFERENCES of a CREATE TABLE, whether it is checked at the end of a transaction.

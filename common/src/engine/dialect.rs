@@ -9,7 +9,9 @@ use super::spelling::{Spelled, is_texty};
 use super::theirs::{Said, Theirs};
 use crate::code::Failure;
 use crate::fidelity::Loss;
-use crate::schema::{CanonicalType, Column, EndpointFacts, Engine, SchemaObject, TableSchema};
+use crate::schema::{
+    CanonicalType, Column, EndpointFacts, Engine, Index, SchemaObject, TableSchema,
+};
 
 /// An engine's types, names and definitions, as far as deciding depends on them.
 pub trait Dialect: Sync {
@@ -196,9 +198,16 @@ pub trait Dialect: Sync {
     fn shared_names(&self, table: &TableSchema, version: &str) -> Vec<(&'static str, String)>;
 
     /// The definition of an index says no more than its columns do.
-    fn is_plain_index(&self, definition: &str) -> bool {
-        let _ = definition;
+    fn is_plain_index(&self, index: &Index) -> bool {
+        let _ = index;
         false
+    }
+
+    /// A unique index that says of a table's primary key what only its own definition does. A table that is made from
+    /// its columns has it in that key's place: see [`Dialect::translate`].
+    fn key_as_index(&self, table: &TableSchema) -> Option<Index> {
+        let _ = table;
+        None
     }
 
     /// The options of a table that has lost its primary key.

@@ -67,11 +67,10 @@ pub fn for_column<'a>(
 pub(super) fn apply(
     column: &mut Column,
     cast: &str,
-    to: Option<Engine>,
+    to: Engine,
     mapping: &mut Mapping,
     table: &TableSchema,
 ) {
-    let Some(to) = to else { return };
     let name = format!("{}.{}", table.full_name(), column.name);
     if !is_type(cast) {
         let what = format!("{name}: {cast:?} can't be a type");

@@ -71,7 +71,7 @@ pub fn map_onto(
     let mut tables: Vec<TableSchema> = if ends.from == ends.to {
         let mut kept: Vec<TableSchema> = sources
             .iter()
-            .map(|table| same_engine(table, spec, &mut mapping))
+            .map(|table| same_engine(table, ends.to, spec, &mut mapping))
             .collect();
         names::map_schemas(sources, &mut kept, &ends, spec, &mut mapping);
         let dialect = ends.to.dialect();
@@ -149,13 +149,18 @@ pub fn as_read(table: &mut TableSchema, spec: &JobSpec, from: Engine, to: Engine
 }
 
 /// Everything stays, but for casts. A table with a rule or a cast is made from its columns.
-fn same_engine(source: &TableSchema, spec: &JobSpec, mapping: &mut Mapping) -> TableSchema {
+fn same_engine(
+    source: &TableSchema,
+    engine: Engine,
+    spec: &JobSpec,
+    mapping: &mut Mapping,
+) -> TableSchema {
     let mut table = source.clone();
     let origin = origin(spec, source);
     let mut changed = origin.rule.is_some();
     for column in &mut table.columns {
         if let Some(cast) = cast_of(spec, &origin, column) {
-            cast::apply(column, cast, spec.target.engine(), mapping, source);
+            cast::apply(column, cast, engine, mapping, source);
             changed = true;
         }
     }
@@ -167,10 +172,7 @@ fn same_engine(source: &TableSchema, spec: &JobSpec, mapping: &mut Mapping) -> T
                 source.full_name()
             ));
         }
-        let kin = spec
-            .source
-            .engine()
-            .and_then(|from| from.dialect().kin(source));
+        let kin = engine.dialect().kin(source);
         if let Some(kin) = kin.filter(|kin| !kin.parents.is_empty()) {
             mapping.notes.push(format!(
                 "{} inherits from {}: with a rule or a cast it is a table of its own at the target, where no other \
@@ -226,7 +228,7 @@ fn new_columns(
         column.charset = None;
         column.collation = None;
         if let Some(cast) = cast_of(spec, &origin, column) {
-            cast::apply(column, cast, Some(ends.to), mapping, source);
+            cast::apply(column, cast, ends.to, mapping, source);
             continue;
         }
         if let CanonicalType::Int { .. } = column.canonical {

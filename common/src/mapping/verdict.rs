@@ -24,13 +24,17 @@ pub fn of_table(
 ) -> Vec<ColumnVerdict> {
     let origin = origin(spec, from);
     let default = naming::default_schema(&spec.source);
+    // Under a rule or a cast, columns are read by their types.
+    let is_typed = origin.rule.is_some() || { from.copied_columns() }
+        .any(|one| cast_of(spec, &origin, one).is_some());
     let pairs = from.columns.iter().zip(&to.columns);
     let copied = pairs.filter(|(_, target)| target.generated.is_none());
     copied
         .map(|(source, target)| {
             let names = names(&origin, &source.name, from, default.as_deref());
             let shown = &names[0];
-            let is_cast = is_taken(ends, source, target) || cast_of(spec, &origin, source).is_some();
+            let is_cast =
+                is_taken(ends, source, target) || cast_of(spec, &origin, source).is_some();
             let mut judged = judge(ends, from, source, to, target, is_cast);
             if judged.impossible {
                 mapping.types.push(format!(
@@ -39,8 +43,7 @@ pub fn of_table(
                 ));
             }
             let dynamic = source.canonical == CanonicalType::Any;
-            if ends.from == ends.to && !dynamic && origin.rule.is_some() {
-                // A column that the rule is about is read by its type.
+            if ends.from == ends.to && !dynamic && is_typed {
                 let strays = ends.from.dialect().strays(from, source, target);
                 judged.losses.extend(strays);
             }
@@ -53,19 +56,7 @@ pub fn of_table(
                 .position(|loss| *loss == Loss::TypeCast);
             if let Some(at) = lossy {
                 marks[at] |= spec.reverse.is_some() && is_spelled_back(ends, source, target);
-            }
-            if lossy.is_some_and(|at| !marks[at]) {
-                mapping.losses.push(format!(
-                    "{shown} ({} to {}): values may change",
-                    source.native_type, target.native_type
-                ));
-                let loss = naming::as_typed(&format!("{}:{shown}", Loss::TypeCast));
-                mapping.fixes.insert(format!("--accept {loss}"));
-            } else if lossy.is_some() && !source.canonical.rounds_to(&target.canonical) {
-                mapping.notes.push(format!(
-                    "{shown}: its values aren't compared, as the target's server makes them ({} to {})",
-                    source.native_type, target.native_type
-                ));
+                tell_cast(shown, (source, target), marks[at], spec, mapping);
             }
             let expression = origin.expression(&source.name);
             ColumnVerdict {
@@ -83,6 +74,34 @@ pub fn of_table(
             }
         })
         .collect()
+}
+
+/// What there is to say of a cast that may change the values of the column that is `shown` so.
+fn tell_cast(
+    shown: &str,
+    (source, target): (&Column, &Column),
+    accepted: bool,
+    spec: &JobSpec,
+    mapping: &mut Mapping,
+) {
+    let types = format!("({} to {})", source.native_type, target.native_type);
+    if spec.target.is_archive() {
+        let why = "only a server makes such values, and the target is an archive";
+        mapping.types.push(format!("{shown} {types}: {why}"));
+        mapping
+            .fixes
+            .insert("give the cast to `sterna restore`".to_owned());
+    } else if !accepted {
+        mapping
+            .losses
+            .push(format!("{shown} {types}: values may change"));
+        let loss = naming::as_typed(&format!("{}:{shown}", Loss::TypeCast));
+        mapping.fixes.insert(format!("--accept {loss}"));
+    } else if !source.canonical.rounds_to(&target.canonical) {
+        mapping.notes.push(format!(
+            "{shown}: its values aren't compared, as the target's server makes them {types}"
+        ));
+    }
 }
 
 /// Whether the target's column is one that was there already, and of another type than the source's.

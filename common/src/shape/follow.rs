@@ -1,6 +1,7 @@
-//! Keys, indexes and foreign keys after a rule: those that name a renamed column follow it, those
+//! Keys, indexes and constraints after a rule: those that name a renamed column follow it, those
 //! that can't are left out, and a note says so.
 
+use crate::condition;
 use crate::engine::spelling::mentions;
 use crate::job::JobSpec;
 use crate::naming::Parents;
@@ -31,19 +32,23 @@ pub fn keys(rule: &TableRule, table: &mut TableSchema, engine: Engine, notes: &m
             return false;
         }
         if let Some(native) = &index.native {
-            let renamed_table = rule.rename.is_some() && engine.facts().keys.index_names_table;
             let mut named = all.iter().filter(|name| mentions(native, name));
-            if renamed_table || named.any(|name| rule.of(name).is_some_and(changes_name_or_type)) {
-                if !engine.dialect().is_plain_index(native) {
-                    notes.push(format!(
+            let followed = match &rule.rename {
+                _ if named.any(|name| rule.of(name).is_some_and(changes_name_or_type)) => None,
+                Some(table) if engine.facts().keys.index_names_table => {
+                    condition::index_on(native, engine, table)
+                }
+                _ => Some(native.clone()),
+            };
+            if followed.is_none() && !engine.dialect().is_plain_index(index) {
+                notes.push(format!(
                     "{full_name}: the index {} is left out: its own definition ({native}) names \
                      what the rule changes",
                     index.name
                 ));
-                    return false;
-                }
-                index.native = None;
+                return false;
             }
+            index.native = followed;
         }
         for column in &mut index.columns {
             if rule
@@ -55,6 +60,22 @@ pub fn keys(rule: &TableRule, table: &mut TableSchema, engine: Engine, notes: &m
             rename(rule, &mut column.name);
         }
         true
+    });
+}
+
+/// CHECK constraints stay, but for those about a column that the rule is about.
+pub fn checks(rule: &TableRule, table: &mut TableSchema, notes: &mut Vec<String>) {
+    let full_name = table.full_name();
+    table.checks.retain(|check| {
+        let mut columns = rule.columns.iter().map(|change| &change.column);
+        let changed = columns.find(|column| mentions(&check.expression, column));
+        notes.extend(changed.map(|column| {
+            format!(
+                "{full_name}: CHECK ({}) is left out: the rule changes its column {column}",
+                check.expression
+            )
+        }));
+        changed.is_none()
     });
 }
 

@@ -95,7 +95,7 @@ impl Transform {
         };
         let columns = table.source.copied_columns().count();
         let mut outputs = Vec::new();
-        let targets: Vec<&Column> = table.target.copied_columns().collect();
+        let targets: Vec<&Column> = table.written().collect();
         for (no, row) in table.rows().copied_columns().enumerate() {
             let Some(target) = targets.get(no) else {
                 let what = format!("the plan writes no column {}", row.name);

@@ -9,6 +9,8 @@ use crate::schema::{CanonicalType, Column, EndpointFacts, Index, IndexColumn, Ta
 
 /// The longest DECIMAL fraction of MySQL; MariaDB has 38 digits.
 const MYSQL_SCALE_MAX: u16 = 30;
+/// See [`prefixed_key`].
+const PREFIXED_KEY: &str = "primary_prefix";
 /// The longest key of MySQL.
 const MYSQL_KEY_BYTES: u32 = 3_072;
 /// SHA-256 in hexadecimal digits: what is shorter isn't hashed.
@@ -33,7 +35,7 @@ pub fn is_mariadb(version: &str) -> bool {
     version.contains("MariaDB")
 }
 
-/// Puts the tables into the target's language; nothing if both ends speak one.
+/// Puts the tables into the target's language; if both ends speak one, only what has lost its definition.
 pub fn translate(
     tables: &mut [TableSchema],
     source: &EndpointFacts,
@@ -42,12 +44,15 @@ pub fn translate(
 ) {
     let to_mariadb = is_mariadb(&target.version);
     if is_mariadb(&source.version) == to_mariadb {
-        return;
+        // An archive finds changed rows by the key; it gives way when they are restored.
+        let made = tables.iter_mut().filter(|_| target.archive.is_none());
+        return made.for_each(|table| keep_prefix(table, mapping));
     }
     for table in tables {
         left_out(table, mapping);
-        keep_prefix(table, mapping);
+        table.indexes.extend(prefixed_key(table));
         table.native_ddl = None;
+        keep_prefix(table, mapping);
         table.native_options = options(table, to_mariadb, target);
         let name = table.full_name();
         if !to_mariadb && table.columns.iter().any(is_row_time) {
@@ -165,20 +170,14 @@ fn key_bytes(column: &Column, prefix: Option<u32>) -> Option<u32> {
     }
 }
 
-/// A primary key over the beginnings of texts can only be said by the definition: without it, it
-/// becomes a unique key.
-fn keep_prefix(table: &mut TableSchema, mapping: &mut Mapping) {
-    let body = table.native_ddl.as_deref().unwrap_or_default();
-    let line = body
-        .lines()
-        .find_map(|line| line.trim_start().strip_prefix("PRIMARY KEY ("));
-    let Some(mut rest) = line else { return };
+/// A primary key over the beginnings of texts, which only the definition can say, as a unique key.
+pub fn prefixed_key(table: &TableSchema) -> Option<Index> {
+    let mut lines = table.native_ddl.as_deref()?.lines();
+    let mut rest = lines.find_map(|line| line.trim_start().strip_prefix("PRIMARY KEY ("))?;
     let mut columns = Vec::new();
     for name in &table.primary_key {
         let quoted = format!("`{}`", name.replace('`', "``"));
-        let Some(after) = rest.trim_start_matches(',').strip_prefix(quoted.as_str()) else {
-            return;
-        };
+        let after = rest.trim_start_matches(',').strip_prefix(quoted.as_str())?;
         let length = after.strip_prefix('(').and_then(|a| a.split_once(')'));
         columns.push(IndexColumn {
             name: name.clone(),
@@ -187,21 +186,29 @@ fn keep_prefix(table: &mut TableSchema, mapping: &mut Mapping) {
         });
         rest = length.map_or(after, |(_, after)| after);
     }
-    if columns.iter().all(|column| column.prefix.is_none()) {
-        return;
-    }
-    mapping.notes.push(format!(
-        "{}: the primary key, over the beginnings of texts, becomes a unique key",
-        table.full_name()
-    ));
-    table.primary_key.clear();
-    table.indexes.push(Index {
+    let is_prefixed = columns.iter().any(|column| column.prefix.is_some());
+    is_prefixed.then(|| Index {
         partial: None,
-        name: "primary_prefix".to_owned(),
+        name: PREFIXED_KEY.to_owned(),
         unique: true,
         columns,
         native: None,
-    });
+    })
+}
+
+/// In a table that is made from its columns, a [`prefixed_key`] takes the primary key's place.
+fn keep_prefix(table: &mut TableSchema, mapping: &mut Mapping) {
+    let is_key = |index: &Index| {
+        let names = index.columns.iter().map(|column| &column.name);
+        index.name == PREFIXED_KEY && names.eq(&table.primary_key)
+    };
+    if table.native_ddl.is_none() && table.indexes.iter().any(is_key) {
+        mapping.notes.push(format!(
+            "{}: the primary key, over the beginnings of texts, becomes a unique key",
+            table.full_name()
+        ));
+        table.primary_key.clear();
+    }
 }
 
 /// What of a definition no other server makes, as a note.

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::cell::Words;
 use crate::fidelity::Loss;
-use crate::schema::{CanonicalType, Column, EndpointFacts, TableSchema};
+use crate::schema::{CanonicalType, Column, EndpointFacts, Index, TableSchema};
 
 pub struct Mysql;
 
@@ -209,6 +209,10 @@ impl Dialect for Mysql {
         mapping: &mut Mapping,
     ) {
         family::translate(tables, source, target, mapping);
+    }
+
+    fn key_as_index(&self, table: &TableSchema) -> Option<Index> {
+        family::prefixed_key(table)
     }
 
     fn split_collation(&self, spelled: &str) -> (String, Option<String>) {

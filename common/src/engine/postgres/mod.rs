@@ -23,7 +23,7 @@ use super::{
 use crate::cell::Words;
 use crate::code::Failure;
 use crate::fidelity::Loss;
-use crate::schema::{CanonicalType, Column, SchemaObject, TableSchema};
+use crate::schema::{CanonicalType, Column, Index, SchemaObject, TableSchema};
 
 pub struct Postgres;
 
@@ -310,6 +310,11 @@ impl Dialect for Postgres {
             }
             _ => None,
         }
+    }
+
+    /// The catalogue's reader lists columns only where they say everything.
+    fn is_plain_index(&self, index: &Index) -> bool {
+        !index.columns.is_empty()
     }
 
     fn refuse_moves(

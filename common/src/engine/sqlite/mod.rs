@@ -10,7 +10,7 @@ use super::{
 };
 use crate::cell::Words;
 use crate::fidelity::Loss;
-use crate::schema::{CanonicalType, Column, TableSchema};
+use crate::schema::{CanonicalType, Column, Index, TableSchema};
 
 /// The comment of the column that stands for a rowid no column of the table stands for. A file has no
 /// comments, and gets none: no user's can be taken for this one.
@@ -186,7 +186,9 @@ impl Dialect for Sqlite {
                 native.as_str(),
                 "INT" | "INTEGER" | "REAL" | "TEXT" | "BLOB"
             );
-        if !strict && !self.is_row_number(table, &source.name) {
+        // With DESC such a key is a column as any other, and takes NULL.
+        let is_rowid = self.is_row_number(table, &source.name) && !source.nullable;
+        if !strict && !is_rowid {
             losses.push(Loss::StorageClass);
         }
         match (&source.canonical, &target.canonical) {
@@ -251,7 +253,8 @@ impl Dialect for Sqlite {
     }
 
     /// No expression, condition or collation. A name with parentheses in it counts as an expression.
-    fn is_plain_index(&self, definition: &str) -> bool {
+    fn is_plain_index(&self, index: &Index) -> bool {
+        let definition = index.native.as_deref().unwrap_or_default();
         let once = |c| definition.matches(c).count() == 1;
         let more = ["WHERE", "COLLATE"]
             .iter()

@@ -227,6 +227,9 @@ fn a_rowid_and_a_strict_table_hold_one_kind_of_value() {
         let verdicts = mapped.expect("mappable").tables.remove(0).1;
         verdicts.iter().map(|column| column.losses.len()).collect()
     };
+    // `INTEGER PRIMARY KEY DESC` takes NULL, and is no rowid.
+    assert_eq!(codes(&source), [1, 1]);
+    source.columns[0].nullable = false;
     assert_eq!(codes(&source), [0, 1]);
     source.native_options = "STRICT".into();
     assert_eq!(codes(&source), [0, 0]);

@@ -108,7 +108,9 @@ fn of_column(
 fn same_generated(measure: Measure<'_>, one: &Column, two: &Column) -> bool {
     match (&one.generated, &two.generated) {
         (Some(one), Some(two)) => {
-            !measure.alike || plain(&one.expression) == plain(&two.expression)
+            // SQLite's catalogue has none.
+            let unsaid = one.expression.is_empty() || two.expression.is_empty();
+            !measure.alike || unsaid || plain(&one.expression) == plain(&two.expression)
         }
         (None, None) => true,
         _ => false,

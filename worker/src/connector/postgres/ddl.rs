@@ -87,10 +87,9 @@ fn named_alike(table: &TablePlan) -> bool {
     table.source.name == table.target.name
 }
 
-/// The source's texts of indexes and keys can be used: they name the table and its columns.
+/// The source's texts of indexes and keys can be used: a rule has left those that hold after it.
 fn takes_natives(table: &TablePlan, same_engine: bool) -> bool {
-    let has = |column: &Column| table.target.column(&column.name).is_some();
-    same_engine && named_alike(table) && table.source.columns.iter().all(has)
+    same_engine && (named_alike(table) || table.rule.is_some())
 }
 
 /// The primary key, where it is made after the rows are there: sorting them once is cheaper than

@@ -167,7 +167,7 @@ fn refuse_lost(at: &Target, tables: &[TablePlan]) -> Result<()> {
         let lost = ddl::lost(table, at.same_engine);
         if !lost.is_empty() {
             let what = format!(
-                "index {} of {} on a table whose name or columns a rule changes",
+                "index {} of {}, which only its own definition can make, on a table of another name",
                 lost.join(", "),
                 table.source.full_name()
             );

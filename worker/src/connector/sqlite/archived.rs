@@ -1,14 +1,18 @@
 //! Rows of SQLite that lie in an archive, on their way to another engine or through a rule: what the file's
 //! own survey and reader would make of them. Cells are native there, each with its storage class.
 
+use common::code::Code;
 use common::job::JobSpec;
-use common::schema::{Engine, TableSchema};
+use common::schema::{Column, Engine, TableSchema};
 use common::value::{CellCursor, RowBatch};
+use rusqlite::{Connection, params_from_iter};
 
 use super::cells::read_any;
 use super::forms::{leave_dynamic, without_key};
 use super::layout::Layout;
-use super::row::{Columns, Stored};
+use super::row::{self, Columns, Stored};
+use super::rowid::rowid_name;
+use super::session::quote;
 use super::survey::judge;
 use crate::connector::spelling::Reshape;
 use crate::connector::{Error, ReadRequest, Result};
@@ -21,13 +25,52 @@ impl Columns for Row<'_> {
         match self.0.get(place) {
             Some(Some(cell)) => read_any(cell),
             Some(None) => Ok(Stored::Null),
-            None => Err(
-                "holds a value that only SQLite converts: copy the backup to a file first, \
-                         and from there"
-                    .to_owned(),
-            ),
+            None => Err(format!("there is no column {place}")),
         }
     }
+}
+
+/// Reads a row as a file's reader selects it, with SQLite's own conversions behind its cells.
+struct Converter {
+    /// A database in memory.
+    conn: Connection,
+    select: String,
+}
+
+impl Converter {
+    /// `list` is about the columns of `table`.
+    fn new(table: &TableSchema, list: &[String]) -> rusqlite::Result<Converter> {
+        let bound = |column: &Column| format!("? AS {}", quote(&column.name));
+        let mut row: Vec<String> = table.copied_columns().map(bound).collect();
+        // It would name the row in an error.
+        row.extend(rowid_name(table).map(|name| format!("'?' AS {}", quote(&name))));
+        Ok(Converter {
+            conn: Connection::open_in_memory()?,
+            select: format!(
+                "SELECT {} FROM (SELECT {}) AS s",
+                list.join(", "),
+                row.join(", ")
+            ),
+        })
+    }
+
+    fn selected(&self, row: &Row<'_>) -> Result<row::Row> {
+        let cells = (0..row.0.len()).map(|place| row.stored(place));
+        let cells: std::result::Result<Vec<_>, _> = cells.collect();
+        let cells = params_from_iter(cells.map_err(unconverted)?);
+        let mut select = self
+            .conn
+            .prepare_cached(&self.select)
+            .map_err(unconverted)?;
+        select.query_row(cells, row::Row::keep).map_err(unconverted)
+    }
+}
+
+fn unconverted(why: impl std::fmt::Display) -> Error {
+    Error::permanent(
+        Code::Internal,
+        format!("a row of a backup can't be converted: {why}"),
+    )
 }
 
 /// Hands every row to `visit`.
@@ -45,10 +88,17 @@ fn each<E>(
 
 /// What makes canonical batches of native ones.
 pub fn canonical(request: &ReadRequest) -> Result<Reshape> {
-    let (layout, _) = Layout::new(request, false)?;
+    let (layout, list) = Layout::new(request, false)?;
+    let converter = Converter::new(&request.table, &list).map_err(unconverted)?;
     Ok(Box::new(move |batch| {
         let mut made = RowBatch::new(layout.width());
-        each::<Error>(&batch, |row| layout.append(row, &mut made))?;
+        each(&batch, |row| {
+            if layout.needs_conversion(row) {
+                layout.append(&converter.selected(row)?, &mut made)
+            } else {
+                layout.append(row, &mut made)
+            }
+        })?;
         Ok(made)
     }))
 }

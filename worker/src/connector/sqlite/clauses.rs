@@ -17,6 +17,13 @@ pub fn column_clause(column: &Column, rowid_key: bool) -> String {
         }
         return clause;
     }
+    if let Some(made) = { column.generated.as_ref() }.filter(|made| !made.expression.is_empty()) {
+        let kept = if made.stored { "STORED" } else { "VIRTUAL" };
+        clause.push_str(&format!(
+            " GENERATED ALWAYS AS ({}) {kept}",
+            made.expression
+        ));
+    }
     match &column.default {
         None => {}
         Some(ColumnDefault::CurrentTimestamp { .. }) => {

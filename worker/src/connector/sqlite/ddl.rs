@@ -3,12 +3,13 @@
 //! statements, so that every clause survives.
 
 use common::code::{Code, ErrorClass, Failure};
+use common::engine::spelling::mentions;
 use common::epoch::Unit;
 use common::fault::Fault;
 use common::job::TargetMode;
 use common::limits;
 use common::plan::{Plan, TablePlan};
-use common::schema::{CellForm, Engine, ForeignKey, Index, TableSchema};
+use common::schema::{CellForm, Column, Engine, ForeignKey, Index, TableSchema};
 use common::task::TaskKind;
 
 use super::clauses::{column_clause, foreign_key_clause, list};
@@ -215,8 +216,13 @@ fn table_statements(
             return Ok((native.clone(), changes));
         }
     }
-    let generated = { plan.target.columns.iter() }.find(|column| column.generated.is_some());
-    match generated {
+    let is_unsaid = |column: &&Column| {
+        column
+            .generated
+            .iter()
+            .any(|made| made.expression.is_empty())
+    };
+    match plan.target.columns.iter().find(is_unsaid) {
         Some(column) => {
             let what = format!(
                 "{}.{} is a generated column, and the job's rule makes the table anew",
@@ -248,7 +254,9 @@ fn alterations(plan: &TablePlan) -> Option<Vec<String>> {
     let table = quote(&source.name);
     for rule in rules {
         let place = shape.iter().position(|(name, _)| *name == rule.column)?;
-        if rule.drop {
+        if rule.drop && is_held(source, &rule.column) {
+            return None;
+        } else if rule.drop {
             shape.remove(place);
             changes.push(format!(
                 "ALTER TABLE {table} DROP COLUMN {}",
@@ -278,6 +286,16 @@ fn alterations(plan: &TablePlan) -> Option<Vec<String>> {
         ));
     }
     Some(changes)
+}
+
+/// SQLite drops no column that a constraint of its table names.
+fn is_held(table: &TableSchema, column: &String) -> bool {
+    let unique = table.indexes.iter().filter(|index| !is_own(index));
+    let mut unique = unique.flat_map(|index| &index.columns);
+    table.primary_key.contains(column) || unique.any(|part| part.name == *column) || {
+        table.checks.iter()
+    }
+    .any(|check| mentions(&check.expression, column))
 }
 
 async fn object_type(session: &mut Session, name: &str) -> Result<Option<String>> {
@@ -358,14 +376,11 @@ pub fn is_own(index: &Index) -> bool {
     !index.name.starts_with(AUTO_INDEX)
 }
 
-/// The source's statement names the source's table and columns; None = nothing else says what a
-/// partial index or one on expressions is.
+/// An index's own statement names the table as its rule calls it; None = nothing else says what one on expressions
+/// is.
 fn index_statement(plan: &TablePlan, index: &Index) -> Option<String> {
-    let names = |table: &TableSchema| -> Vec<String> {
-        let columns = table.columns.iter();
-        columns.map(|column| column.name.clone()).collect()
-    };
-    let same = plan.target.name == plan.source.name && names(&plan.target) == names(&plan.source);
+    let renamed = plan.rule.as_ref().and_then(|rule| rule.rename.as_ref());
+    let same = plan.target.name == *renamed.unwrap_or(&plan.source.name);
     match &index.native {
         Some(native) if same => Some(native.clone()),
         _ if index.columns.is_empty() && index.partial.is_none() => None,

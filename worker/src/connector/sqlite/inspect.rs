@@ -170,13 +170,19 @@ fn default_value(text: &str) -> Option<ColumnDefault> {
         }
         _ => {}
     }
-    let inner = text
-        .strip_prefix('\'')
-        .and_then(|text| text.strip_suffix('\''));
-    if let Some(inner) = inner
-        && !inner.replace("''", "").contains('\'')
-    {
-        return Some(ColumnDefault::Literal(inner.replace("''", "'")));
+    // What would be a name elsewhere is a text here, in double quotes or bare.
+    for (quote, doubled) in [("'", "''"), ("\"", "\"\"")] {
+        let inner = text
+            .strip_prefix(quote)
+            .and_then(|text| text.strip_suffix(quote));
+        if let Some(inner) = inner.filter(|inner| !inner.replace(doubled, "").contains(quote)) {
+            return Some(ColumnDefault::Literal(inner.replace(doubled, quote)));
+        }
+    }
+    let is_word = text.starts_with(char::is_alphabetic)
+        && text.chars().all(|c| c.is_alphanumeric() || c == '_');
+    if is_word && !["CURRENT_DATE", "CURRENT_TIME"].contains(&upper.as_str()) {
+        return Some(ColumnDefault::Literal(text.to_owned()));
     }
     let digits = text.trim_start_matches(['+', '-']);
     if digits.starts_with(|c: char| c.is_ascii_digit() || c == '.') && text.parse::<f64>().is_ok() {
@@ -344,13 +350,15 @@ mod tests {
     fn defaults_are_told_apart() {
         let literal = |text: &str| Some(ColumnDefault::Literal(text.into()));
         assert_eq!(default_value("'it''s'"), literal("it's"));
+        assert_eq!(default_value("\"new\""), literal("new"));
+        assert_eq!(default_value("new"), literal("new"));
         assert_eq!(default_value("-1"), literal("-1"));
         assert_eq!(default_value("1e3"), literal("1e3"));
         assert_eq!(default_value("NULL"), None);
         assert_eq!(default_value("true"), literal("1"));
         let bytes = Some(ColumnDefault::Bytes("00ff".into()));
         assert_eq!(default_value("x'00FF'"), bytes);
-        for expression in ["1+2", "\"dq\"", "'a'||'b'", "CURRENT_DATE"] {
+        for expression in ["1+2", "'a'||'b'", "CURRENT_DATE"] {
             assert_eq!(
                 default_value(expression),
                 Some(ColumnDefault::Expression(expression.into()))

@@ -116,6 +116,15 @@ impl Layout {
         self.columns.len()
     }
 
+    /// Whether SQLite's own conversion of one of the row's values is wanted.
+    pub fn needs_conversion(&self, row: &impl Columns) -> bool {
+        let is_stray = |(place, column): (usize, &ReadColumn)| {
+            let fits = |stored| column.check(stored).is_ok();
+            column.converted.is_some() && !row.stored(self.base + place).is_ok_and(fits)
+        };
+        self.columns.iter().enumerate().any(is_stray)
+    }
+
     /// Appends a row.
     pub fn append(&self, row: &impl Columns, batch: &mut RowBatch) -> Result<()> {
         for (place, column) in self.columns.iter().enumerate() {

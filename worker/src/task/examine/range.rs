@@ -238,7 +238,7 @@ fn target_name(table: &TablePlan, name: &str) -> String {
     let place = rows
         .copied_columns()
         .position(|column| column.name == renamed);
-    let found = place.and_then(|place| table.target.copied_columns().nth(place));
+    let found = place.and_then(|place| table.written().nth(place));
     found.map_or_else(|| renamed.to_owned(), |column| column.name.clone())
 }
 

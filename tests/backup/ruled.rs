@@ -1,0 +1,146 @@
+//! Rules and casts on the way into a backup or out of it: the result is what a copy from the source with them makes.
+
+use crate::harness::dumps::assert_same;
+use crate::harness::lab::{Database, Kind, Lab};
+use crate::harness::process::{Finished, Sterna};
+
+const PEOPLE: &str = "CREATE TABLE people (id integer PRIMARY KEY, twice int GENERATED ALWAYS AS (n * 2) STORED,
+    n smallint, mail varchar(40), low varchar(40) GENERATED ALWAYS AS (lower(mail)) STORED, price double precision)";
+const ROWS: &str =
+    "INSERT INTO people (id, n, mail, price) VALUES (1, 1, 'A@x', 1.5), (2, 2, 'B@x', 2.5)";
+const RULES: &str = "[[table]]\nname = 'people'\nrename = 'adults'\nfilter = 'n > 1'\n\
+    [[table.column]]\nname = 'n'\ncast = 'bigint'\n[[table.column]]\nname = 'twice'\nrename = 'doubled'\n";
+
+fn archive(lab: &Lab, of: &Database, name: &str) -> Database {
+    Database {
+        url: format!("file://{}", lab.dir.file(name)),
+        ..of.clone()
+    }
+}
+
+fn under(lab: &Lab, rules: &str, from: &Database, to: &Database) -> Sterna {
+    let file = lab.dir.file("job.toml");
+    let ends = format!(
+        "[source]\nurl = '{}'\n[target]\nurl = '{}'",
+        from.url, to.url
+    );
+    std::fs::write(
+        &file,
+        format!("version = 1\nname = 'ruled'\n{ends}\n{rules}"),
+    )
+    .expect("writable");
+    Sterna::new(
+        lab.dir.path(),
+        &["clone", "-f", &file, "--progress", "none"],
+    )
+    .env("XDG_STATE_HOME", &lab.dir.file("state"))
+}
+
+fn assert_refused(found: &Finished, why: &str) {
+    assert!(found.code == 8 && found.stderr.contains(why), "{found}");
+}
+
+async fn as_from_the_source(kind: Kind) {
+    let lab = Lab::new(&[kind]).await.expect("never off");
+    let live = lab.database(kind, "ruled").await;
+    live.exec(&[PEOPLE, ROWS]).await;
+    let copy = lab.database(kind, "ruled_copy").await;
+    under(&lab, RULES, &live, &copy).ok().await;
+    let (plain, ruled) = (archive(&lab, &live, "plain"), archive(&lab, &live, "ruled"));
+    lab.clone(&live, &plain, &[]).ok().await;
+    under(&lab, RULES, &live, &ruled).ok().await;
+    for (archive, rules) in [(&plain, RULES), (&ruled, "")] {
+        let restored = lab.database(kind, "ruled_back").await;
+        under(&lab, rules, archive, &restored).ok().await;
+        assert_same(&copy, &restored, &[]).await;
+        restored.exec(&["UPDATE adults SET n = 100000"]).await;
+        let made = "SELECT count(*) = 1 AND min(doubled) = 200000 AND min(low) = 'b@x' FROM adults";
+        assert_eq!(restored.says(made).await, Ok(true));
+    }
+
+    let never = archive(&lab, &live, "never");
+    let masked =
+        "[[table]]\nname = 'people'\n[[table.column]]\nname = 'mail'\nmask = { redact = 'x' }\n";
+    let found = under(&lab, masked, &live, &never).run().await;
+    assert_refused(&found, "people.low: is generated from mail");
+    let found = lab.clone(&live, &never, &["--cast", "double*=smallint"]);
+    assert_refused(&found.run().await, "give the cast to `sterna restore`");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn of_postgres() {
+    as_from_the_source(Kind::Postgres).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn of_mariadb() {
+    as_from_the_source(Kind::Mariadb).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn of_sqlite() {
+    as_from_the_source(Kind::Sqlite).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_over_the_beginnings_of_texts_goes_on_holding() {
+    let kind = Kind::Mariadb;
+    let lab = Lab::new(&[kind]).await.expect("never off");
+    let live = lab.database(kind, "prefixed").await;
+    let table = "CREATE TABLE t (k text NOT NULL, PRIMARY KEY (k(3)))";
+    live.exec(&[table, "INSERT INTO t VALUES ('abcd')"]).await;
+    let rules = "[[table]]\nname = 't'\n[[table.column]]\nname = 'k'\nrename = 'word'\n";
+    let ruled = archive(&lab, &live, "ruled");
+    under(&lab, rules, &live, &ruled).ok().await;
+    for (source, rules) in [(&live, rules), (&ruled, "")] {
+        let copy = lab.database(kind, "prefixed_copy").await;
+        under(&lab, rules, source, &copy).ok().await;
+        copy.exec(&["INSERT IGNORE INTO t VALUES ('abce'), ('abd')"])
+            .await;
+        let kept = "SELECT group_concat(word ORDER BY word) = 'abcd,abd' FROM t";
+        assert_eq!(copy.says(kept).await, Ok(true));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_a_renamed_table_needs_comes_though_it_has_its_name_in_it() {
+    let kind = Kind::Postgres;
+    let lab = Lab::new(&[kind]).await.expect("never off");
+    let live = lab.database(kind, "words").await;
+    live.exec(&["CREATE SEQUENCE s; CREATE TYPE place AS ENUM ('cache', 'disk');
+        CREATE TYPE hit AS (cache int);
+        CREATE TABLE cache (n int DEFAULT nextval('s'), p place, h hit); INSERT INTO cache DEFAULT VALUES"])
+        .await;
+    let copy = lab.database(kind, "words_copy").await;
+    let rules = "[[table]]\nname = 'cache'\nrename = 'kept'\n";
+    under(&lab, rules, &live, &copy).ok().await;
+    copy.exec(&["INSERT INTO kept (p) VALUES ('cache')"]).await;
+    assert_eq!(copy.says("SELECT sum(n) = 3 FROM kept").await, Ok(true));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn values_of_another_kind_are_converted_as_the_error_advises() {
+    let lab = Lab::new(&[Kind::Sqlite, Kind::Postgres]).await;
+    let lab = lab.expect("never off");
+    let live = lab.database(Kind::Sqlite, "strays").await;
+    live.exec(&["CREATE TABLE t (k INTEGER PRIMARY KEY DESC, n INT); INSERT INTO t VALUES (1, 1), ('7th', '2nd')",
+        "CREATE TABLE u (n INT); INSERT INTO u VALUES (1), ('3rd')"])
+        .await;
+    let kept = archive(&lab, &live, "kept");
+    lab.clone(&live, &kept, &[]).ok().await;
+    let accepted = [
+        "storage-class:t.k",
+        "storage-class:t.n",
+        "storage-class:u.n",
+    ];
+    let accepted = accepted.map(|loss| ["--accept", loss]).concat();
+    for source in [&live, &kept] {
+        for kind in [Kind::Sqlite, Kind::Postgres] {
+            let copy = lab.database(kind, "strays_copy").await;
+            let clone = lab.clone(source, &copy, &["--cast", "int=bigint"]);
+            clone.args(&accepted).ok().await;
+            let sums = "SELECT sum(k) = 8 AND sum(n) = 3 AND (SELECT sum(n) FROM u) = 4 FROM t";
+            assert_eq!(copy.says(sums).await, Ok(true));
+        }
+    }
+}
