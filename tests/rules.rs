@@ -456,3 +456,28 @@ async fn keys_and_indexes_hold_under_other_names() {
             .await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn partitions_of_mariadb_stay_unless_their_column_gets_another_name() {
+    let lab = Lab::new(&[Kind::Mariadb]).await.expect("never off");
+    let source = lab.database(Kind::Mariadb, "parted").await;
+    source
+        .exec(&["CREATE TABLE t (id int PRIMARY KEY, n int) PARTITION BY HASH (id) PARTITIONS 2"])
+        .await;
+    for (column, partitions) in [("n", 2), ("id", 0)] {
+        let target = lab.database(Kind::Mariadb, "parted_copy").await;
+        let rule =
+            format!("[[table]]\nname = 't'\n[[table.column]]\nname = '{column}'\nrename = 'x'\n");
+        let job = job(&lab.dir, &source.url, &target.url, &rule);
+        let done = clone(&lab.dir, &job, column).ok().await;
+        assert_eq!(
+            done.stdout.contains("its partitions are left out"),
+            partitions == 0,
+            "{done}"
+        );
+        let has = format!(
+            "SELECT count(partition_name) = {partitions} FROM information_schema.partitions WHERE table_schema = database()"
+        );
+        assert_eq!(target.says(&has).await, Ok(true));
+    }
+}

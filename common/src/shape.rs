@@ -290,6 +290,7 @@ fn apply(
     let full_name = table.full_name();
     follow::keys(rule, table, from, notes);
     follow::checks(rule, table, notes);
+    follow::partitions(rule, table, from, notes);
     if let Some(name) = &rule.rename {
         table.name.clone_from(name);
     }

@@ -210,6 +210,12 @@ pub trait Dialect: Sync {
         None
     }
 
+    /// Where a table's options begin to say how it is partitioned, in an engine that says so there.
+    fn partitions_in(&self, options: &str) -> Option<usize> {
+        let _ = options;
+        None
+    }
+
     /// The options of a table that has lost its primary key.
     fn without_key(&self, options: &mut String) {
         let _ = options;

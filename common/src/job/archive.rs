@@ -45,11 +45,21 @@ impl JobSpec {
             }
         };
         let (source, target) = (&self.source.url, archive::place(&self.target.url));
-        format!(
-            "sterna backup create {} {} --keep-log: makes a full backup, from which others can go on",
-            word(source),
-            word(target)
-        )
+        let is_plain = self.rules.is_empty()
+            && self.casts.is_empty()
+            && self.include.is_empty()
+            && self.exclude.is_empty();
+        // Without its rules it would keep what they mask.
+        let command = if is_plain {
+            format!(
+                "sterna backup create {} {} --keep-log",
+                word(source),
+                word(target)
+            )
+        } else {
+            "the same command with --keep-log and without --since".to_owned()
+        };
+        format!("{command}: makes a full backup, from which others can go on")
     }
 
     /// Rows are read at the source.

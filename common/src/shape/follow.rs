@@ -63,6 +63,30 @@ pub fn keys(rule: &TableRule, table: &mut TableSchema, engine: Engine, notes: &m
     });
 }
 
+/// Partitions by a column that goes, or gets another name, are left out.
+pub fn partitions(
+    rule: &TableRule,
+    table: &mut TableSchema,
+    engine: Engine,
+    notes: &mut Vec<String>,
+) {
+    let Some(at) = engine.dialect().partitions_in(&table.native_options) else {
+        return;
+    };
+    let mut gone = rule
+        .columns
+        .iter()
+        .filter(|one| one.drop || one.rename.is_some());
+    if let Some(change) = gone.find(|one| mentions(&table.native_options[at..], &one.column)) {
+        notes.push(format!(
+            "{}: its partitions are left out: the rule changes their column {}",
+            table.full_name(),
+            change.column
+        ));
+        table.native_options.truncate(at);
+    }
+}
+
 /// CHECK constraints stay, but for those about a column that the rule is about.
 pub fn checks(rule: &TableRule, table: &mut TableSchema, notes: &mut Vec<String>) {
     let full_name = table.full_name();

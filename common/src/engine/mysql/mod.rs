@@ -211,6 +211,13 @@ impl Dialect for Mysql {
         family::translate(tables, source, target, mapping);
     }
 
+    /// On lines of their own; a comment is on the first.
+    fn partitions_in(&self, options: &str) -> Option<usize> {
+        let second = options.find('\n')?;
+        let at = second + options[second..].find("PARTITION BY")?;
+        options[..at].rfind('\n')
+    }
+
     fn key_as_index(&self, table: &TableSchema) -> Option<Index> {
         family::prefixed_key(table)
     }
