@@ -8,7 +8,7 @@ mod print;
 mod read;
 mod words;
 
-pub use self::clauses::{checks, deferred, generated, index_on, is_of_check, where_clause};
+pub use self::clauses::{checks, deferred, generated, index_on, is_of_check, reads, where_clause};
 pub use self::parts::Between;
 
 /// The condition in the target's words, and the target's columns that it is about. None = it can't

@@ -263,6 +263,7 @@ pub fn plan_among(
     let others = &*others;
     let (from, to) = (catalog.source.engine, catalog.target.engine);
     let mut notes = std::mem::take(&mut catalog.notes);
+    shape::refuse_unmasked(&catalog, spec)?;
     let generated = generated::abroad(&catalog);
     for table in &mut catalog.tables {
         notes.extend(mapping::as_read(&mut table.schema, spec, from, to));

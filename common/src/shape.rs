@@ -11,7 +11,7 @@ mod tests;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::code::Failure;
+use crate::code::{Code, Failure};
 use crate::condition;
 use crate::engine::{Renamed, spelling};
 use crate::job::JobSpec;
@@ -121,14 +121,41 @@ fn spelled_out(
     };
     // SQLite's catalogue has no expressions. Where names alone change it alters the table, and these with it.
     if spec.target.is_archive() || is_cast(source, spec) || rule.is_some_and(retypes) {
-        let create = source.native_ddl.as_deref().unwrap_or_default();
-        let generated = table.columns.iter_mut().flat_map(|one| &mut one.generated);
-        let unsaid = generated.filter(|one| one.expression.is_empty());
-        for (generated, expression) in unsaid.zip(condition::generated(create, engine)) {
-            generated.expression = expression;
-        }
+        spell_generated(&mut table, engine);
     }
     table
+}
+
+/// Takes the expressions that the catalogue lacks from the table's definition.
+fn spell_generated(table: &mut TableSchema, engine: Engine) {
+    let create = table.native_ddl.as_deref().unwrap_or_default();
+    let generated = table.columns.iter_mut().flat_map(|one| &mut one.generated);
+    let unsaid = generated.filter(|one| one.expression.is_empty());
+    for (generated, expression) in unsaid.zip(condition::generated(create, engine)) {
+        generated.expression = expression;
+    }
+}
+
+/// Refuses a copy to another engine that would have a masked value in a column generated from it: there such a column
+/// is an ordinary one, with the source's values. `catalog` is the source's own.
+pub fn refuse_unmasked(catalog: &Catalog, spec: &JobSpec) -> Result<(), Failure> {
+    let engine = catalog.source.engine;
+    if engine == catalog.target.engine || !spec.purpose.is_migration() {
+        return Ok(());
+    }
+    let (rules, mut problems) = (spec.rules_by_table(), Vec::new());
+    for table in &catalog.tables {
+        if let Some(rule) = rules.get(table.schema.full_name().as_str()) {
+            let mut table = table.schema.clone();
+            spell_generated(&mut table, engine);
+            problems.extend(check::unmasked(&table, rule, engine));
+        }
+    }
+    if problems.is_empty() {
+        return Ok(());
+    }
+    let fix = "give each a mask of its own, or `drop = true`; a computed column may take its place (docs/rules.md)";
+    Err(Failure::new(Code::RuleInvalid, problems.join("; ")).fix(fix))
 }
 
 /// The others behind the tables that are shaped, and the job with the rules of all.

@@ -144,3 +144,42 @@ async fn values_of_another_kind_are_converted_as_the_error_advises() {
         }
     }
 }
+
+/// There it is an ordinary column, and would bring what the mask is to hide.
+#[tokio::test(flavor = "multi_thread")]
+async fn to_another_engine_no_column_is_generated_from_a_masked_one() {
+    let kinds = [Kind::Postgres, Kind::Mariadb, Kind::Sqlite];
+    let lab = Lab::new(&kinds).await.expect("never off");
+    // `tag` has the masked column's name in a text, and in PostgreSQL's words as a type.
+    let table = "CREATE TABLE post (id integer PRIMARY KEY, text varchar(9), kind varchar(9),
+        low varchar(9) GENERATED ALWAYS AS (lower(text)) STORED,
+        tag varchar(9) GENERATED ALWAYS AS (coalesce(lower(kind), 'text')) STORED)";
+    let again = "ALTER TABLE post ADD up varchar(9) GENERATED ALWAYS AS (upper(low)) VIRTUAL";
+    let column = |name: &str, rule: &str| format!("[[table.column]]\nname = '{name}'\n{rule}\n");
+    let redact = "mask = { redact = 'x' }";
+    for (from, to) in [0, 1, 2].map(|at| (kinds[at], kinds[(at + 1) % 3])) {
+        let live = lab.database(from, "masked").await;
+        live.exec(&[table, "INSERT INTO post (id, text) VALUES (1, 'Secret')"])
+            .await;
+        let is_chained = from != Kind::Postgres;
+        if is_chained {
+            live.exec(&[again]).await;
+        }
+        let kept = archive(&lab, &live, &format!("{from:?}"));
+        lab.clone(&live, &kept, &[]).ok().await;
+        let copy = lab.database(to, "masked_copy").await;
+        let mut rules = format!("[[table]]\nname = 'post'\n{}", column("text", redact));
+        for source in [&live, &kept] {
+            let found = under(&lab, &rules, source, &copy).run().await;
+            assert_refused(&found, "post.low: is generated from text, which is masked");
+            assert_eq!(found.stderr.contains("post.up:"), is_chained, "{found}");
+        }
+        rules += &column("low", redact);
+        if is_chained {
+            rules += &column("up", "drop = true");
+        }
+        under(&lab, &rules, &live, &copy).ok().await;
+        let hidden = "SELECT text = 'x' AND low = 'x' AND tag = 'text' FROM post";
+        assert_eq!(copy.says(hidden).await, Ok(true));
+    }
+}

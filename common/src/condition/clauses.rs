@@ -1,6 +1,7 @@
 //! Finds conditions within a definition as its engine keeps it.
 
 use super::words::{Placed, Word, words};
+use crate::engine::spelling::mentions;
 use crate::schema::{CheckConstraint, Engine};
 
 /// The CHECK constraints of a CREATE TABLE; one that isn't enforced isn't any.
@@ -46,6 +47,31 @@ pub fn generated(create: &str, engine: Engine) -> Vec<String> {
     };
     let made = (0..words.len()).filter(|at| is(&words, *at, "as"));
     made.filter_map(expression).collect()
+}
+
+/// Whether an expression reads the column. A text, a function or a type of that name is none.
+pub fn reads(expression: &str, engine: Engine, column: &str) -> bool {
+    let words = words(expression, engine);
+    let is_mark = |at: usize, mark| {
+        words
+            .get(at)
+            .is_some_and(|one| one.word == Word::Mark(mark))
+    };
+    // A bare name may have characters that end a word here, so it is looked for in what is left.
+    let mut left = expression.to_owned();
+    for (at, placed) in words.iter().enumerate() {
+        let is_other = match &placed.word {
+            Word::Name(name) if name.to_lowercase() == column.to_lowercase() => return true,
+            Word::Name(_) | Word::Text(_) => true,
+            Word::Bare(_) => is_mark(at + 1, "(") || is_mark(at.wrapping_sub(1), "::"),
+            _ => false,
+        };
+        if is_other {
+            let blanks = " ".repeat(placed.end - placed.start);
+            left.replace_range(placed.start..placed.end, &blanks);
+        }
+    }
+    mentions(&left, column)
 }
 
 /// Whether a part of a definition is about a CHECK constraint.

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use cel::Value;
 
 use crate::code::{Code, Failure};
-use crate::engine::spelling::{self, mentions};
+use crate::condition::reads;
+use crate::engine::spelling;
 use crate::expression::{Expression, computed, no_column};
 use crate::job::JobSpec;
 use crate::naming;
@@ -72,6 +73,34 @@ fn problems(sources: &[&TableSchema], spec: &JobSpec, target: Engine) -> Vec<Str
         }
     }
     problems
+}
+
+/// Generated columns that are made from a masked one, also by way of others, and keep their values.
+pub fn unmasked(table: &TableSchema, rule: &TableRule, engine: Engine) -> Vec<String> {
+    let masked = rule.columns.iter().filter(|change| change.mask.is_some());
+    let mut open: Vec<(&str, &str)> = masked.map(|one| (&*one.column, &*one.column)).collect();
+    let mut made = BTreeMap::new();
+    while let Some((base, masked)) = open.pop() {
+        for column in &table.columns {
+            let generated = column.generated.as_ref();
+            let is_made = generated.is_some_and(|one| reads(&one.expression, engine, base));
+            if is_made && made.insert(column.name.as_str(), masked).is_none() {
+                open.push((&column.name, masked));
+            }
+        }
+    }
+    made.retain(|name, _| {
+        !rule
+            .of(name)
+            .is_some_and(|own| own.drop || own.mask.is_some())
+    });
+    let table = table.full_name();
+    let told = |(name, masked)| {
+        format!(
+            "{table}.{name}: is generated from {masked}, which is masked, and would be copied as it is"
+        )
+    };
+    made.into_iter().map(told).collect()
 }
 
 /// Tables that would be one in the target, by their name there.
@@ -197,7 +226,8 @@ impl Mistakes<'_> {
                 continue;
             };
             for change in rule.columns.iter().filter(|change| gone(change)) {
-                if change.column != column.name && mentions(&generated.expression, &change.column) {
+                // Only within one engine is a column still generated here.
+                if reads(&generated.expression, self.target, &change.column) {
                     found.push((column.name.clone(), change.column.clone()));
                 }
             }
