@@ -93,6 +93,36 @@ async fn meanwhile(job: Sterna, point: &str, source: &Database, statements: &[&s
     job.finish(secs(150)).await
 }
 
+/// Once those are gone no table is followed for a while, and the one that was made meanwhile is new only once.
+#[tokio::test(flavor = "multi_thread")]
+async fn tables_that_go_before_they_are_copied_stop_the_job_once() {
+    let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
+    let source = lab.database(Kind::Postgres, "going").await;
+    let target = lab.database(Kind::Postgres, "going_copy").await;
+    let table =
+        |name| format!("CREATE TABLE {name} (id int PRIMARY KEY); INSERT INTO {name} VALUES (1)");
+    source.exec(&["a", "b", "c"].map(table)).await;
+    let job = || {
+        lab.follow(
+            &source,
+            &target,
+            &["--complete", "--workers=1", "--slots=1"],
+        )
+    };
+    let change = ["DROP TABLE a, b, c", &table("later")];
+    let ended = meanwhile(job(), "worker-before-begin", &source, &change).await;
+    let named = ended.stderr.split("--reload '").nth(1);
+    let named = named.and_then(|rest| rest.split('\'').next());
+    let mut tables = Vec::from_iter(named.unwrap_or_default().split(','));
+    tables.sort_unstable();
+    assert_eq!(tables, ["a", "b", "c"], "{ended}");
+    let ended = job().args(&["--reload", "a,b,c"]).run().await;
+    assert!(ended.stderr.contains("--reload 'later'"), "{ended}");
+    job().args(&["--reload", "later"]).ok().await;
+    let whole = target.says("SELECT count(*) = 1 FROM later").await;
+    assert_eq!(whole, Ok(true));
+}
+
 /// The old copy has the names of indexes that the table which was put aside needs.
 #[tokio::test(flavor = "multi_thread")]
 async fn tables_that_are_swapped_where_no_log_is_read_are_copied_anew_together() {

@@ -26,7 +26,8 @@ impl JobSpec {
     /// The same as a way on, with what it does.
     pub fn reload_advice(&self, tables: &str) -> String {
         let command = self.reload_command(tables);
-        format!("{command}: copies it again, alone, and the job goes on")
+        let them = if tables.contains(',') { "them" } else { "it" };
+        format!("{command}: copies {them} again, alone, and the job goes on")
     }
 
     /// Whether only a new beginning helps: rows at the target may be wrong, or the backup that they come from is gone.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use common::change::{Apart, FollowMode};
 use common::code::{Code, ErrorClass, Failure};
 use common::id::TableNo;
+use common::job::DriftMode;
 use common::plan::TablePlan;
 use common::schema::{CanonicalType, Column, TableSchema};
 
@@ -46,13 +47,18 @@ pub async fn if_changed(
         Some(_) => return error,
         None => "was dropped, or got another name,",
     };
-    let what = format!(
+    let mut what = format!(
         "table {name} {what} after the job was planned: {}",
         error.failure.what
     );
     let failure = if follows {
+        let others = others_changed(ctx, &name, &seen.tables);
+        if !others.is_empty() {
+            what += &format!("; not as planned either: {}", others.join(", "));
+        }
+        let all = [vec![name.clone()], others].concat().join(",");
         let mut failure = Failure::new(Code::SchemaDrift, what)
-            .fix(ctx.job.spec.reload_advice(&name))
+            .fix(ctx.job.spec.reload_advice(&all))
             .fix("or --drift apply (`drift = \"apply\"` in the job file): does so by itself");
         failure.table = Some(name);
         failure
@@ -60,6 +66,32 @@ pub async fn if_changed(
         Failure::new(Code::SourceChanged, what).fix(PLAN_ANEW)
     };
     Error::refused(failure)
+}
+
+/// The planned tables but `name` that are gone or have other columns, in a job that would stop for each in turn.
+fn others_changed(ctx: &TaskContext, name: &str, tables: &[TableSchema]) -> Vec<String> {
+    let spec = &ctx.job.spec;
+    let stops = spec.drift == DriftMode::Stop && spec.reload.is_none();
+    let present = by_name(tables);
+    // Not by the canonical type, which may follow from the values or from a cast.
+    let declared = |table: &TableSchema| {
+        let columns = table.columns.iter();
+        Vec::from_iter(columns.map(|one| (one.name.clone(), one.native_type.clone())))
+    };
+    let planned = ctx.job.plan.iter().filter(|_| stops);
+    let planned = planned.flat_map(|plan| &plan.tables).map(|one| &one.source);
+    let changed = planned.filter(|table| {
+        let now = present.get(&table.full_name());
+        now.is_none_or(|now| declared(now) != declared(table))
+    });
+    let names = changed.map(TableSchema::full_name);
+    names
+        .filter(|other| other != name && !spec.excludes(other))
+        .collect()
+}
+
+fn by_name(tables: &[TableSchema]) -> BTreeMap<String, &TableSchema> {
+    tables.iter().map(|one| (one.full_name(), one)).collect()
 }
 
 /// Whether both have the same columns. An enum type gets labels without a word in its column's type.
@@ -122,9 +154,7 @@ fn retyped<'a>(
     plans: impl IntoIterator<Item = &'a TablePlan>,
     tables: &[TableSchema],
 ) -> Option<(String, String)> {
-    let present: BTreeMap<String, &TableSchema> = { tables.iter() }
-        .map(|table| (table.full_name(), table))
-        .collect();
+    let present = by_name(tables);
     plans.into_iter().find_map(|plan| {
         let name = plan.source.full_name();
         let now = present.get(&name)?;

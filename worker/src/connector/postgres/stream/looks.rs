@@ -144,10 +144,7 @@ impl Looks {
         let followed = (0u32..).zip(plans);
         let followed = followed.filter(|(no, _)| !self.aside.contains(&TableNo(*no)));
         let publication = self.publication.as_deref();
-        let Some(sql) = sql::of(&self.host, followed, &self.known, publication) else {
-            self.next = began + EVERY;
-            return Ok(());
-        };
+        let sql = sql::of(&self.host, followed, &self.known, publication);
         let answers: Vec<Answer> = ask(catalog.session().await?, &sql).await?;
         let mut known = Known::default();
         let mut told = Vec::new();

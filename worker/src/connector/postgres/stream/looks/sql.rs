@@ -16,13 +16,13 @@ fn new(xid: &str) -> String {
     )
 }
 
-/// None = there are no tables.
+/// Without tables it still asks for its snapshot: one that is made now and joins later isn't new to the next look.
 pub fn of<'a>(
     host: &Host,
     plans: impl Iterator<Item = (u32, &'a TablePlan)>,
     known: &Known,
     publication: Option<&str>,
-) -> Option<String> {
+) -> String {
     let list: Vec<String> = plans
         .map(|(no, plan)| {
             let schema = host.schema_of(plan.source.schema.as_deref());
@@ -31,7 +31,8 @@ pub fn of<'a>(
         })
         .collect();
     if list.is_empty() {
-        return None;
+        return "SELECT pg_current_snapshot()::text AS seen, '' AS objects, '[]'::json AS tables"
+            .to_owned();
     }
     let oldest = known.seen.split(':').next().unwrap_or_default();
     let oldest = oldest.parse().map(|xid: u64| xid & 0xffff_ffff);
@@ -50,7 +51,7 @@ pub fn of<'a>(
         )
     });
     let (tables, columns, types, partitions) = (tables(), columns(), types(), partitions());
-    Some(format!(
+    format!(
         "WITH RECURSIVE w AS MATERIALIZED (SELECT {age} AS age, {seen}::pg_snapshot AS seen, \
          pg_snapshot_xmax(pg_current_snapshot())::text::int8 AS next), v(no, schema, name, whole) AS \
          (VALUES {}), {tables}, {columns}, {types}, {partitions} SELECT pg_current_snapshot()::text AS \
@@ -66,7 +67,7 @@ pub fn of<'a>(
          OR NOT o.found OR o.is_touched OR NOT o.is_published OR o.columns IS NOT NULL OR o.types IS NOT \
          NULL OR o.now IS NOT NULL) AS tables",
         list.join(", ")
-    ))
+    )
 }
 
 /// `t`: the tables; `h`: the relations that hold their rows, with the transaction and the statement by
