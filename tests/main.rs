@@ -25,6 +25,7 @@ mod follow;
 mod foreseen;
 mod grants;
 mod harness;
+mod keyed;
 mod kinds;
 mod limits;
 mod memory;

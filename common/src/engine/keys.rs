@@ -134,7 +134,7 @@ pub fn drop_prefixes(source: &TableSchema, table: &mut TableSchema, mapping: &mu
 /// Foreign keys as the target can have them. Schemas and tables are the target's already.
 pub fn map_foreign_keys(tables: &mut [TableSchema], to: Engine, mapping: &mut Mapping) {
     let all = tables.to_vec();
-    let (dialect, can) = (to.dialect(), &to.facts().keys);
+    let can = &to.facts().keys;
     for table in tables.iter_mut() {
         let mut keys = std::mem::take(&mut table.foreign_keys);
         let nullable = |name: &String| table.column(name).is_none_or(|column| column.nullable);
@@ -167,48 +167,71 @@ pub fn map_foreign_keys(tables: &mut [TableSchema], to: Engine, mapping: &mut Ma
             }
         }
         keys.retain_mut(|key| {
-            let Some(parent) = all.iter().find(|parent| refers(key, parent)) else {
+            let place = place_of(&all, &key.references_schema, &key.references_table);
+            let Some(parent) = place.map(|at| &all[at]) else {
                 return true;
             };
             as_called(key, parent);
-            if let Some((column, other)) = strangers(key, table, parent, dialect) {
-                mapping.notes.push(format!(
-                    "the foreign key {} of {} is not made: {column} and {other} of {} are of types that \
-                     {} doesn't compare in a key",
-                    key.name,
-                    table.name,
-                    parent.name,
-                    to.title()
-                ));
-                return false;
-            }
-            let kept = !can.refer_to_unique || has_unique(parent, &key.references_columns);
-            if !kept {
-                mapping.notes.push(format!(
-                    "the foreign key {} of {} is not made: {} has no unique key on {}",
-                    key.name,
-                    table.name,
-                    parent.name,
-                    key.references_columns.join(", ")
-                ));
-            }
-            kept
+            let why = obstacle(key, table, parent, to);
+            let note = why.as_ref().map(|why| not_made(key, table, why));
+            mapping.notes.extend(note);
+            why.is_none()
         });
         table.foreign_keys = keys;
     }
 }
 
-fn refers(key: &ForeignKey, table: &TableSchema) -> bool {
-    key.references_schema == table.schema && key.references_table.eq_ignore_ascii_case(&table.name)
+/// The note about a foreign key that is left out.
+pub fn not_made(key: &ForeignKey, table: &TableSchema, why: &str) -> String {
+    let (key, table) = (&key.name, &table.name);
+    format!("the foreign key {key} of {table} is not made: {why}")
 }
 
-/// SQLite finds names without case.
+/// Why the target can't have the key.
+fn obstacle(
+    key: &ForeignKey,
+    table: &TableSchema,
+    parent: &TableSchema,
+    to: Engine,
+) -> Option<String> {
+    let (name, referred) = (&parent.name, &key.references_columns);
+    // SQLite looks at what a key refers to only when a row is written.
+    if referred.len() != key.columns.len() {
+        return Some(format!("{name} has no primary key of as many columns"));
+    }
+    if let Some((column, other)) = strangers(key, table, parent, to.dialect()) {
+        return Some(format!(
+            "{column} and {other} of {name} are of types that {} doesn't compare in a key",
+            to.title()
+        ));
+    }
+    let lacks_key = to.facts().keys.refer_to_unique && !has_unique(parent, referred);
+    lacks_key.then(|| format!("{name} has no unique key on {}", referred.join(", ")))
+}
+
+/// Which of the numbered names is meant. SQLite finds them without case; PostgreSQL may have two that differ in nothing
+/// else.
+pub fn called<'a>(names: impl Iterator<Item = (usize, &'a String)>, name: &str) -> Option<usize> {
+    let alike = names.filter(|(_, one)| one.eq_ignore_ascii_case(name));
+    alike.min_by_key(|(_, one)| *one != name).map(|(at, _)| at)
+}
+
+/// The place of the table that a foreign key names.
+pub fn place_of(tables: &[TableSchema], schema: &Option<String>, name: &str) -> Option<usize> {
+    let beside = tables
+        .iter()
+        .enumerate()
+        .filter(|(_, one)| one.schema == *schema);
+    called(beside.map(|(at, table)| (at, &table.name)), name)
+}
+
+/// Has the key name its table and columns as these do.
 fn as_called(key: &mut ForeignKey, parent: &TableSchema) {
     key.references_table.clone_from(&parent.name);
     for name in &mut key.references_columns {
-        let mut columns = parent.columns.iter();
-        if let Some(column) = columns.find(|column| column.name.eq_ignore_ascii_case(name)) {
-            name.clone_from(&column.name);
+        let names = parent.columns.iter().map(|column| &column.name).enumerate();
+        if let Some(at) = called(names, name) {
+            name.clone_from(&parent.columns[at].name);
         }
     }
 }
@@ -238,8 +261,7 @@ fn has_unique(parent: &TableSchema, columns: &[String]) -> bool {
     let wanted = sorted(columns.iter().map(String::as_str));
     let primary = sorted(parent.primary_key.iter().map(String::as_str));
     let mut unique = parent.indexes.iter().filter(|index| index.unique);
-    columns.is_empty()
-        || wanted == primary
+    wanted == primary
         || unique.any(|index| sorted(index.columns.iter().map(|part| part.name.as_str())) == wanted)
 }
 

@@ -1,5 +1,6 @@
 //! Columns of a foreign key must be of types that the target compares.
 
+use super::keys::{called, place_of};
 use crate::schema::{CanonicalType, Column, TableSchema};
 
 /// A column's place: its table's, and its own in it.
@@ -52,12 +53,9 @@ fn at(tables: &[TableSchema], (table, column): Place) -> &Column {
 /// Each column of a foreign key, and what it refers to.
 fn pairs(tables: &[TableSchema]) -> Vec<(Place, Place)> {
     let place = |schema: &Option<String>, table: &str, column: &str| {
-        let same =
-            |one: &TableSchema| one.schema == *schema && one.name.eq_ignore_ascii_case(table);
-        let at = tables.iter().position(same)?;
-        let mut columns = tables[at].columns.iter();
-        let column = columns.position(|one| one.name.eq_ignore_ascii_case(column))?;
-        Some((at, column))
+        let at = place_of(tables, schema, table)?;
+        let names = tables[at].columns.iter().map(|one| &one.name).enumerate();
+        Some((at, called(names, column)?))
     };
     let mut pairs = Vec::new();
     for table in tables {

@@ -4,6 +4,7 @@
 
 mod defaults;
 
+use super::keys;
 use crate::engine::Mapping;
 use crate::schema::{CanonicalType, Column, EndpointFacts, Index, IndexColumn, TableSchema};
 
@@ -46,13 +47,13 @@ pub fn translate(
     if is_mariadb(&source.version) == to_mariadb {
         // An archive finds changed rows by the key; it gives way when they are restored.
         let made = tables.iter_mut().filter(|_| target.archive.is_none());
-        return made.for_each(|table| keep_prefix(table, mapping));
+        return made.for_each(|table| key_anew(table, mapping));
     }
-    for table in tables {
+    for table in &mut *tables {
         left_out(table, mapping);
         table.indexes.extend(prefixed_key(table));
         table.native_ddl = None;
-        keep_prefix(table, mapping);
+        key_anew(table, mapping);
         table.native_options = options(table, to_mariadb, target);
         let name = table.full_name();
         if !to_mariadb && table.columns.iter().any(is_row_time) {
@@ -100,8 +101,12 @@ pub fn translate(
             }
         }
         if !to_mariadb {
+            keys::fit_parts(table, false, mapping);
             hash_long_keys(table, target, mapping);
         }
+    }
+    if !to_mariadb {
+        keys::from_mariadb(tables, mapping);
     }
 }
 
@@ -196,19 +201,24 @@ pub fn prefixed_key(table: &TableSchema) -> Option<Index> {
     })
 }
 
-/// In a table that is made from its columns, a [`prefixed_key`] takes the primary key's place.
-fn keep_prefix(table: &mut TableSchema, mapping: &mut Mapping) {
+/// In a table that is made from its columns, a [`prefixed_key`] takes the primary key's place, and a column that counts
+/// has an index.
+fn key_anew(table: &mut TableSchema, mapping: &mut Mapping) {
+    if table.native_ddl.is_some() {
+        return;
+    }
     let is_key = |index: &Index| {
         let names = index.columns.iter().map(|column| &column.name);
         index.name == PREFIXED_KEY && names.eq(&table.primary_key)
     };
-    if table.native_ddl.is_none() && table.indexes.iter().any(is_key) {
+    if table.indexes.iter().any(is_key) {
         mapping.notes.push(format!(
             "{}: the primary key, over the beginnings of texts, becomes a unique key",
             table.full_name()
         ));
         table.primary_key.clear();
     }
+    keys::index_counter(table);
 }
 
 /// What of a definition no other server makes, as a note.

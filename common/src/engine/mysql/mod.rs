@@ -1,6 +1,7 @@
 //! MySQL and MariaDB: one dialect, of which each has types and collations of its own.
 
 mod family;
+mod keys;
 mod tables;
 mod types;
 mod url;

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::family::is_mariadb;
+use super::keys as innodb;
 use crate::engine::{Ends, Mapping, defaults, keys, names, widths};
 use crate::schema::{
     CanonicalType, Column, ColumnDefault, Engine, Index, IndexColumn, TableSchema,
@@ -61,6 +62,7 @@ pub fn finish(
     }
     widths::agree(tables, true);
     keys::map_foreign_keys(tables, Engine::Mysql, mapping);
+    innodb::from_abroad(tables, is_mariadb(ends.version), mapping);
     name_foreign_keys(tables);
 }
 
@@ -342,7 +344,8 @@ fn map_indexes(
     mapping: &mut Mapping,
 ) {
     keys::drop_special_indexes(source, table, ends, mapping);
-    let mut seen = BTreeSet::from(["primary".to_owned()]);
+    innodb::fit_parts(table, is_mariadb(ends.version), mapping);
+    let mut seen = BTreeSet::from(innodb::RESERVED.map(str::to_owned));
     for (place, index) in table.indexes.iter_mut().enumerate() {
         if index.name.is_empty() || index.name.starts_with("sqlite_autoindex_") {
             index.name = format!("unique_{}", place + 1);

@@ -1,5 +1,6 @@
 //! Tries a plan's definitions where none can be rolled back. A table is made as a temporary one, which nobody else
-//! sees; views, triggers and routines are only parsed. Foreign keys aren't tried: a temporary table has none.
+//! sees; views, triggers and routines are only parsed. Foreign keys aren't tried: a temporary table has none, and the plan
+//! knows which of them InnoDB takes.
 
 use common::plan::Plan;
 use common::schema::{SchemaObject, TableSchema};
@@ -11,22 +12,12 @@ use super::session::{Duty, Host, SQL_MODE, Session};
 use super::{ddl, own_name};
 use crate::connector::{Refused, Rehearsed, Result, Role};
 
-/// What a lasting table would be refused for, too: its syntax; a column's specifier or default; an unknown character
-/// set, collation, type or function; a function that a generated column, an index, a default or a check may not have.
-const ABOUT_WORDS: [u16; 13] = [
-    SYNTAX_ERROR,
-    1063,
-    1067,
-    1115,
-    1273,
-    4161,
-    1305,
-    1901,
-    3102,
-    3758,
-    3763,
-    3770,
-    3814,
+/// What a lasting table would be refused for, too: a column's name, specifier or default; an unknown character set,
+/// collation, type, function or full-text parser; a function that a generated column, an index, a default or a check may
+/// not have; too many keys, or parts of one; a key that is too long, or on a column that can't have it.
+const ABOUT_WORDS: [u16; 18] = [
+    1166, 1063, 1067, 1115, 1273, 4161, 1305, 1128, 1901, 3102, 3758, 3763, 3770, 3814, 1069, 1070,
+    1071, 1170,
 ];
 
 /// See [`crate::connector::Writable::rehearse`].
@@ -40,7 +31,9 @@ pub async fn run(host: &Host, plan: &Plan) -> Result<Rehearsed> {
         match try_table(&mut session, &host.database, &table.target).await {
             Ok(()) => {}
             Err(failed) if failed.number == 0 => return Err(failed.into()),
-            Err(failed) if ABOUT_WORDS.contains(&failed.number) => {
+            Err(failed)
+                if failed.number == SYNTAX_ERROR || ABOUT_WORDS.contains(&failed.number) =>
+            {
                 let about = format!("table {name}");
                 rehearsed
                     .refused

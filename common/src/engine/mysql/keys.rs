@@ -1,0 +1,280 @@
+//! Indexes and foreign keys as InnoDB takes them. They are made after the rows, where a refusal comes too late, and a
+//! temporary table can't try a foreign key: what the server would refuse is made otherwise here, or named and left out.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::engine::Mapping;
+use crate::engine::keys::{not_made, type_name};
+use crate::schema::{CanonicalType, Column, ForeignKey, Index, IndexColumn, TableSchema};
+
+/// Of one table, with its primary key and those that foreign keys make.
+const INDEXES_MAX: usize = 64;
+/// Names of indexes that are the server's own, in lower case.
+pub const RESERVED: [&str; 3] = ["primary", "gen_clust_index", "fts_doc_id_index"];
+
+fn parts_max(is_mariadb: bool) -> usize {
+    if is_mariadb { 32 } else { 16 }
+}
+
+/// An index has each column once, and not too many. With its first ones alone it still finds the rows, but can't keep
+/// them unique.
+pub fn fit_parts(table: &mut TableSchema, is_mariadb: bool, mapping: &mut Mapping) {
+    let (name, most) = (table.full_name(), parts_max(is_mariadb));
+    table.indexes.retain_mut(|index| {
+        let mut seen = BTreeSet::new();
+        index.columns.retain(|part| seen.insert(part.name.clone()));
+        if index.columns.len() <= most {
+            return true;
+        }
+        let is_kept = !index.unique && index.native.is_none();
+        let what = if is_kept { "is shorter" } else { "is not made" };
+        mapping.notes.push(format!(
+            "index {} of {name} {what}: an index of the target has {most} columns at most",
+            index.name
+        ));
+        index.columns.truncate(most);
+        is_kept
+    });
+}
+
+/// MyISAM counts within the columns before; InnoDB wants an index that begins with the column.
+pub fn index_counter(table: &mut TableSchema) {
+    let counter = table.columns.iter().find(|column| column.auto_increment);
+    let Some(name) = counter.map(|column| column.name.clone()) else {
+        return;
+    };
+    let begins = |index: &Index| index.columns.first().is_some_and(|part| part.name == name);
+    if table.primary_key.first() == Some(&name) || table.indexes.iter().any(begins) {
+        return;
+    }
+    table.indexes.push(Index {
+        name: free_name(table, &name),
+        unique: false,
+        columns: vec![IndexColumn {
+            name,
+            prefix: None,
+            descending: false,
+        }],
+        native: None,
+        partial: None,
+    });
+}
+
+/// Foreign keys of another engine, whose tables and columns have the target's names.
+pub fn from_abroad(tables: &mut [TableSchema], is_mariadb: bool, mapping: &mut Mapping) {
+    keep_those(tables, is_mariadb, mapping, |key, _, parent| {
+        if order_as_index(key, parent) {
+            return None;
+        }
+        let columns = key.references_columns.join(", ");
+        Some(format!("{} has no key on {columns}", parent.name))
+    });
+    for table in tables {
+        name_apart(table);
+        limit_indexes(table, mapping);
+    }
+}
+
+/// Foreign keys of MariaDB, which allows more than MySQL.
+pub fn from_mariadb(tables: &mut [TableSchema], mapping: &mut Mapping) {
+    keep_those(tables, false, mapping, |key, table, parent| {
+        let mut pairs = key.columns.iter().zip(&key.references_columns);
+        pairs.find_map(|(one, two)| obstacle(table.column(one)?, parent.column(two)?))
+    });
+    for table in tables {
+        spare_stored(table, mapping);
+    }
+}
+
+/// Leaves out the keys in whose way something is. `fit` is given each with its table and the one it refers to: it may
+/// change the key, or say what is in its way.
+fn keep_those(
+    tables: &mut [TableSchema],
+    is_mariadb: bool,
+    mapping: &mut Mapping,
+    fit: impl Fn(&mut ForeignKey, &TableSchema, &TableSchema) -> Option<String>,
+) {
+    let named = tables.iter().map(|one| ((&one.schema, &one.name), one));
+    let named: BTreeMap<_, &TableSchema> = named.collect();
+    let mut kept = Vec::new();
+    for table in &*tables {
+        let mut keys = table.foreign_keys.clone();
+        keys.retain_mut(|key| {
+            let Some(parent) = named.get(&(&key.references_schema, &key.references_table)) else {
+                return true;
+            };
+            let parent: &TableSchema = parent;
+            let is_own = std::ptr::eq(table, parent);
+            let why = misformed(key, is_own, is_mariadb).or_else(|| fit(key, table, parent));
+            let note = why.as_ref().map(|why| not_made(key, table, why));
+            mapping.notes.extend(note);
+            why.is_none()
+        });
+        kept.push(keys);
+    }
+    for (table, keys) in tables.iter_mut().zip(kept) {
+        table.foreign_keys = keys;
+    }
+}
+
+/// `is_own`: it refers to its own table.
+fn misformed(key: &ForeignKey, is_own: bool, is_mariadb: bool) -> Option<String> {
+    let most = parts_max(is_mariadb);
+    if key.columns.len() > most {
+        Some(format!("a key of the target has {most} columns at most"))
+    } else if BTreeSet::from_iter(&key.columns).len() < key.columns.len() {
+        Some("it has one column twice".to_owned())
+    } else if is_own && !is_mariadb && key.columns == key.references_columns {
+        Some("by it each row refers to itself".to_owned())
+    } else {
+        None
+    }
+}
+
+/// The columns of each index, as far as it has their whole values.
+fn whole_columns(table: &TableSchema) -> impl Iterator<Item = Vec<&String>> {
+    let of_indexes = table.indexes.iter().map(|index| {
+        let whole = index.columns.iter().take_while(|one| one.prefix.is_none());
+        whole.map(|part| &part.name).collect()
+    });
+    std::iter::once(table.primary_key.iter().collect()).chain(of_indexes)
+}
+
+fn has_index(table: &TableSchema, columns: &[String]) -> bool {
+    let wanted: Vec<&String> = columns.iter().collect();
+    whole_columns(table).any(|index| index.starts_with(&wanted))
+}
+
+/// Elsewhere the columns that are referred to may be in any order. False: no index begins with them.
+fn order_as_index(key: &mut ForeignKey, parent: &TableSchema) -> bool {
+    if has_index(parent, &key.references_columns) {
+        return true;
+    }
+    let place = |name: &&String| key.references_columns.iter().position(|one| one == *name);
+    let places = whole_columns(parent).find_map(|index| {
+        let first = index.get(..key.columns.len())?;
+        first.iter().map(place).collect::<Option<Vec<usize>>>()
+    });
+    let Some(places) = places else {
+        return false;
+    };
+    for names in [&mut key.columns, &mut key.references_columns] {
+        *names = places.iter().map(|at| names[*at].clone()).collect();
+    }
+    true
+}
+
+/// A foreign key without an index makes one of its own name.
+fn name_apart(table: &mut TableSchema) {
+    for at in 0..table.foreign_keys.len() {
+        let key = &table.foreign_keys[at];
+        if !has_index(table, &key.columns) {
+            table.foreign_keys[at].name = free_name(table, &key.name);
+        }
+    }
+}
+
+/// The name itself, or with a number, so that no index of the table has it.
+fn free_name(table: &TableSchema, name: &str) -> String {
+    let is_free = |name: &String| {
+        let lower = name.to_lowercase();
+        let mut indexes = table.indexes.iter();
+        !RESERVED.contains(&&*lower) && indexes.all(|index| index.name.to_lowercase() != lower)
+    };
+    let short: String = name.chars().take(60).collect();
+    let numbered = (2..).map(|number| format!("{short}_{number}"));
+    let mut names = std::iter::once(name.to_owned()).chain(numbered);
+    names.find(is_free).unwrap_or_default()
+}
+
+/// The last of those that only find rows give way.
+fn limit_indexes(table: &mut TableSchema, mapping: &mut Mapping) {
+    let count = |table: &TableSchema| {
+        let keys = table.foreign_keys.iter().map(|key| &key.columns);
+        let made = BTreeSet::from_iter(keys.filter(|columns| !has_index(table, columns)));
+        usize::from(!table.primary_key.is_empty()) + table.indexes.len() + made.len()
+    };
+    while count(table) > INDEXES_MAX {
+        let is_spare = |index: &Index| {
+            let first = index
+                .columns
+                .first()
+                .and_then(|one| table.column(&one.name));
+            !index.unique && !first.is_some_and(|column| column.auto_increment)
+        };
+        let Some(at) = table.indexes.iter().rposition(is_spare) else {
+            return;
+        };
+        mapping.notes.push(format!(
+            "index {} of {} is not made: a table of the target has {INDEXES_MAX} at most",
+            table.indexes.remove(at).name,
+            table.full_name()
+        ));
+    }
+}
+
+/// Why MySQL doesn't let `one` refer to `two`.
+fn obstacle(one: &Column, two: &Column) -> Option<String> {
+    let is_virtual = |column: &&Column| column.generated.as_ref().is_some_and(|one| !one.stored);
+    if let Some(column) = [one, two].into_iter().find(is_virtual) {
+        return Some(format!(
+            "MySQL has none with a virtual column, as {} is",
+            column.name
+        ));
+    }
+    let is_text = |column| ["char", "varchar"].contains(&&*type_name(column));
+    let is_bytes = |column| ["binary", "varbinary"].contains(&&*type_name(column));
+    let differ = match (&one.canonical, &two.canonical) {
+        (CanonicalType::Int { .. }, CanonicalType::Int { .. }) => one.canonical != two.canonical,
+        _ => (is_text(one) && is_bytes(two)) || (is_bytes(one) && is_text(two)),
+    };
+    let (one, two) = (&one.name, &two.name);
+    differ.then(|| format!("{one} and {two} are of types that MySQL doesn't compare in a key"))
+}
+
+/// MySQL lets no foreign key change a column that a stored one is generated from.
+fn spare_stored(table: &mut TableSchema, mapping: &mut Mapping) {
+    let name = table.full_name();
+    let TableSchema {
+        columns,
+        foreign_keys,
+        ..
+    } = table;
+    for key in foreign_keys {
+        let mut bases = key.columns.iter();
+        let Some(stored) = bases.find_map(|base| stored_from(columns, base)) else {
+            continue;
+        };
+        for (event, action) in [
+            ("DELETE", &mut key.on_delete),
+            ("UPDATE", &mut key.on_update),
+        ] {
+            if ["CASCADE", "SET NULL"].contains(&action.as_str()) {
+                mapping.notes.push(format!(
+                    "the foreign key {} of {name}: ON {event} {action} becomes NO ACTION, as MySQL wants where {} is \
+                     generated from its column",
+                    key.name, stored.name
+                ));
+                *action = "NO ACTION".into();
+            }
+        }
+    }
+}
+
+/// A stored column that is generated from `base`, also by way of virtual ones. The server quotes every name.
+fn stored_from<'a>(columns: &'a [Column], base: &str) -> Option<&'a Column> {
+    let mut bases = vec![base];
+    // A column is generated from those before it, or from plain ones.
+    columns.iter().find(|column| {
+        let Some(generated) = &column.generated else {
+            return false;
+        };
+        let is_named = |name: &&str| {
+            let quoted = format!("`{}`", name.replace('`', "``"));
+            generated.expression.contains(&quoted)
+        };
+        let is_made = bases.iter().any(is_named);
+        bases.extend(is_made.then_some(column.name.as_str()));
+        is_made && generated.stored
+    })
+}

@@ -1,0 +1,150 @@
+//! Indexes and foreign keys that the target wouldn't take as the source has them. They are made after the rows, so
+//! `plan` says what becomes of them, and the copy doesn't fail at its end.
+
+use crate::harness::lab::{Database, Kind, Lab};
+use crate::harness::process::Sterna;
+
+/// `c1 int, c2 int, …`, and the names alone.
+fn many_columns() -> (String, String) {
+    let names = Vec::from_iter((1..=20).map(|no| format!("c{no}")));
+    (names.join(" int, ") + " int", names.join(", "))
+}
+
+/// The copy, of which the plan has said these words, and which `verify` finds equal.
+async fn copied(lab: &Lab, source: &Database, to: Kind, notes: &[&str]) -> Database {
+    let target = lab.database(to, "keyed_copy").await;
+    let asked = |verb| Sterna::new(lab.dir.path(), &[verb, &source.url, &target.url]);
+    let plan = asked("plan").args(&["-o", "json"]).ok().await;
+    for note in notes {
+        assert!(plan.stdout.contains(note), "{note}: {plan}");
+    }
+    lab.copy(source, &target, &[]).await;
+    let verify = asked("verify").env("XDG_STATE_HOME", &lab.dir.file("verified"));
+    verify.ok().await;
+    target
+}
+
+async fn assert_refuses(database: &Database, statement: &str) {
+    let said = database.says(statement).await;
+    let is_refused = said
+        .as_ref()
+        .is_err_and(|why| why.contains("foreign key constraint"));
+    assert!(is_refused, "{statement}: {said:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn of_postgres() {
+    let Some(lab) = Lab::new(&[Kind::Postgres, Kind::Mariadb, Kind::Mysql9]).await else {
+        return;
+    };
+    let source = lab.database(Kind::Postgres, "keyed").await;
+    let (columns, names) = many_columns();
+    let parts = format!(
+        "CREATE TABLE pair (a int, b int, PRIMARY KEY (a, b)); INSERT INTO pair VALUES (1, 2);
+        CREATE TABLE turned (id int PRIMARY KEY, x int, y int, FOREIGN KEY (y, x) REFERENCES pair (b, a));
+        CREATE TABLE twice (id int PRIMARY KEY REFERENCES twice, x int, FOREIGN KEY (x, x) REFERENCES pair);
+        CREATE INDEX gen_clust_index ON twice (x, x);
+        CREATE TABLE named (id int PRIMARY KEY, x int CONSTRAINT same REFERENCES turned, y int);
+        CREATE INDEX same ON named (y);
+        CREATE TABLE \"Named\" (id bigint PRIMARY KEY); INSERT INTO \"Named\" VALUES (7);
+        CREATE TABLE cased (id int PRIMARY KEY, one int REFERENCES \"Named\", two int REFERENCES named);
+        CREATE TABLE wide (id int PRIMARY KEY, {columns}, CONSTRAINT whole UNIQUE ({names}));
+        CREATE INDEX finding ON wide ({names}); {}",
+        "CREATE INDEX ON wide (c1);".repeat(64)
+    );
+    source.exec(&[parts]).await;
+    let both = [
+        "twice_x_x_fkey of twice is not made: it has one column twice",
+        "of wide is not made: a table of the target has 64 at most",
+    ];
+    let of_mysql = [
+        "twice_id_fkey of twice is not made",
+        "index whole of wide is not made",
+        "index finding of wide is shorter",
+    ];
+    for (to, more) in [(Kind::Mariadb, &[][..]), (Kind::Mysql9, &of_mysql)] {
+        let target = copied(&lab, &source, to, &[&both, more].concat()).await;
+        let rows = [
+            "INSERT INTO turned VALUES (1, 1, 2)",
+            "INSERT INTO named VALUES (5, 1, 0)",
+            "INSERT INTO cased VALUES (1, 7, 5)",
+        ];
+        target.exec(&rows).await;
+        assert_refuses(&target, "INSERT INTO turned VALUES (2, 2, 1)").await;
+        assert_refuses(&target, "INSERT INTO named VALUES (6, 9, 0)").await;
+        assert_refuses(&target, "INSERT INTO cased VALUES (2, 5, 5)").await;
+    }
+}
+
+/// It takes any key, and says that one is wrong when a row is written.
+#[tokio::test(flavor = "multi_thread")]
+async fn of_sqlite() {
+    let kinds = [Kind::Sqlite, Kind::Postgres, Kind::Mariadb];
+    let lab = Lab::new(&kinds).await.expect("never off");
+    let source = lab.database(Kind::Sqlite, "keyed").await;
+    let tables = [
+        "CREATE TABLE pair (a int, b int, v int, PRIMARY KEY (a, b))",
+        "CREATE TABLE bare (a int)",
+        "CREATE TABLE one (id integer PRIMARY KEY, x int REFERENCES pair)",
+        "CREATE TABLE two (id integer PRIMARY KEY, x int REFERENCES pair (v))",
+        "CREATE TABLE three (id integer PRIMARY KEY, x int REFERENCES pair (gone))",
+        "CREATE TABLE four (id integer PRIMARY KEY, x int REFERENCES bare)",
+    ];
+    source.exec(&tables).await;
+    let notes = ["one", "two", "three", "four"].map(|table| format!("of {table} is not made"));
+    for to in [Kind::Postgres, Kind::Mariadb] {
+        copied(&lab, &source, to, &notes.each_ref().map(String::as_str)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn of_mariadb_in_mysql() {
+    let Some(lab) = Lab::new(&[Kind::Mariadb, Kind::Mysql9]).await else {
+        return;
+    };
+    let source = lab.database(Kind::Mariadb, "keyed").await;
+    let (columns, names) = many_columns();
+    let tables = [
+        "SET foreign_key_checks = 0",
+        "CREATE TABLE narrow (id int PRIMARY KEY, p int, CONSTRAINT old FOREIGN KEY (p) REFERENCES widened (id))",
+        "CREATE TABLE widened (id bigint PRIMARY KEY)",
+        "CREATE TABLE parent (id int PRIMARY KEY, b binary(16) UNIQUE)",
+        "INSERT INTO parent (id) VALUES (1)",
+        "CREATE TABLE child (id int PRIMARY KEY, p int, q int, u uuid, v int AS (p) VIRTUAL, s int AS (v + 1) STORED,
+            CONSTRAINT base FOREIGN KEY (p) REFERENCES parent (id) ON DELETE CASCADE,
+            CONSTRAINT plain FOREIGN KEY (q) REFERENCES parent (id) ON DELETE CASCADE,
+            CONSTRAINT typed FOREIGN KEY (u) REFERENCES parent (b))",
+        "CREATE TABLE seen (id int PRIMARY KEY, p int, v int AS (p) VIRTUAL,
+            CONSTRAINT made FOREIGN KEY (v) REFERENCES parent (id))",
+        "INSERT INTO child (id, q) VALUES (1, 1)",
+        "CREATE TABLE grouped (g int, id int AUTO_INCREMENT, PRIMARY KEY (g, id)) ENGINE = MyISAM",
+        "INSERT INTO grouped (g) VALUES (1), (2)",
+        &format!("CREATE TABLE wide (id int PRIMARY KEY, {columns}, KEY finding ({names}))"),
+    ];
+    source.exec(&tables).await;
+    let notes = [
+        "old of narrow is not made",
+        "base of child: ON DELETE CASCADE becomes NO ACTION",
+        "typed of child is not made",
+        "made of seen is not made",
+        "index finding of wide is shorter",
+    ];
+    let target = copied(&lab, &source, Kind::Mysql9, &notes).await;
+    assert_refuses(&target, "INSERT INTO child (id, p) VALUES (2, 9)").await;
+    let changes = ["DELETE FROM parent", "INSERT INTO grouped (g) VALUES (1)"];
+    target.exec(&changes).await;
+    let done = "SELECT (SELECT count(*) FROM child) = 0 AND (SELECT max(id) FROM grouped) = 2";
+    assert_eq!(target.says(done).await, Ok(true));
+
+    // As texts its first two columns are longer.
+    let long =
+        "CREATE TABLE longer (a inet6, b uuid, c varchar(750) CHARSET utf8mb4, KEY (a, b, c))";
+    source.exec(&[long]).await;
+    let target = lab.database(Kind::Mysql9, "keyed_never").await;
+    let plan = Sterna::new(lab.dir.path(), &["plan", &source.url, &target.url]);
+    let refused = plan.run().await;
+    let is_named = refused
+        .to_string()
+        .contains("table longer: Specified key was too long");
+    assert!(refused.code == 8 && is_named, "{refused}");
+}
