@@ -370,3 +370,40 @@ async fn a_table_that_was_refused_is_planned_anew() {
     source.exec(&["ALTER TABLE t DROP odd"]).await;
     clone().ok().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tables_that_another_engine_refuses_are_named_before_any_is_made() {
+    let lab = Lab::new(&[Kind::Postgres, Kind::Mariadb])
+        .await
+        .expect("never off");
+    let source = lab.database(Kind::Postgres, "unfit").await;
+    let target = lab.database(Kind::Mariadb, "unfit_copy").await;
+    let wide = |name: &str, count, of: &str| {
+        let columns: String = (0..count).map(|no| format!(", c{no} {of}")).collect();
+        format!("CREATE TABLE {name} (id int PRIMARY KEY{columns})")
+    };
+    let tables = [
+        &wide("address", 45, "varchar(50) DEFAULT repeat('😀', 50)"),
+        "INSERT INTO address (id) VALUES (1)",
+        &wide("figures", 300, "numeric"),
+        "CREATE TABLE inner_name (\"DB_ROW_ID\" int)",
+        "CREATE TABLE bare ()",
+    ];
+    source.exec(&tables).await;
+    for (args, why) in [
+        (&[][..], "bare has no column"),
+        (&["-x", "bare"], "-x figures -x inner_name"),
+    ] {
+        let refused = lab.clone(&source, &target, args).run().await;
+        assert!(
+            refused.code == 8 && refused.stderr.contains(why),
+            "{refused}"
+        );
+    }
+    let empty =
+        "SELECT count(*) = 0 FROM information_schema.tables WHERE table_schema = DATABASE()";
+    assert_eq!(target.says(empty).await, Ok(true));
+    lab.copy(&source, &target, &["-t", "address"]).await;
+    let whole = "SELECT c0 = repeat('😀', 50) AND c44 = c0 FROM address";
+    assert_eq!(target.says(whole).await, Ok(true));
+}

@@ -148,3 +148,24 @@ async fn of_mariadb_in_mysql() {
         .contains("table longer: Specified key was too long");
     assert!(refused.code == 8 && is_named, "{refused}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn of_a_versioned_table_and_with_a_default() {
+    let lab = Lab::new(&[Kind::Mariadb]).await.expect("never off");
+    let source = lab.database(Kind::Mariadb, "keyed").await;
+    let table = [
+        "CREATE TABLE t (id int NOT NULL DEFAULT 0 PRIMARY KEY, v text, UNIQUE KEY sqlite_v (v)) WITH SYSTEM VERSIONING",
+        "INSERT INTO t VALUES (1, 'a')",
+    ];
+    source.exec(&table).await;
+    copied(
+        &lab,
+        &source,
+        Kind::Sqlite,
+        &["t.id: the default is left out"],
+    )
+    .await;
+    let target = copied(&lab, &source, Kind::Mariadb, &[]).await;
+    let twice = target.says("INSERT INTO t VALUES (2, 'a')").await;
+    assert!(twice.is_err_and(|why| why.contains("Duplicate")));
+}

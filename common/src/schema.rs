@@ -127,6 +127,10 @@ pub struct Column {
     pub nullable: bool,
     pub default: Option<ColumnDefault>,
     pub auto_increment: bool,
+    /// MySQL's `ON UPDATE CURRENT_TIMESTAMP` beside another default than that. Only of a table that is made from its
+    /// columns: a source's has it in its own definition.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub updates_itself: bool,
     /// MySQL: character set and collation of a text column.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub charset: Option<String>,
@@ -151,6 +155,7 @@ impl Column {
             auto_increment: false,
             charset: None,
             collation: None,
+            updates_itself: false,
             generated: None,
             comment: String::new(),
         }

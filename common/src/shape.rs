@@ -109,7 +109,7 @@ fn spelled_out(
     spec: &JobSpec,
 ) -> TableSchema {
     let mut table = source.clone();
-    table.indexes.extend(engine.dialect().key_as_index(source));
+    engine.dialect().spell_out(&mut table);
     let retypes = |rule: &TableRule| {
         let text = engine.dialect().text_column(HASH_CHARS, true).0;
         let retyped = |change: &ColumnRule| {

@@ -1,8 +1,9 @@
 //! Defaults on the way to another engine. They concern rows that are yet to come: one that the target
 //! would refuse, or read in another way, is left out with a note.
 
-use super::{Ends, Facts, Mapping};
-use crate::canonical::is_date;
+mod value;
+
+use super::{Ends, Mapping};
 use crate::schema::{CanonicalType, Column, ColumnDefault};
 
 pub fn map_default(table: &str, column: &mut Column, ends: &Ends<'_>, mapping: &mut Mapping) {
@@ -16,29 +17,26 @@ pub fn map_default(table: &str, column: &mut Column, ends: &Ends<'_>, mapping: &
         column.default = None;
         return;
     }
-    // Where any column takes any value, a moment is a text of one form, in UTC.
-    let is_text = matches!(canonical, CanonicalType::Text { .. });
-    if matches!(default, ColumnDefault::CurrentTimestamp { .. })
-        && is_text
-        && ends.from.facts().takes_any_value
-    {
-        *default = ColumnDefault::Expression("CURRENT_TIMESTAMP".to_owned());
-    }
+    reword(default, &canonical, ends);
     let kept = match default {
         ColumnDefault::Literal(_) | ColumnDefault::Bytes(_) if auto => false,
-        ColumnDefault::Literal(text) => is_value(text, &canonical, to),
-        ColumnDefault::Bytes(_) => matches!(canonical, CanonicalType::Bytes { .. }),
+        ColumnDefault::Literal(text) => {
+            let value = value::of(text, &canonical, to);
+            value.map(|value| *text = value).is_some()
+        }
+        ColumnDefault::Bytes(digits) => match canonical {
+            CanonicalType::Bytes { max_len } => {
+                max_len.is_none_or(|most| digits.len() / 2 <= most as usize)
+            }
+            _ => false,
+        },
         ColumnDefault::CurrentTimestamp {
             fraction,
             on_update,
         } => {
             if *on_update && !to.updates_timestamps {
                 *on_update = false;
-                let what = format!(
-                    "{table}.{}: ON UPDATE CURRENT_TIMESTAMP is left out",
-                    column.name
-                );
-                mapping.notes.push(what);
+                mapping.notes.push(not_updated(table, &column.name));
             }
             match &canonical {
                 CanonicalType::DateTime { fraction: wanted }
@@ -69,6 +67,32 @@ pub fn map_default(table: &str, column: &mut Column, ends: &Ends<'_>, mapping: &
     }
 }
 
+/// The note about a column that doesn't change itself in the target.
+pub fn not_updated(table: &str, column: &str) -> String {
+    format!("{table}.{column}: ON UPDATE CURRENT_TIMESTAMP is left out")
+}
+
+/// Makes a default of another type than its column one of that type.
+fn reword(default: &mut ColumnDefault, canonical: &CanonicalType, ends: &Ends<'_>) {
+    use {CanonicalType as T, ColumnDefault as D};
+    let is_now = match &*default {
+        D::CurrentTimestamp { on_update, .. } => !on_update,
+        D::Expression(text) => ["now()", "CURRENT_TIMESTAMP"].contains(&text.as_str()),
+        _ => false,
+    };
+    *default = match (&*default, canonical) {
+        (_, T::Date) if is_now => D::Expression("CURRENT_DATE".to_owned()),
+        // Where any column takes any value, a moment is a text of one form, in UTC.
+        (_, T::Text { .. }) if is_now && ends.from.facts().takes_any_value => {
+            D::Expression("CURRENT_TIMESTAMP".to_owned())
+        }
+        (D::Literal(text), T::Bytes { .. }) => {
+            D::Bytes(text.bytes().map(|byte| format!("{byte:02x}")).collect())
+        }
+        _ => return,
+    };
+}
+
 /// `NULL::character varying`: as good as none.
 fn is_null(text: &str) -> bool {
     let lower = text.to_ascii_lowercase();
@@ -90,24 +114,4 @@ fn function(text: &str, canonical: &CanonicalType, ends: &Ends<'_>) -> Option<&'
     let name = name.rsplit('.').next().unwrap_or_default();
     let to = ends.to.dialect();
     to.default_function(name, canonical, ends.version)
-}
-
-/// Whether a default's text is a value of the type.
-fn is_value(text: &str, canonical: &CanonicalType, to: &Facts) -> bool {
-    match canonical {
-        CanonicalType::Bool => matches!(text, "0" | "1"),
-        CanonicalType::Int { .. }
-        | CanonicalType::Decimal { .. }
-        | CanonicalType::Numeric
-        | CanonicalType::Float32
-        | CanonicalType::Float64
-        | CanonicalType::Year
-        | CanonicalType::Bit { .. } => text.parse::<f64>().is_ok_and(f64::is_finite),
-        CanonicalType::Date | CanonicalType::DateTime { .. } | CanonicalType::Timestamp { .. } => {
-            to.takes_any_value || is_date(text)
-        }
-        CanonicalType::Enum { values } => values.iter().any(|value| value == text),
-        CanonicalType::Text { .. } => to.nul_in_text || !text.contains('\0'),
-        _ => true,
-    }
 }

@@ -109,6 +109,13 @@ pub trait Dialect: Sync {
         is_texty(&column.native_type)
     }
 
+    /// The type to cast another engine's column of numbers to, so that it is compared as one here, or `is_computed` with
+    /// as widely as there. None = it needs no cast.
+    fn as_number(&self, column: &Column, is_computed: bool) -> Option<&'static str> {
+        let _ = (column, is_computed);
+        None
+    }
+
     /// How many of the `words` that the rest of a definition begins with its server prints, or leaves out, without any
     /// difference in meaning.
     fn needless_words(&self, words: &[&str]) -> usize {
@@ -203,11 +210,10 @@ pub trait Dialect: Sync {
         false
     }
 
-    /// A unique index that says of a table's primary key what only its own definition does. A table that is made from
-    /// its columns has it in that key's place: see [`Dialect::translate`].
-    fn key_as_index(&self, table: &TableSchema) -> Option<Index> {
+    /// Has a source's columns and indexes say what only its own definition does, for a table that is to be made from
+    /// them. A unique index may stand for the primary key: see [`Dialect::translate`].
+    fn spell_out(&self, table: &mut TableSchema) {
         let _ = table;
-        None
     }
 
     /// Where a table's options begin to say how it is partitioned, in an engine that says so there.
@@ -351,4 +357,12 @@ pub struct Mapping {
     pub spec: Vec<String>,
     pub fixes: std::collections::BTreeSet<String>,
     pub notes: Vec<String>,
+}
+
+impl Mapping {
+    /// The target can't have the table, whatever the job says of it; `why` follows its name.
+    pub fn refuse_table(&mut self, table: &str, why: &str) {
+        self.tables.push(format!("{table} {why}"));
+        self.fixes.insert(format!("exclude {table} with -x"));
+    }
 }

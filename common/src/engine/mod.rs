@@ -6,7 +6,7 @@
 
 pub mod archive;
 pub mod catalogue;
-mod defaults;
+pub(crate) mod defaults;
 mod dialect;
 mod facts;
 pub mod keys;

@@ -67,7 +67,7 @@ impl Names {
     pub fn fits(&self, name: &str) -> bool {
         (self.may_be_empty || !name.is_empty())
             && self.has_room(name.chars().count(), name.len())
-            && !(self.is_narrow && name.ends_with(' '))
+            && !(self.is_narrow && name.ends_with([' ', '\t', '\n', '\x0b', '\x0c', '\r']))
             && name.chars().all(|character| self.has(character))
     }
 }

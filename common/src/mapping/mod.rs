@@ -24,7 +24,7 @@ pub use self::verdict::accept_anew;
 use crate::code::{Code, Failure};
 use crate::engine::keys::Referring;
 pub use crate::engine::other_flavour;
-use crate::engine::{Ends, Mapping, spelling};
+use crate::engine::{Ends, Mapping, defaults, spelling};
 use crate::fidelity::ColumnVerdict;
 use crate::job::JobSpec;
 use crate::naming;
@@ -121,6 +121,12 @@ pub fn as_read(table: &mut TableSchema, spec: &JobSpec, from: Engine, to: Engine
     let mut notes = Vec::new();
     let name = table.full_name();
     let rule = spec.rule_of(table);
+    if from != to {
+        let mut whole = table.clone();
+        from.dialect().spell_out(&mut whole);
+        let updating = whole.columns.iter().filter(|column| column.updates_itself);
+        notes.extend(updating.map(|column| defaults::not_updated(&name, &column.name)));
+    }
     for column in &mut table.columns {
         if from != to && column.generated.take().is_some() {
             column.default = None;

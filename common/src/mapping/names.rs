@@ -113,6 +113,13 @@ fn refuse_table(table: &TableSchema, ends: &Ends<'_>, mapping: &mut Mapping) {
         mapping.tables.push(what);
         fix_table(&table.full_name(), mapping);
     }
+    if table.columns.is_empty() {
+        let what = format!(
+            "has no column, and a table of {} needs one",
+            ends.to.title()
+        );
+        mapping.refuse_table(&table.full_name(), &what);
+    }
     let most = names.columns_max;
     if table.columns.len() > most {
         mapping.tables.push(format!(

@@ -42,13 +42,32 @@ const NAMES: &str = "
 - Names of indexes and foreign keys that are too long are shortened to their beginning and eight
   hexadecimal digits of their hash, the same ones every time, and a note says so; those that would
   be there twice get the table's name in front.
-- A table has at most 1,017 columns in MySQL, 1,600 in PostgreSQL and 2,000 in SQLite.
+- A table has at most 1,017 columns in MySQL, 1,600 in PostgreSQL and 2,000 in SQLite. Where a row
+  would be too long for MySQL or MariaDB, its longest texts outside of keys become `LONGTEXT`.
 - The source's default schema (SQLite's `main`, the database of a MySQL URL, `?schema=` of a
   PostgreSQL URL or else `public`) goes to the target's default one. Other schemas of PostgreSQL keep
   their name in PostgreSQL; to another engine each needs `--map-schema FROM=TO`, TO being a database
   of MySQL or `main`.
 - To another engine a partitioned table of PostgreSQL is one table with the rows of all its
   partitions.
+
+## Keys and indexes in MySQL
+
+They are made after the rows, so the plan puts them as InnoDB takes them, and says what is lost.
+
+| at the source | in MySQL and MariaDB |
+|---|---|
+| a foreign key whose columns are in another order than the key it refers to | in that key's order |
+| a foreign key that needs an index, and has another index's name | its name gets a number |
+| a foreign key that refers to no key (SQLite takes it), or has a column twice | left out |
+| an index of more than 16 columns (MariaDB: 32) | its first columns; left out if it is unique |
+| more than 64 indexes | the last ones that aren't unique are left out |
+| a column of MyISAM that counts behind others of a key | gets an index, and counts through the whole table |
+
+| at the source | in MySQL alone |
+|---|---|
+| a foreign key on or to a virtual column, between types that MySQL doesn't compare, or by which each row refers to itself | left out |
+| `CASCADE` or `SET NULL` on a column that a stored one is generated from | `NO ACTION` |
 
 ## What concerns only rows to come
 
@@ -57,7 +76,9 @@ const NAMES: &str = "
   two different values are ever equal there. Where a unique key of the source took more values for
   equal, a note says so. A cast to a collation that does so is Guarded with `row-identity`.
 - A generated column becomes an ordinary one with the values it has.
-- Defaults that are expressions, ON UPDATE CURRENT_TIMESTAMP outside MySQL, partial, expression,
+- SQLite computes in doubles: a CHECK that adds or multiplies decimals is left out there, with a note.
+- Defaults that are expressions or no value of the column's type (SQLite takes `INT DEFAULT 7.89`),
+  ON UPDATE CURRENT_TIMESTAMP outside MySQL, partial, expression,
   full-text and spatial indexes, keys on the beginning of long values outside MySQL and actions of
   foreign keys that the target lacks are left out, each with a note.
 - A column of SQLite may hold values of any kind. A column is taken for what its values are; one

@@ -63,7 +63,7 @@ pub fn keys(rule: &TableRule, table: &mut TableSchema, engine: Engine, notes: &m
     });
 }
 
-/// Partitions by a column that goes, or gets another name, are left out.
+/// Partitions by a column that goes, is masked or gets another name are left out.
 pub fn partitions(
     rule: &TableRule,
     table: &mut TableSchema,
@@ -76,7 +76,7 @@ pub fn partitions(
     let mut gone = rule
         .columns
         .iter()
-        .filter(|one| one.drop || one.rename.is_some());
+        .filter(|one| one.drop || one.rename.is_some() || one.mask.is_some());
     if let Some(change) = gone.find(|one| mentions(&table.native_options[at..], &one.column)) {
         notes.push(format!(
             "{}: its partitions are left out: the rule changes their column {}",

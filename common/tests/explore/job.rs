@@ -74,6 +74,7 @@ fn schema(name: &str) -> TableSchema {
         auto_increment: false,
         charset: None,
         collation: None,
+        updates_itself: false,
         generated: None,
         comment: String::new(),
     };

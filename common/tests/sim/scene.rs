@@ -86,6 +86,7 @@ fn schema(name: &str, bytes: u64) -> TableSchema {
         auto_increment: false,
         charset: None,
         collation: None,
+        updates_itself: false,
         generated: None,
         comment: String::new(),
     };

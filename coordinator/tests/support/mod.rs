@@ -140,6 +140,7 @@ fn column(name: &str) -> Column {
         auto_increment: false,
         charset: None,
         collation: None,
+        updates_itself: false,
         generated: None,
         comment: String::new(),
     }

@@ -1,5 +1,5 @@
-//! Definitions go to another version of their engine in the source's own words, and each version has some that another
-//! refuses. Only the target knows which: it is given all of them to try, before anything is made.
+//! Each engine and each version of it has definitions that another refuses. Only the target knows which: it is given all
+//! of them to try, before anything is made.
 
 use common::check::{Check, End};
 use common::code::Code;
@@ -13,7 +13,7 @@ use crate::connector::{Connector, Refused};
 
 const NAME: &str = "definitions";
 
-/// Whether the job makes its tables at another version or flavour of the source's engine, or without some of the
+/// Whether the job makes its tables at another engine, flavour or version than the source's, or without some of the
 /// source's `objects`, which others may need.
 pub fn is_due(
     spec: &JobSpec,
@@ -24,8 +24,7 @@ pub fn is_due(
     let leaves_out = objects.iter().any(|one| spec.excluding(one).is_some());
     makes
         && to.archive.is_none()
-        && from.engine == to.engine
-        && (from.version != to.version || leaves_out)
+        && (from.engine != to.engine || from.version != to.version || leaves_out)
 }
 
 /// None: nothing is to be tried, or there is no plan, of which others tell.

@@ -253,7 +253,8 @@ pub fn other_defaults<'a>(
 ) -> Vec<(&'a Column, &'a Column)> {
     let other = |now: &'a Column| {
         let was = before.target.column(&now.name)?;
-        (was.default != now.default).then_some((was, now))
+        (was.default != now.default || was.updates_itself != now.updates_itself)
+            .then_some((was, now))
     };
     table.target.columns.iter().filter_map(other).collect()
 }

@@ -27,7 +27,7 @@ pub trait Writable: Send + Sync {
     /// What `define` would run for a whole plan on an empty target, without fence and ledger.
     fn ddl(&self, plan: &Plan) -> Vec<String>;
 
-    /// Tries the definitions of a plan from this engine, and leaves nothing of them. None = they can't be tried here.
+    /// Tries the definitions of a plan, and leaves nothing of them. None = they can't be tried here.
     async fn rehearse(&self, _: &Plan) -> Result<Option<Rehearsed>> {
         Ok(None)
     }

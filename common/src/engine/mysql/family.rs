@@ -3,34 +3,20 @@
 //! be said in the other's language is a note.
 
 mod defaults;
+pub mod definition;
+mod introducers;
 
+use self::definition::{PREFIXED_KEY, left_out, literal_length, spell_out};
 use super::keys;
 use crate::engine::Mapping;
 use crate::schema::{CanonicalType, Column, EndpointFacts, Index, IndexColumn, TableSchema};
 
 /// The longest DECIMAL fraction of MySQL; MariaDB has 38 digits.
 const MYSQL_SCALE_MAX: u16 = 30;
-/// See [`prefixed_key`].
-const PREFIXED_KEY: &str = "primary_prefix";
 /// The longest key of MySQL.
 const MYSQL_KEY_BYTES: u32 = 3_072;
 /// SHA-256 in hexadecimal digits: what is shorter isn't hashed.
 const HASH_BYTES: u32 = 64;
-/// What follows the columns in a definition, or stands within one, and isn't made again.
-const CLAUSES: [(&str, &str); 5] = [
-    ("INVISIBLE", "the invisibility of columns"),
-    ("PERIOD FOR ", "periods"),
-    (" SRID ", "the SRIDs of columns"),
-    (" COLUMN_FORMAT ", "column formats"),
-    (" NOT ENFORCED", "CHECK constraints that aren't enforced"),
-];
-/// The same of an index.
-const OF_INDEXES: [(&str, &str); 3] = [
-    (" COMMENT ", "the comment"),
-    (" INVISIBLE", "the invisibility"),
-    (" IGNORED", "the invisibility"),
-];
-
 /// Whether a server of this version is MariaDB.
 pub fn is_mariadb(version: &str) -> bool {
     version.contains("MariaDB")
@@ -44,6 +30,13 @@ pub fn translate(
     mapping: &mut Mapping,
 ) {
     let to_mariadb = is_mariadb(&target.version);
+    for table in tables
+        .iter()
+        .filter(|one| one.copied_columns().next().is_none())
+    {
+        let what = "has only generated columns, so that no row can be written";
+        mapping.refuse_table(&table.full_name(), what);
+    }
     if is_mariadb(&source.version) == to_mariadb {
         // An archive finds changed rows by the key; it gives way when they are restored.
         let made = tables.iter_mut().filter(|_| target.archive.is_none());
@@ -51,7 +44,7 @@ pub fn translate(
     }
     for table in &mut *tables {
         left_out(table, mapping);
-        table.indexes.extend(prefixed_key(table));
+        spell_out(table);
         table.native_ddl = None;
         key_anew(table, mapping);
         table.native_options = options(table, to_mariadb, target);
@@ -62,29 +55,7 @@ pub fn translate(
             ));
         }
         for column in &mut table.columns {
-            if to_mariadb {
-                to_mariadb_type(column, target)
-            } else {
-                to_mysql_type(column)
-            }
-            defaults::translate(&name, column, mapping);
-            if column.charset.as_deref() == Some("gb18030") && to_mariadb {
-                mapping.types.push(format!(
-                    "{name}.{} has the character set gb18030, which MariaDB doesn't know",
-                    column.name
-                ));
-            }
-            if let Some(collation) = &column.collation {
-                let other = collation_of(collation, to_mariadb, target);
-                if other != *collation {
-                    mapping.notes.push(format!(
-                        "{name}.{}: the collation {collation} becomes {other}, which may order or \
-                         equate some texts differently",
-                        column.name
-                    ));
-                    column.collation = Some(other);
-                }
-            }
+            translate_column(&name, column, target, mapping);
         }
         let kept = |index: &Index| is_known(index, to_mariadb);
         for index in table.indexes.iter().filter(|index| !kept(index)) {
@@ -107,6 +78,48 @@ pub fn translate(
     }
     if !to_mariadb {
         keys::from_mariadb(tables, mapping);
+    }
+}
+
+/// `name` is its table's.
+fn translate_column(
+    name: &str,
+    column: &mut Column,
+    target: &EndpointFacts,
+    mapping: &mut Mapping,
+) {
+    let to_mariadb = is_mariadb(&target.version);
+    if to_mariadb {
+        to_mariadb_type(column, target)
+    } else {
+        to_mysql_type(column)
+    }
+    defaults::translate(name, column, mapping);
+    if to_mariadb {
+        introducers::remove(column);
+    }
+    if column.charset.as_deref() == Some("gb18030") && to_mariadb {
+        mapping.types.push(format!(
+            "{name}.{} has the character set gb18030, which MariaDB doesn't know",
+            column.name
+        ));
+    }
+    if let Some(collation) = &column.collation {
+        let other = collation_of(collation, to_mariadb, target);
+        if other != *collation {
+            mapping.notes.push(format!(
+                "{name}.{}: the collation {collation} becomes {other}, which may order or \
+                         equate some texts differently",
+                column.name
+            ));
+            column.collation = Some(other);
+        }
+    }
+    if column.canonical == CanonicalType::Json && column.native_type == "longtext" {
+        mapping.notes.push(format!(
+            "{name}.{} takes any text in the target: the two servers don't agree on what is JSON",
+            column.name
+        ));
     }
 }
 
@@ -175,33 +188,7 @@ fn key_bytes(column: &Column, prefix: Option<u32>) -> Option<u32> {
     }
 }
 
-/// A primary key over the beginnings of texts, which only the definition can say, as a unique key.
-pub fn prefixed_key(table: &TableSchema) -> Option<Index> {
-    let mut lines = table.native_ddl.as_deref()?.lines();
-    let mut rest = lines.find_map(|line| line.trim_start().strip_prefix("PRIMARY KEY ("))?;
-    let mut columns = Vec::new();
-    for name in &table.primary_key {
-        let quoted = format!("`{}`", name.replace('`', "``"));
-        let after = rest.trim_start_matches(',').strip_prefix(quoted.as_str())?;
-        let length = after.strip_prefix('(').and_then(|a| a.split_once(')'));
-        columns.push(IndexColumn {
-            name: name.clone(),
-            prefix: length.and_then(|(digits, _)| digits.parse().ok()),
-            descending: false,
-        });
-        rest = length.map_or(after, |(_, after)| after);
-    }
-    let is_prefixed = columns.iter().any(|column| column.prefix.is_some());
-    is_prefixed.then(|| Index {
-        partial: None,
-        name: PREFIXED_KEY.to_owned(),
-        unique: true,
-        columns,
-        native: None,
-    })
-}
-
-/// In a table that is made from its columns, a [`prefixed_key`] takes the primary key's place, and a column that counts
+/// In a table that is made from its columns, the index [`PREFIXED_KEY`] takes the primary key's place, and a column that counts
 /// has an index.
 fn key_anew(table: &mut TableSchema, mapping: &mut Mapping) {
     if table.native_ddl.is_some() {
@@ -219,49 +206,6 @@ fn key_anew(table: &mut TableSchema, mapping: &mut Mapping) {
         table.primary_key.clear();
     }
     keys::index_counter(table);
-}
-
-/// What of a definition no other server makes, as a note.
-pub(super) fn left_out(table: &TableSchema, mapping: &mut Mapping) {
-    let body = table.native_ddl.as_deref().unwrap_or_default();
-    let mut lost: Vec<String> = CLAUSES
-        .iter()
-        .filter(|(word, _)| body.lines().any(|line| unquoted(line).contains(word)))
-        .map(|(_, what)| (*what).to_owned())
-        .collect();
-    for index in &table.indexes {
-        let line = unquoted(index.native.as_deref().unwrap_or_default());
-        let found = OF_INDEXES.iter().filter(|(word, _)| line.contains(word));
-        lost.extend(found.map(|(_, what)| format!("{what} of the index {}", index.name)));
-    }
-    if table.native_options.contains("PARTITION BY") {
-        lost.push("partitions".to_owned());
-    }
-    if table.native_options.contains("WITH SYSTEM VERSIONING") {
-        lost.push("system versioning".to_owned());
-    }
-    if !lost.is_empty() {
-        mapping.notes.push(format!(
-            "{}: {} are not carried to another server than its own",
-            table.full_name(),
-            lost.join(", ")
-        ));
-    }
-}
-
-/// A line without its quoted names and texts.
-fn unquoted(line: &str) -> String {
-    let mut quote = None;
-    let keep = |character: &char| {
-        match (quote, *character) {
-            (Some(open), c) if open == c => quote = None,
-            (None, '`' | '\'') => quote = Some(*character),
-            (None, _) => return true,
-            _ => {}
-        }
-        false
-    };
-    line.chars().filter(keep).collect()
 }
 
 fn is_row_time(column: &Column) -> bool {
@@ -290,21 +234,6 @@ fn options(table: &TableSchema, to_mariadb: bool, target: &EndpointFacts) -> Str
         options.push_str(&own[comment_at..comment_at + " COMMENT='".len() + length]);
     }
     options
-}
-
-/// Bytes up to and with the quote that ends a literal.
-fn literal_length(inner: &str) -> Option<usize> {
-    let mut bytes = inner.bytes().enumerate().peekable();
-    while let Some((at, byte)) = bytes.next() {
-        match byte {
-            b'\\' => {
-                bytes.next();
-            }
-            b'\'' if bytes.next_if(|(_, next)| *next == b'\'').is_none() => return Some(at + 1),
-            _ => {}
-        }
-    }
-    None
 }
 
 fn ascii(column: &mut Column, native: String) {
@@ -455,7 +384,7 @@ mod tests {
     #[test]
     fn only_words_outside_of_quotes_count() {
         assert_eq!(
-            unquoted("`a CHECK (` int COMMENT 'it''s INVISIBLE' x"),
+            definition::unquoted("`a CHECK (` int COMMENT 'it''s INVISIBLE' x"),
             " int COMMENT  x"
         );
         assert_eq!(literal_length("it''s \\' x' ROW_FORMAT"), Some(11));

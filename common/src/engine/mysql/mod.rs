@@ -6,7 +6,7 @@ mod tables;
 mod types;
 mod url;
 
-use self::family::is_mariadb;
+use self::family::{definition, is_mariadb};
 use super::catalogue::Entries;
 use super::keys::type_name;
 use super::spelling::{Spelled, is_texty};
@@ -17,7 +17,7 @@ use super::{
 };
 use crate::cell::Words;
 use crate::fidelity::Loss;
-use crate::schema::{CanonicalType, Column, EndpointFacts, Index, TableSchema};
+use crate::schema::{CanonicalType, Column, EndpointFacts, TableSchema};
 
 pub struct Mysql;
 
@@ -171,7 +171,7 @@ impl Dialect for Mysql {
     }
 
     fn left_out(&self, table: &TableSchema, mapping: &mut Mapping) {
-        family::left_out(table, mapping);
+        definition::left_out(table, mapping);
         let columns = table.columns.iter();
         let padded = columns.filter(|column| column.native_type.contains("zerofill"));
         for column in padded {
@@ -219,8 +219,8 @@ impl Dialect for Mysql {
         options[..at].rfind('\n')
     }
 
-    fn key_as_index(&self, table: &TableSchema) -> Option<Index> {
-        family::prefixed_key(table)
+    fn spell_out(&self, table: &mut TableSchema) {
+        definition::spell_out(table);
     }
 
     fn split_collation(&self, spelled: &str) -> (String, Option<String>) {
@@ -257,6 +257,25 @@ impl Dialect for Mysql {
             ["CHARACTER", "SET", _, "COLLATE", ..] => 3,
             _ => 0,
         }
+    }
+
+    /// MySQL names a character set's usual collation, or doesn't, by how a column or table came to be.
+    fn settled(&self, mut text: String) -> String {
+        for (charset, usual) in [
+            ("utf8mb3", "general_ci"),
+            ("latin1", "swedish_ci"),
+            ("ascii", "general_ci"),
+        ] {
+            if text.contains(charset) {
+                text = text
+                    .replace(&format!(" COLLATE={charset}_{usual}"), "")
+                    .replace(
+                        &format!(" COLLATE {charset}_{usual}"),
+                        &format!(" CHARACTER SET {charset}"),
+                    );
+            }
+        }
+        text
     }
 
     /// ENUM and SET name their values, with whatever letters.

@@ -17,6 +17,10 @@ const CHAR_BYTES: u32 = 4;
 const VARCHAR_MAX: u32 = 4_096;
 /// A row's limit is 65,535, of which some is for lengths and NULL flags.
 const ROW_BYTES_MAX: u32 = 60_000;
+/// What of a row stays in its page is 8,126 bytes at most, with a header and NULL flags.
+const PAGE_BYTES_MAX: u32 = 8_050;
+/// Of a value that may be longer than 255 bytes, and so lie elsewhere, by MariaDB's count.
+const POINTER_BYTES: u32 = 21;
 /// MySQL's limits for the values of an ENUM, and for its number of values within a row's header.
 const ENUM_CHARS_MAX: usize = 255;
 const ENUM_VALUES_MAX: usize = 3_000;
@@ -49,7 +53,23 @@ pub fn finish(
             set_charset(column, collation);
             defaults::map_default(&source.name, column, ends, mapping);
         }
-        fit_row(source, referring.to(source), table);
+        fit_row(
+            source,
+            referring.to(source),
+            table,
+            row_bytes,
+            ROW_BYTES_MAX,
+        );
+        // MySQL counts a short text as it does a long one.
+        if is_mariadb(ends.version) {
+            fit_row(
+                source,
+                referring.to(source),
+                table,
+                page_bytes,
+                PAGE_BYTES_MAX,
+            );
+        }
         prefix_long_columns(table);
         keys::note_collations(source, table, ends.from, mapping);
     }
@@ -310,19 +330,39 @@ fn bytes(max: Option<u32>, key_bytes: Option<u32>) -> (CanonicalType, String) {
     (CanonicalType::Bytes { max_len: max }, native)
 }
 
-/// Declared lengths that together are more than a row may have make the longest columns TEXT; those
-/// in keys stay.
-fn fit_row(source: &TableSchema, referring: &[&TableSchema], table: &mut TableSchema) {
-    let length = |column: &Column| match column.canonical {
+/// What a column takes of a row at most; TEXT and BLOB lie apart.
+fn row_bytes(column: &Column) -> u32 {
+    match column.canonical {
         CanonicalType::Text { max_chars } => max_chars.unwrap_or(0) * CHAR_BYTES,
         CanonicalType::Bytes { max_len } => max_len.unwrap_or(0),
         ref other => fixed_bytes(other),
-    };
-    while table.columns.iter().map(length).sum::<u32>() > ROW_BYTES_MAX {
+    }
+}
+
+/// The same of the row's page.
+fn page_bytes(column: &Column) -> u32 {
+    match (&column.canonical, row_bytes(column)) {
+        (CanonicalType::Bool, _) => 1,
+        (CanonicalType::Int { bits, .. }, _) => u32::from(*bits) / 8,
+        (CanonicalType::Decimal { precision, .. }, _) => u32::from(*precision) / 2 + 1,
+        (_, bytes @ 1..=255) => bytes + u32::from(has_length(column)),
+        _ => POINTER_BYTES,
+    }
+}
+
+/// Declared lengths that together are more than `most` bytes make the longest columns TEXT; those in keys stay.
+fn fit_row(
+    source: &TableSchema,
+    referring: &[&TableSchema],
+    table: &mut TableSchema,
+    length: fn(&Column) -> u32,
+    most: u32,
+) {
+    while table.columns.iter().map(length).sum::<u32>() > most {
         let free = table
             .columns
             .iter_mut()
-            .filter(|column| has_length(column) && length(column) > 0)
+            .filter(|column| has_length(column) && length(column) > POINTER_BYTES)
             .filter(|column| key_chars(source, referring, &column.name).is_none())
             .max_by_key(|column| length(column));
         let Some(column) = free else {

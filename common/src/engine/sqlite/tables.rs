@@ -39,7 +39,8 @@ pub fn finish(
         keys::drop_prefixes(source, table, mapping);
         for index in &mut table.indexes {
             let uses = uses_of.get(&index.name.to_lowercase());
-            if uses.is_some_and(|uses| *uses > 1) {
+            let is_reserved = index.name.to_lowercase().starts_with("sqlite_");
+            if is_reserved || uses.is_some_and(|uses| *uses > 1) {
                 let wanted = format!("{}_{}", source.name, index.name);
                 let mut free = wanted.clone();
                 let mut more = 2;
@@ -78,6 +79,11 @@ fn counting(table: &str, column: &mut Column, rowid_key: Option<&str>, mapping: 
     if column.auto_increment {
         // nextval() of a sequence that isn't carried.
         column.default = None;
+    } else if rowid_key == Some(&column.name) && column.default.take().is_some() {
+        mapping.notes.push(format!(
+            "{table}.{}: the default is left out: in the target a row without a key gets the next number",
+            column.name
+        ));
     }
 }
 

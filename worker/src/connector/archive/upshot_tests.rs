@@ -14,6 +14,7 @@ fn table(key: &[&str]) -> TableSchema {
         auto_increment: false,
         charset: None,
         collation: None,
+        updates_itself: false,
         generated: None,
         comment: String::new(),
     };

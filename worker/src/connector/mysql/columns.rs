@@ -7,7 +7,7 @@ use common::schema::{CanonicalType, Column, ColumnDefault, ForeignKey, Generated
 
 use super::quote::{text, unquoted};
 use super::session::{Session, TextRow};
-use super::types::{self, RawType};
+use super::types::{self, Kind, RawType};
 use crate::connector::Result;
 
 /// The columns of every table of a database.
@@ -18,7 +18,7 @@ pub async fn columns(
     read_columns(session, &format!("table_schema = {}", text(database))).await
 }
 
-/// The columns of one table as the server has them.
+/// The columns of one table as the catalogue has them.
 pub async fn columns_of(session: &mut Session, database: &str, table: &str) -> Result<Vec<Column>> {
     let which = format!(
         "table_schema = {} AND table_name = {}",
@@ -76,6 +76,7 @@ fn column(row: &TextRow, mariadb: bool) -> Column {
         auto_increment: extra.contains("auto_increment"),
         charset: cell(7),
         collation: cell(8),
+        updates_itself: false,
         generated,
         comment: cell(10).unwrap_or_default(),
     }
@@ -85,6 +86,10 @@ fn column(row: &TextRow, mariadb: bool) -> Column {
 /// bare value, and marks expressions in EXTRA.
 fn default_of(text: &str, extra: &str, mariadb: bool, raw: &RawType) -> Option<ColumnDefault> {
     let lower = text.to_ascii_lowercase();
+    let is_bare = !mariadb && !extra.contains("default_generated");
+    if is_bare && matches!(types::kind(&raw.data_type), Kind::Text | Kind::Member) {
+        return Some(ColumnDefault::Literal(text.to_owned()));
+    }
     if lower.starts_with("current_timestamp") || lower.starts_with("now(") {
         return Some(ColumnDefault::CurrentTimestamp {
             fraction: raw.fraction.unwrap_or(0) as u8,
@@ -98,10 +103,10 @@ fn default_of(text: &str, extra: &str, mariadb: bool, raw: &RawType) -> Option<C
         return Some(ColumnDefault::Literal(bits.to_string()));
     }
     if !mariadb {
-        return Some(if extra.contains("default_generated") {
-            expression_of(&unescaped(text))
-        } else {
+        return Some(if is_bare {
             ColumnDefault::Literal(text.to_owned())
+        } else {
+            expression_of(&unescaped(text))
         });
     }
     if lower == "null" {
@@ -119,7 +124,7 @@ fn default_of(text: &str, extra: &str, mariadb: bool, raw: &RawType) -> Option<C
 }
 
 /// A default of a long text can only be an expression, be it a text like this: `_utf8mb4'x'`.
-fn expression_of(text: &str) -> ColumnDefault {
+pub fn expression_of(text: &str) -> ColumnDefault {
     let quoted = text
         .strip_prefix("_utf8mb4")
         .filter(|rest| rest.starts_with('\''));

@@ -6,7 +6,7 @@ use common::schema::{Column, ColumnDefault, ForeignKey, Index, ObjectStage, Tabl
 
 use super::definition::lines;
 use super::own_name::filled;
-use super::quote::{database_of, ident, idents, table_name};
+use super::quote::{database_of, ident, idents, quoted_text, table_name};
 use super::types::{Kind, kind};
 
 /// Without it a TIMESTAMP without a default changes itself with every UPDATE.
@@ -219,6 +219,9 @@ pub fn column(column: &Column) -> String {
             sql.push_str(" DEFAULT ");
             sql.push_str(&default(value, &column.native_type));
         }
+        if let Some(now) = now(&column.native_type).filter(|_| column.updates_itself) {
+            sql.push_str(&format!(" ON UPDATE {now}"));
+        }
         if column.auto_increment {
             sql.push_str(" AUTO_INCREMENT");
         }
@@ -229,61 +232,45 @@ pub fn column(column: &Column) -> String {
     sql
 }
 
-/// What follows DEFAULT.
-pub fn default(value: &ColumnDefault, native_type: &str) -> String {
-    match value {
-        ColumnDefault::CurrentTimestamp {
-            fraction,
-            on_update,
-        } => {
-            let now = match fraction {
-                0 => "CURRENT_TIMESTAMP".to_owned(),
-                digits => format!("CURRENT_TIMESTAMP({digits})"),
-            };
-            if *on_update {
-                format!("{now} ON UPDATE {now}")
-            } else {
-                now
-            }
-        }
-        ColumnDefault::Expression(expression) => format!("({expression})"),
-        ColumnDefault::Bytes(digits) if digits.is_empty() => "''".to_owned(),
-        ColumnDefault::Bytes(digits) => {
-            if native_type.to_ascii_lowercase().contains("blob") {
-                format!("(0x{digits})")
-            } else {
-                format!("0x{digits}")
-            }
-        }
-        ColumnDefault::Literal(literal) => {
-            let lower = native_type.to_ascii_lowercase();
-            let long = ["text", "blob", "json"].iter().any(|t| lower.contains(t));
-            match kind(native_type) {
-                // MySQL takes a default of these as an expression only. Without an introducer:
-                // MariaDB 10.11 keeps `_utf8mb4'it's'` of one, and can't read it again.
-                _ if long => format!("({})", quoted_text(literal)),
-                Kind::Bit => literal.clone(),
-                _ => quoted_text(literal),
-            }
-        }
-    }
+/// The present time with as many digits as a column has; None = it is no DATETIME or TIMESTAMP.
+fn now(native_type: &str) -> Option<String> {
+    let lower = native_type.to_ascii_lowercase();
+    let word = lower.split(' ').next()?;
+    let digits = (word.strip_prefix("datetime")).or_else(|| word.strip_prefix("timestamp"))?;
+    Some(format!(
+        "CURRENT_TIMESTAMP{}",
+        digits.trim_end_matches("(0)")
+    ))
 }
 
-/// A text literal where the grammar takes no introducer (comments, plain defaults). Sessions have
-/// utf8mb4 and backslash escapes pinned.
-fn quoted_text(value: &str) -> String {
-    let mut literal = String::with_capacity(value.len() + 2);
-    literal.push('\'');
-    for character in value.chars() {
-        match character {
-            '\'' => literal.push_str("''"),
-            '\\' => literal.push_str("\\\\"),
-            '\0' => literal.push_str("\\0"),
-            other => literal.push(other),
+/// What follows DEFAULT.
+pub fn default(value: &ColumnDefault, native_type: &str) -> String {
+    let plain = match value {
+        ColumnDefault::CurrentTimestamp { on_update, .. } => {
+            return match now(native_type) {
+                Some(now) if *on_update => format!("{now} ON UPDATE {now}"),
+                Some(now) => now,
+                None => "(CURRENT_TIMESTAMP)".to_owned(),
+            };
         }
+        ColumnDefault::Expression(expression) => return format!("({expression})"),
+        ColumnDefault::Bytes(digits) if digits.is_empty() => "''".to_owned(),
+        ColumnDefault::Bytes(digits) => format!("0x{digits}"),
+        ColumnDefault::Literal(number) if kind(native_type) == Kind::Bit => number.clone(),
+        // Without an introducer: MariaDB 10.11 keeps `_utf8mb4'it's'` of one, and can't read it again.
+        ColumnDefault::Literal(literal) => quoted_text(literal),
+    };
+    let lower = native_type.to_ascii_lowercase();
+    let name = lower.split('(').next().unwrap_or_default();
+    // MySQL takes a default of these as an expression only.
+    if ["text", "blob", "json"]
+        .iter()
+        .any(|long| name.contains(long))
+    {
+        format!("({plain})")
+    } else {
+        plain
     }
-    literal.push('\'');
-    literal
 }
 
 /// An index as it stands in CREATE TABLE, or after ADD.

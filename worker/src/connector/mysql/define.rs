@@ -8,14 +8,15 @@ use common::code::Code;
 use common::fault::Fault;
 use common::job::{FollowMode, TargetMode};
 use common::plan::TablePlan;
-use common::schema::{Column, ObjectStage, TableSchema};
+use common::schema::{CellForm, Column, ObjectStage, TableSchema};
 use common::task::TaskKind;
 
 use super::error::{Failed, KEY_MISFORMED, NOTHING_TO_REFER_TO};
 use super::quote::{database_of, ident, table_name, text};
 use super::session::{Duty, Host, Session};
 use super::target::Target;
-use super::{carry, columns, ddl, fence, inspect};
+use super::types::{self, Kind, bare};
+use super::{carry, ddl, fence, inspect};
 use crate::connector::recovery::books::gone;
 use crate::connector::recovery::{self, turn};
 use crate::connector::{DefineWork, Error, Occupied, Result, Role};
@@ -163,7 +164,8 @@ pub async fn create(
     };
     if found == Occupied::Absent {
         let created = at.change(&ddl::create(database, table)).await;
-        return created.map_err(|failed| about(failed, table));
+        created.map_err(|failed| about(failed, table))?;
+        return refuse_other_labels(&mut at.session, database, plan).await;
     }
     match mode {
         // An empty one with these columns is what an earlier run of this task has made.
@@ -178,6 +180,32 @@ pub async fn create(
         }
     }
     compare(&mut at.session, database, table).await
+}
+
+/// Rows that hold the numbers of labels mean what the target has made of these: MariaDB cuts blanks off binary ones too.
+async fn refuse_other_labels(
+    session: &mut Session,
+    database: &str,
+    plan: &TablePlan,
+) -> Result<()> {
+    let (table, is_native) = (&plan.target, plan.form == CellForm::Native);
+    let is_listed = |column: &Column| types::kind(&column.native_type) == Kind::Member;
+    if !is_native || !table.columns.iter().any(is_listed) {
+        return Ok(());
+    }
+    for made in inspect::columns_there(session, database, table).await? {
+        let planned = table.column(&made.name).filter(|one| is_listed(one));
+        if let Some(planned) =
+            planned.filter(|one| bare(&one.native_type) != bare(&made.native_type))
+        {
+            let what = format!(
+                "{}.{}: the target makes {} of {}",
+                table.name, made.name, made.native_type, planned.native_type
+            );
+            return Err(Error::permanent(Code::UnsupportedType, what));
+        }
+    }
+    Ok(())
 }
 
 /// What is a table at the source now may have been a view.
@@ -210,7 +238,7 @@ async fn compare(session: &mut Session, database: &str, table: &TableSchema) -> 
         error.failure.fixes.push(fix);
         return Err(error);
     }
-    let there = columns::columns_of(session, database_of(database, table), &table.name).await?;
+    let there = inspect::columns_there(session, database, table).await?;
     let differs = |what: String| {
         let what = format!("table {}: {what}", table.name);
         Err(Error::permanent(Code::TargetDiffers, what))
@@ -242,29 +270,6 @@ async fn compare(session: &mut Session, database: &str, table: &TableSchema) -> 
         None => Ok(()),
         Some(found) => differs(format!("column {} must have a value", found.name)),
     }
-}
-
-/// A type without what two servers spell differently: case, and the display width of integers.
-pub fn bare(native_type: &str) -> String {
-    let lower = native_type.trim().to_ascii_lowercase();
-    let word: String = lower
-        .chars()
-        .take_while(|c| c.is_ascii_alphabetic())
-        .collect();
-    let numeric = matches!(
-        word.as_str(),
-        "tinyint" | "smallint" | "mediumint" | "int" | "integer" | "bigint" | "year"
-    );
-    if !numeric {
-        return lower.replace(", ", ",");
-    }
-    let rest = &lower[word.len()..];
-    let rest = match rest.strip_prefix('(').and_then(|rest| rest.split_once(')')) {
-        Some((_, rest)) => rest,
-        None => rest,
-    };
-    let word = if word == "integer" { "int" } else { &word };
-    format!("{word}{rest}")
 }
 
 /// Builds what is missing of a table's indexes, all in one pass over it, then its counter.
@@ -427,18 +432,4 @@ async fn first_cells(session: &mut Session, sql: &str) -> Result<Vec<String>> {
         .into_iter()
         .filter_map(|row| row.into_iter().next()?)
         .collect())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn two_spellings_of_a_type_are_one() {
-        assert_eq!(bare("BIGINT"), bare("bigint(20)"));
-        assert_eq!(bare("int(10) unsigned"), bare("int unsigned"));
-        assert_ne!(bare("int(10) unsigned"), bare("int(10)"));
-        assert_ne!(bare("varchar(10)"), bare("varchar(20)"));
-        assert_eq!(bare("DECIMAL(10, 2)"), bare("decimal(10,2)"));
-    }
 }

@@ -276,6 +276,7 @@ mod tests {
             auto_increment: *auto,
             charset: None,
             collation: None,
+            updates_itself: false,
             generated: None,
             comment: String::new(),
         };

@@ -21,6 +21,9 @@ pub const NO_SUCH_THREAD: u16 = 1094;
 pub const CANNOT_CONVERT_STRING: u16 = 3854;
 /// The user lacks a right on the table as a whole.
 pub const TABLE_DENIED: u16 = 1142;
+pub const COLUMN_DENIED: u16 = 1143;
+/// Two labels of an ENUM or SET are one to its collation.
+pub const EQUAL_LABELS: u16 = 1291;
 pub const NO_SUCH_TABLE: u16 = 1146;
 /// A foreign key finds no index, column or unique key to refer to, or a column of another type. MariaDB's RENAME
 /// has the first number for all of it.

@@ -4,17 +4,17 @@
 //! use for: the catalogue lists tables a job may well exclude, so only a chosen one is refused
 //! (by [`refuse_unsupported`], when it is sampled).
 
-use common::code::Code;
+use common::code::{Code, ErrorClass};
 use common::job::{self, JobSpec};
 use common::naming::as_typed;
 use common::schema::{CanonicalType, Column, ColumnDefault, EndpointFacts, Engine, TableSchema};
 
-use super::columns::{columns, foreign_keys};
-use super::error::{Failed, NO_SUCH_TABLE, TABLE_DENIED};
+use super::columns::{columns, columns_of, foreign_keys};
+use super::error::{COLUMN_DENIED, Failed, NO_SUCH_TABLE, TABLE_DENIED};
 use super::fence::BESIDE;
-use super::quote::{ident, text};
+use super::quote::{database_of, table_name, text};
 use super::session::{Duty, Host, Session};
-use super::{ddl, definition, evidence, objects, own_name, xa};
+use super::{ddl, definition, evidence, garbled, objects, own_name, xa};
 use crate::connector::{Error, Inspection, Result, Role};
 
 /// Transactions that load at the same time. A server takes more; disks rarely do.
@@ -182,11 +182,6 @@ pub async fn tables(
         let name = cell(0).unwrap_or_default();
         let mut table = empty_table(&name);
         table.columns = columns.remove(&name).unwrap_or_default();
-        for column in &mut table.columns {
-            if let Some(ColumnDefault::Expression(text)) = &mut column.default {
-                *text = own_name::without(text, database);
-            }
-        }
         table.foreign_keys = foreign_keys.remove(&name).unwrap_or_default();
         table.rows_estimate = number(1).unwrap_or(0);
         table.bytes_estimate = number(2).unwrap_or(0);
@@ -196,16 +191,21 @@ pub async fn tables(
                 "table {name} is system-versioned: its current rows are copied, not its history"
             ));
         }
-        let create = match create_table(session, database, &name).await {
+        let create = match create_table(session, database, &mut table).await {
             // It was dropped meanwhile.
             Err(failed) if failed.number == NO_SUCH_TABLE => continue,
-            Err(failed) if failed.number == TABLE_DENIED => {
-                refuse_denied(failed, &name, spec)?;
+            Err(failed) if is_unreadable(&failed, spec) => {
+                refuse_if_chosen(failed, &name, spec)?;
                 tables.push(table);
                 continue;
             }
             create => create?,
         };
+        for column in &mut table.columns {
+            if let Some(ColumnDefault::Expression(text)) = &mut column.default {
+                *text = own_name::without(text, database);
+            }
+        }
         let engine = cell(4).unwrap_or_default();
         let (collation, comment) = (cell(5).unwrap_or_default(), cell(6).unwrap_or_default());
         table.comment.clone_from(&comment);
@@ -228,24 +228,52 @@ pub async fn tables(
     Ok(tables)
 }
 
-fn refuse_denied(denied: Failed, table: &str, spec: Option<&JobSpec>) -> Result<()> {
+/// Whether only a job that chooses the table fails by this. Where no job is known, it may be one of its tables.
+fn is_unreadable(failed: &Failed, spec: Option<&JobSpec>) -> bool {
+    let lasts = failed.number != 0 && failed.error.class == ErrorClass::Permanent;
+    [TABLE_DENIED, COLUMN_DENIED].contains(&failed.number) || (lasts && spec.is_some())
+}
+
+fn refuse_if_chosen(failed: Failed, table: &str, spec: Option<&JobSpec>) -> Result<()> {
     if !spec.is_some_and(|spec| spec.chooses(table)) {
         return Ok(());
     }
-    let mut error = denied.error;
+    let mut error = failed.error;
     let without = format!("-x {}: go on without it", as_typed(&job::only(table)));
     error.failure.fixes.push(without);
     Err(error)
 }
 
+/// SHOW CREATE TABLE. What is garbled in it is mended there and in the table's columns.
 async fn create_table(
     session: &mut Session,
     database: &str,
-    table: &str,
+    table: &mut TableSchema,
 ) -> std::result::Result<String, Failed> {
-    let sql = format!("SHOW CREATE TABLE {}.{}", ident(database), ident(table));
-    let row = session.row(&sql).await?.unwrap_or_default();
-    Ok(row.into_iter().nth(1).flatten().unwrap_or_default())
+    let name = table_name(database, table);
+    let row = session.row(&format!("SHOW CREATE TABLE {name}")).await?;
+    let create = row.and_then(|row| row.into_iter().nth(1)?);
+    garbled::mend(
+        session,
+        &name,
+        &mut table.columns,
+        &create.unwrap_or_default(),
+    )
+    .await
+}
+
+/// The columns that the server has in `table`, with their true types.
+pub async fn columns_there(
+    session: &mut Session,
+    database: &str,
+    table: &TableSchema,
+) -> Result<Vec<Column>> {
+    let name = table_name(database, table);
+    let mut there = columns_of(session, database_of(database, table), &table.name).await?;
+    for column in &mut there {
+        garbled::mend_labels(session, &name, column).await?;
+    }
+    Ok(there)
 }
 
 /// A chosen table must be one that can be moved exactly.

@@ -30,6 +30,7 @@ mod fence;
 mod fold;
 mod follow;
 mod galera;
+mod garbled;
 mod gate;
 mod gauge;
 mod guard;

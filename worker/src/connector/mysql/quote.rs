@@ -36,6 +36,23 @@ pub fn text(value: &str) -> String {
     with_charset(value.as_bytes(), "utf8mb4")
 }
 
+/// A text literal where the grammar takes no introducer (comments, plain defaults). Sessions have
+/// utf8mb4 and backslash escapes pinned.
+pub fn quoted_text(value: &str) -> String {
+    let mut literal = String::with_capacity(value.len() + 2);
+    literal.push('\'');
+    for character in value.chars() {
+        match character {
+            '\'' => literal.push_str("''"),
+            '\\' => literal.push_str("\\\\"),
+            '\0' => literal.push_str("\\0"),
+            other => literal.push(other),
+        }
+    }
+    literal.push('\'');
+    literal
+}
+
 /// A literal of bytes that are text in `charset` (or `binary`).
 pub fn with_charset(bytes: &[u8], charset: &str) -> String {
     debug_assert!(
@@ -77,6 +94,12 @@ pub fn binary(bytes: &[u8], out: &mut Vec<u8>) {
     out.push(b'\'');
 }
 
+/// The bytes of hexadecimal digits.
+pub fn unhex(digits: &str) -> Option<Vec<u8>> {
+    let pair = |at: usize| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok();
+    (0..digits.len()).step_by(2).map(pair).collect()
+}
+
 /// A definition as text: a literal of bytes that are none is written in digits.
 pub fn readable(bytes: Vec<u8>) -> String {
     let bytes = match String::from_utf8(bytes) {
@@ -92,6 +115,10 @@ pub fn readable(bytes: Vec<u8>) -> String {
         match std::str::from_utf8(literal) {
             Ok(literal) => text.push_str(literal),
             Err(_) => {
+                // After an introducer, as in `_latin1'…'`.
+                if text.ends_with(char::is_alphanumeric) {
+                    text.push(' ');
+                }
                 text.push_str("0x");
                 hex(&value, &mut text);
             }

@@ -12,12 +12,15 @@ use super::session::{Duty, Host, SQL_MODE, Session};
 use super::{ddl, own_name};
 use crate::connector::{Refused, Rehearsed, Result, Role};
 
-/// What a lasting table would be refused for, too: a column's name, specifier or default; an unknown character set,
-/// collation, type, function or full-text parser; a function that a generated column, an index, a default or a check may
-/// not have; too many keys, or parts of one; a key that is too long, or on a column that can't have it.
-const ABOUT_WORDS: [u16; 18] = [
-    1166, 1063, 1067, 1115, 1273, 4161, 1305, 1128, 1901, 3102, 3758, 3763, 3770, 3814, 1069, 1070,
-    1071, 1170,
+/// What a lasting table would be refused for, too.
+const ABOUT_WORDS: &[u16] = &[
+    1166, 1063, 1074, 1083, 1818, // a column's name, specifier, length, labels or width
+    1067, 1101, 1294, // its default, or ON UPDATE
+    1115, 1273, 4161, 1305,
+    1128, // an unknown character set, collation, type, function or full-text parser
+    1582, 1901, 3102, 3758, 3763, 3767, 3770, 3772, 3814, // what an expression may not have
+    1069, 1070, 1117, 1118, // too many keys, parts of one, columns, or bytes in a row
+    1071, 1089, 1170, // a key that is too long, or on a column that can't have it
 ];
 
 /// See [`crate::connector::Writable::rehearse`].

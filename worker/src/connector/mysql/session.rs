@@ -431,7 +431,10 @@ pub fn pinned(mariadb: bool, version: &str, purpose: Duty, isolation: &str) -> [
     // What is written by us passes the guards that stop others.
     let pass = match purpose {
         Duty::Read => "",
-        Duty::Load | Duty::Define => ", @sterna_pass = 1",
+        // Else a system-versioned table of MariaDB gets no unique key after its rows.
+        Duty::Load | Duty::Define => {
+            ", @sterna_pass = 1 /*M!100304 , system_versioning_alter_history = KEEP */"
+        }
     };
     // unique_checks stays on: turning it off together with foreign_key_checks lost rows of
     // earlier, successful statements (MariaDB, measured).

@@ -230,6 +230,7 @@ mod tests {
             auto_increment: false,
             charset: charset.map(str::to_owned),
             collation: None,
+            updates_itself: false,
             generated: None,
             comment: String::new(),
         }

@@ -2,8 +2,8 @@
 
 use common::limits;
 
-use super::error::Failed;
-use super::session::{Duty, Session};
+use super::error::{EQUAL_LABELS, Failed};
+use super::session::{Duty, SQL_MODE, SQL_MODE_LAX, Session};
 use crate::connector::Current;
 
 /// Where definitions are run.
@@ -26,7 +26,21 @@ impl Target {
     }
 
     /// Runs a statement that makes or destroys something, if the task is still this worker's.
-    pub async fn change(&mut self, sql: &str) -> std::result::Result<(), Failed> {
+    pub async fn change(&mut self, sql: &str) -> Result<(), Failed> {
+        match self.run(sql).await {
+            // The source's table was made without a strict mode. To utf8mb4_general_ci all emojis are one.
+            Err(failed) if failed.number == EQUAL_LABELS => {
+                let mode = |mode| format!("SET SESSION sql_mode = '{mode}'");
+                self.session.run(&mode(SQL_MODE_LAX)).await?;
+                let changed = self.run(sql).await;
+                let restored = self.session.run(&mode(SQL_MODE)).await;
+                changed.and(restored.map(drop))
+            }
+            changed => changed,
+        }
+    }
+
+    async fn run(&mut self, sql: &str) -> Result<(), Failed> {
         let ours = self.current.still_ours().await;
         ours.map_err(|error| Failed { number: 0, error })?;
         let deadline_ms = limits::DEFINE_DEADLINE_MS;

@@ -3,7 +3,7 @@
 
 use common::schema::{CanonicalType, CellForm, Column};
 
-use super::quote::ident;
+use super::quote::{ident, quoted_text};
 
 /// The facts of information_schema.COLUMNS that decide the canonical type.
 #[derive(Clone, Debug, Default)]
@@ -80,7 +80,7 @@ fn is_spatial(word: &str) -> bool {
 }
 
 /// The texts of `enum('a','it''s')`.
-fn members(column_type: &str) -> Vec<String> {
+pub fn members(column_type: &str) -> Vec<String> {
     let inner = column_type
         .split_once('(')
         .map_or("", |(_, rest)| rest.trim_end_matches(')'));
@@ -150,6 +150,35 @@ pub fn kind(native_type: &str) -> Kind {
         "uuid" | "inet4" | "inet6" => Kind::Address,
         _ => Kind::Number,
     }
+}
+
+/// A type without what two servers spell differently: case, and the display width of integers.
+pub fn bare(native_type: &str) -> String {
+    let lower = native_type.trim().to_ascii_lowercase();
+    let word: String = lower
+        .chars()
+        .take_while(|c| c.is_ascii_alphabetic())
+        .collect();
+    // Rows hold the numbers of labels, so each letter of these counts.
+    if kind(&word) == Kind::Member {
+        let labels = members(native_type);
+        let labels = Vec::from_iter(labels.iter().map(|label| quoted_text(label)));
+        return format!("{word}({})", labels.join(","));
+    }
+    let numeric = matches!(
+        word.as_str(),
+        "tinyint" | "smallint" | "mediumint" | "int" | "integer" | "bigint" | "year"
+    );
+    if !numeric {
+        return lower.replace(", ", ",");
+    }
+    let rest = &lower[word.len()..];
+    let rest = match rest.strip_prefix('(').and_then(|rest| rest.split_once(')')) {
+        Some((_, rest)) => rest,
+        None => rest,
+    };
+    let word = if word == "integer" { "int" } else { &word };
+    format!("{word}{rest}")
 }
 
 /// The character set of a text column, if its texts must be converted to be UTF-8.
@@ -226,6 +255,17 @@ pub fn store(column: &Column, form: CellForm) -> Store {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn two_spellings_of_a_type_are_one() {
+        assert_eq!(bare("BIGINT"), bare("bigint(20)"));
+        assert_eq!(bare("int(10) unsigned"), bare("int unsigned"));
+        assert_ne!(bare("int(10) unsigned"), bare("int(10)"));
+        assert_eq!(bare("ENUM('a', 'b')"), bare("enum('a','b')"));
+        assert_ne!(bare("set('a, b')"), bare("set('a,b')"));
+        assert_ne!(bare("varchar(10)"), bare("varchar(20)"));
+        assert_eq!(bare("DECIMAL(10, 2)"), bare("decimal(10,2)"));
+    }
 
     #[test]
     fn members_of_an_enum_are_unquoted() {

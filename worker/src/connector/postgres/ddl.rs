@@ -376,6 +376,7 @@ mod tests {
             auto_increment: false,
             charset: None,
             collation: None,
+            updates_itself: false,
             generated: None,
             comment: String::new(),
         }

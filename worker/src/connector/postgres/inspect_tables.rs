@@ -315,6 +315,7 @@ fn column(row: &ColumnRow, labels: &Labels) -> Column {
     let generated = row.expression.clone().filter(|_| !row.generated.is_empty());
     let default = row.expression.as_deref().filter(|_| generated.is_none());
     Column {
+        updates_itself: false,
         name: row.name.clone(),
         native_type: row.r#type.clone(),
         default: default.map(|expression| default_of(expression, &canonical)),

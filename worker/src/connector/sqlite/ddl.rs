@@ -292,10 +292,10 @@ fn alterations(plan: &TablePlan) -> Option<Vec<String>> {
 fn is_held(table: &TableSchema, column: &String) -> bool {
     let unique = table.indexes.iter().filter(|index| !is_own(index));
     let mut unique = unique.flat_map(|index| &index.columns);
-    table.primary_key.contains(column) || unique.any(|part| part.name == *column) || {
-        table.checks.iter()
-    }
-    .any(|check| mentions(&check.expression, column))
+    let mut checks = table.checks.iter();
+    table.primary_key.contains(column)
+        || unique.any(|part| part.name == *column)
+        || checks.any(|check| mentions(&check.expression, column))
 }
 
 async fn object_type(session: &mut Session, name: &str) -> Result<Option<String>> {

@@ -135,6 +135,7 @@ fn rowid_column(name: String) -> Column {
         auto_increment: false,
         charset: None,
         collation: None,
+        updates_itself: false,
         generated: None,
         comment: HIDDEN_ROWID.to_owned(),
     }

@@ -139,6 +139,7 @@ async fn columns(session: &mut Session, table: &str) -> Result<(Vec<Column>, Vec
             auto_increment: false,
             charset: None,
             collation: None,
+            updates_itself: false,
             generated,
             comment: String::new(),
             name,

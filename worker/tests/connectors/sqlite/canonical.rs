@@ -25,6 +25,7 @@ fn column(name: &str, native: &str, canonical: CanonicalType) -> Column {
         auto_increment: false,
         charset: None,
         collation: None,
+        updates_itself: false,
         generated: None,
         comment: String::new(),
     }

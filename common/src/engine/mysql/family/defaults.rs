@@ -1,6 +1,6 @@
 //! Defaults that are expressions, between MariaDB and MySQL: each has functions that the other lacks.
 
-use super::unquoted;
+use super::definition::unquoted;
 use crate::engine::Mapping;
 use crate::schema::{Column, ColumnDefault};
 
@@ -39,8 +39,8 @@ fn is_shared(expression: &str) -> bool {
         words.next().unwrap_or_default()
     });
     let is_known = |word: &str| word.is_empty() || SHARED.split(' ').any(|known| known == word);
-    // MariaDB has no such type.
-    !bare.contains(" AS JSON") && calls.all(is_known)
+    // MariaDB has no such type, and MySQL takes no variable.
+    !bare.contains(" AS JSON") && !bare.contains('@') && calls.all(is_known)
 }
 
 #[cfg(test)]

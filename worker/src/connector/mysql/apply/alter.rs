@@ -7,10 +7,11 @@ use common::plan::TablePlan;
 use common::schema::{Column, ColumnDefault};
 
 use crate::connector::changes::{lost_indexes, other_defaults};
-use crate::connector::mysql::define::{self, about, bare};
+use crate::connector::mysql::define::{self, about};
 use crate::connector::mysql::quote::{database_of, ident, table_name};
 use crate::connector::mysql::target::Target;
-use crate::connector::mysql::{columns, ddl, definition, inspect};
+use crate::connector::mysql::types::bare;
+use crate::connector::mysql::{ddl, definition, inspect};
 use crate::connector::{Error, Occupied, Result};
 
 /// See [`crate::connector::TargetApplier::alter`].
@@ -32,7 +33,7 @@ pub async fn run(
         define::index(at, database, table).await?;
         return define::foreign_keys(at, database, table).await;
     };
-    let there = columns::columns_of(&mut at.session, home, &table.name).await?;
+    let there = inspect::columns_there(&mut at.session, database, table).await?;
     let mut changes = Vec::new();
     let mut place = "FIRST".to_owned();
     for column in &table.columns {
@@ -84,8 +85,9 @@ pub async fn run(
 
 /// What follows ALTER TABLE to give a column its default.
 fn set_default(was: &Column, column: &Column, plan: &TablePlan) -> String {
-    let is_clock =
-        |one: &Column| matches!(one.default, Some(ColumnDefault::CurrentTimestamp { .. }));
+    let is_clock = |one: &Column| {
+        one.updates_itself || matches!(one.default, Some(ColumnDefault::CurrentTimestamp { .. }))
+    };
     let (name, text) = (ident(&column.name), text_of(column, plan));
     // ALTER COLUMN can't say ON UPDATE. MODIFY is for no text: that would get the character set of the target's table.
     if is_clock(was) || is_clock(column) {

@@ -14,6 +14,7 @@ pub use self::names::Names;
 use super::statement::Statement;
 use super::words::Words;
 use crate::connector::changes::{Added, Effect};
+use crate::connector::mysql::quote::unhex;
 
 /// See the module.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -386,11 +387,6 @@ fn xa_id(sql: &str) -> Option<Xid> {
         gtrid,
         bqual,
     })
-}
-
-fn unhex(digits: &str) -> Option<Vec<u8>> {
-    let pair = |at: usize| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok();
-    (0..digits.len()).step_by(2).map(pair).collect()
 }
 
 #[cfg(test)]

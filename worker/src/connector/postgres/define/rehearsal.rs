@@ -37,7 +37,8 @@ pub async fn run(host: &Host, plan: &Plan) -> Result<Option<Rehearsed>> {
             return Ok(None);
         }
     }
-    if has_parents_there(plan) {
+    let same_engine = plan.source.engine == Engine::Postgres;
+    if same_engine && has_parents_there(plan) {
         return Ok(None);
     }
     let there = there(&mut session, &plan.objects).await?;
@@ -47,7 +48,7 @@ pub async fn run(host: &Host, plan: &Plan) -> Result<Option<Rehearsed>> {
         session,
         current: Current::always(),
         schema: host.schema.clone(),
-        same_engine: true,
+        same_engine,
     };
     let (left, untried) = until_no_progress(&mut at, steps(plan, &there, &host.schema)).await?;
     let is_made = |one: &&SchemaObject| one.kind == "function" && !there.contains_key(&key(one));
@@ -74,6 +75,7 @@ fn has_parents_there(plan: &Plan) -> bool {
 }
 
 fn steps(plan: &Plan, there: &There, home: &str) -> Vec<Step> {
+    let same_engine = plan.source.engine == Engine::Postgres;
     // The value of a sequence isn't rolled back, and the query of a materialized view may do anything.
     let is_tried = |object: &&SchemaObject| !object.is_state() && !there.contains_key(&key(object));
     let objects = |stage: ObjectStage| {
@@ -103,19 +105,19 @@ fn steps(plan: &Plan, there: &There, home: &str) -> Vec<Step> {
         steps.extend(table.target.member.is_none().then(|| create(table)));
         let key = ddl::key(table, home);
         steps.extend(key.map(|sql| of_table(table, "primary key of", sql)));
-        for made in ddl::indexes(table, true, home) {
+        for made in ddl::indexes(table, same_engine, home) {
             let index = format!("index {} of", made.name);
             steps.push(of_table(table, &index, made.create));
         }
     }
     for table in &plan.tables {
-        for made in ddl::indexes(table, true, home) {
+        for made in ddl::indexes(table, same_engine, home) {
             let index = format!("index {} of", made.name);
             steps.extend(made.attach.map(|sql| of_table(table, &index, sql)));
         }
     }
     for table in &plan.tables {
-        for (name, sql) in ddl::foreign_keys(table, true, home) {
+        for (name, sql) in ddl::foreign_keys(table, same_engine, home) {
             steps.push(of_table(table, &format!("foreign key {name} of"), sql));
         }
     }
@@ -192,6 +194,6 @@ fn judged(mut left: Vec<(Step, Failed)>, mut untried: Option<&'static str>) -> R
 /// Not about rights, or names that are taken: other checks tell of these.
 fn is_about_words(sqlstate: &str) -> bool {
     const OTHERS: [&str; 5] = ["42501", "42710", "42723", "42P06", "42P07"];
-    let classes = ["0A", "22", "42", "55000"];
+    let classes = ["0A", "22", "42", "54", "55000"];
     classes.iter().any(|class| sqlstate.starts_with(class)) && !OTHERS.contains(&sqlstate)
 }

@@ -1,0 +1,117 @@
+//! What only a table's own definition says, and its columns and indexes don't.
+
+use crate::engine::Mapping;
+use crate::schema::{ColumnDefault, Index, IndexColumn, TableSchema};
+
+/// See [`prefixed_key`].
+pub const PREFIXED_KEY: &str = "primary_prefix";
+/// What follows the columns in a definition, or stands within one, and isn't made again.
+const CLAUSES: [(&str, &str); 5] = [
+    ("INVISIBLE", "the invisibility of columns"),
+    ("PERIOD FOR ", "periods"),
+    (" SRID ", "the SRIDs of columns"),
+    (" COLUMN_FORMAT ", "column formats"),
+    (" NOT ENFORCED", "CHECK constraints that aren't enforced"),
+];
+/// The same of an index.
+const OF_INDEXES: [(&str, &str); 3] = [
+    (" COMMENT ", "the comment"),
+    (" INVISIBLE", "the invisibility"),
+    (" IGNORED", "the invisibility"),
+];
+
+/// Has columns and indexes say what they can of it.
+pub fn spell_out(table: &mut TableSchema) {
+    table.indexes.extend(prefixed_key(table));
+    let body = unquoted(table.native_ddl.as_deref().unwrap_or_default());
+    // After the parenthesis each column has a line.
+    for (column, line) in table.columns.iter_mut().zip(body.lines().skip(1)) {
+        let is_told = matches!(column.default, Some(ColumnDefault::CurrentTimestamp { .. }));
+        column.updates_itself = line.contains(" ON UPDATE ") && !is_told;
+    }
+}
+
+/// A primary key over the beginnings of texts, which only the definition can say, as a unique key.
+fn prefixed_key(table: &TableSchema) -> Option<Index> {
+    let mut lines = table.native_ddl.as_deref()?.lines();
+    let mut rest = lines.find_map(|line| line.trim_start().strip_prefix("PRIMARY KEY ("))?;
+    let mut columns = Vec::new();
+    for name in &table.primary_key {
+        let quoted = format!("`{}`", name.replace('`', "``"));
+        let after = rest.trim_start_matches(',').strip_prefix(quoted.as_str())?;
+        let length = after.strip_prefix('(').and_then(|a| a.split_once(')'));
+        columns.push(IndexColumn {
+            name: name.clone(),
+            prefix: length.and_then(|(digits, _)| digits.parse().ok()),
+            descending: false,
+        });
+        rest = length.map_or(after, |(_, after)| after);
+    }
+    let is_prefixed = columns.iter().any(|column| column.prefix.is_some());
+    is_prefixed.then(|| Index {
+        partial: None,
+        name: PREFIXED_KEY.to_owned(),
+        unique: true,
+        columns,
+        native: None,
+    })
+}
+
+/// What of a definition no other server makes, as a note.
+pub fn left_out(table: &TableSchema, mapping: &mut Mapping) {
+    let body = table.native_ddl.as_deref().unwrap_or_default();
+    let mut lost: Vec<String> = CLAUSES
+        .iter()
+        .filter(|(word, _)| body.lines().any(|line| unquoted(line).contains(word)))
+        .map(|(_, what)| (*what).to_owned())
+        .collect();
+    for index in &table.indexes {
+        let line = unquoted(index.native.as_deref().unwrap_or_default());
+        let found = OF_INDEXES.iter().filter(|(word, _)| line.contains(word));
+        lost.extend(found.map(|(_, what)| format!("{what} of the index {}", index.name)));
+    }
+    if table.native_options.contains("PARTITION BY") {
+        lost.push("partitions".to_owned());
+    }
+    if table.native_options.contains("WITH SYSTEM VERSIONING") {
+        lost.push("system versioning".to_owned());
+    }
+    if !lost.is_empty() {
+        mapping.notes.push(format!(
+            "{}: {} are not carried to another server than its own",
+            table.full_name(),
+            lost.join(", ")
+        ));
+    }
+}
+
+/// A definition without its quoted names and texts.
+pub fn unquoted(text: &str) -> String {
+    let (mut quote, mut is_escaped) = (None, false);
+    let keep = |character: &char| {
+        match (quote, *character) {
+            _ if is_escaped => is_escaped = false,
+            (Some('\''), '\\') => is_escaped = true,
+            (Some(open), c) if open == c => quote = None,
+            (None, '`' | '\'') => quote = Some(*character),
+            (None, _) => return true,
+            _ => {}
+        }
+        false
+    };
+    text.chars().filter(keep).collect()
+}
+/// Bytes up to and with the quote that ends a literal.
+pub fn literal_length(inner: &str) -> Option<usize> {
+    let mut bytes = inner.bytes().enumerate().peekable();
+    while let Some((at, byte)) = bytes.next() {
+        match byte {
+            b'\\' => {
+                bytes.next();
+            }
+            b'\'' if bytes.next_if(|(_, next)| *next == b'\'').is_none() => return Some(at + 1),
+            _ => {}
+        }
+    }
+    None
+}

@@ -1,0 +1,69 @@
+//! MySQL names the character set before each text of an expression: `_utf8mb4'é'`. MariaDB takes that, and keeps another
+//! text (`xC3xA9`), or with a quote in it one that it can't read again (measured on 10.11).
+
+use super::definition::literal_length;
+use crate::schema::{Column, ColumnDefault};
+
+/// Has a column's expression do without them.
+pub fn remove(column: &mut Column) {
+    if let Some(generated) = &mut column.generated {
+        generated.expression = without(&generated.expression);
+    }
+    if let Some(ColumnDefault::Expression(expression)) = &mut column.default {
+        *expression = without(expression);
+    }
+}
+
+fn without(expression: &str) -> String {
+    let (mut plain, mut rest) = (String::new(), expression);
+    while !rest.is_empty() {
+        let (word, after) = first_word(rest);
+        let (literal, beyond) = first_word(after.trim_start());
+        let is_quoted = literal.starts_with('\'');
+        let Some(charset) = word
+            .strip_prefix('_')
+            .filter(|_| is_quoted || literal.starts_with("0x"))
+        else {
+            plain.push_str(word);
+            rest = after;
+            continue;
+        };
+        let is_same = charset.starts_with("utf8")
+            || (["latin1", "ascii"].contains(&charset) && literal.is_ascii());
+        if is_quoted && is_same {
+            plain.push_str(literal);
+        } else {
+            plain.push_str(&format!("convert(binary {literal} using {charset})"));
+        }
+        rest = beyond;
+    }
+    plain
+}
+
+/// A text, a name, a word or one other character; and what follows it.
+fn first_word(text: &str) -> (&str, &str) {
+    let is_part = |c: char| c.is_alphanumeric() || c == '_';
+    let length = match text.chars().next() {
+        Some('\'') => literal_length(&text[1..]).map(|length| length + 1),
+        Some('`') => text[1..].find('`').map(|end| end + 2),
+        Some(first) if is_part(first) => text.find(|c| !is_part(c)),
+        other => other.map(char::len_utf8),
+    };
+    text.split_at(length.unwrap_or(text.len()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::without;
+
+    #[test]
+    fn only_introducers_go() {
+        for (given, plain) in [
+            ("f(`_a'`,_utf8mb4'é\\' _x''')", "f(`_a'`,'é\\' _x''')"),
+            ("json_extract(`j`,_latin1'$.a')", "json_extract(`j`,'$.a')"),
+            ("_latin1 0xE9", "convert(binary 0xE9 using latin1)"),
+        ] {
+            assert_eq!(without(given), plain);
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! MySQL's catalogue shows an emoji as `?`, and garbles expressions. Dumps are made of it and can't judge: queries do.
+
+use crate::archived::archive;
+use crate::harness::lab::{Database, Kind, Lab};
+use crate::harness::process::Sterna;
+
+const KINDS: [Kind; 4] = [Kind::Mariadb, Kind::Mysql9, Kind::Postgres, Kind::Sqlite];
+const VOTES: [&str; 2] = [
+    "CREATE TABLE votes (id int PRIMARY KEY,
+        vote enum('👍 yes', '👎 no', 'isn''t it?') NOT NULL DEFAULT '👎 no',
+        moods set('plain', '😀 glad', '😡 cross') DEFAULT 'plain,😡 cross',
+        wide enum('a', '🐦') CHARSET utf16 DEFAULT '🐦',
+        icon varchar(9) NOT NULL DEFAULT '📁é?',
+        story text DEFAULT ('é 😀'),
+        old varchar(9) CHARSET latin1 DEFAULT 'é?',
+        shown varchar(20) AS (concat(icon, 'é😀')) STORED,
+        older varchar(20) AS (concat(old, 'é')) VIRTUAL) CHARSET utf8mb4 COLLATE utf8mb4_bin",
+    "INSERT INTO votes (id) VALUES (1)",
+];
+
+async fn assert_says(database: &Database, question: &str) {
+    let said = database.says(question).await;
+    assert_eq!(said, Ok(true), "{:?}: {question}", database.kind);
+}
+
+fn verify(lab: &Lab, source: &Database, target: &Database) -> Sterna {
+    Sterna::new(lab.dir.path(), &["verify", &source.url, &target.url])
+        .env("XDG_STATE_HOME", &lab.dir.file("verified"))
+}
+
+/// The row that was copied, and one that the target makes.
+async fn assert_whole(target: &Database) {
+    target.exec(&["INSERT INTO votes (id) VALUES (2)"]).await;
+    let both = "SELECT count(*) = 2 FROM votes WHERE vote = '👎 no' AND moods = 'plain,😡 cross' AND wide = '🐦' \
+        AND icon = '📁é?' AND story = 'é 😀' AND old = 'é?'";
+    assert_says(target, both).await;
+    let made = "SELECT shown = '📁é?é😀' AND older = 'é?é' FROM votes WHERE id = 1";
+    assert_says(target, made).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn labels_defaults_and_expressions_keep_their_characters() {
+    let Some(lab) = Lab::new(&KINDS).await else {
+        return;
+    };
+    for from in [Kind::Mariadb, Kind::Mysql9] {
+        let source = lab.database(from, "garbled").await;
+        source.exec(&VOTES).await;
+        for to in KINDS {
+            let target = lab.database(to, "garbled_copy").await;
+            lab.copy(&source, &target, &[]).await;
+            assert_whole(&target).await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_has_them_and_verify_finds_a_copy_without() {
+    let lab = Lab::new(&[Kind::Mariadb]).await.expect("never off");
+    let source = lab.database(Kind::Mariadb, "garbled").await;
+    source.exec(&VOTES).await;
+    let lax = [
+        "SET sql_mode = ''",
+        "CREATE TABLE alike (v enum('👍', '👎') COLLATE utf8mb4_general_ci, b enum(x'ff', x'fe') CHARSET binary, KEY (v))",
+        "INSERT INTO alike VALUES (2, 2)",
+    ];
+    source.exec(&lax).await;
+    let kept = archive(&lab, Kind::Mariadb);
+    lab.clone(&source, &kept, &[]).ok().await;
+    let target = lab.database(Kind::Mariadb, "garbled_copy").await;
+    lab.copy(&kept, &target, &[]).await;
+    assert_whole(&target).await;
+    assert_says(
+        &target,
+        "SELECT hex(v) = 'F09F918E' AND hex(b) = 'FE' FROM alike",
+    )
+    .await;
+
+    let verify = || verify(&lab, &source, &target).args(&["-t", "alike"]);
+    verify().ok().await;
+    let as_shown = lax[1].replace(['👍', '👎'], "?");
+    target
+        .exec(&[lax[0], "DROP TABLE alike", &as_shown, lax[2]])
+        .await;
+    let found = verify().run().await;
+    assert!(found.code == 10 && found.stdout.contains('👍'), "{found}");
+}
+
+/// The log has their numbers.
+#[tokio::test(flavor = "multi_thread")]
+async fn labels_are_followed_and_more_may_come() {
+    let kinds = [Kind::Mariadb, Kind::Postgres];
+    let lab = Lab::new(&kinds).await.expect("never off");
+    for to in kinds {
+        let source = lab.database(Kind::Mariadb, "garbled").await;
+        let target = lab.database(to, "garbled_copy").await;
+        let table = |name| {
+            format!("CREATE TABLE {name} (id int PRIMARY KEY, v enum('👍')) COLLATE utf8mb4_bin")
+        };
+        source.exec(&["same", "grown"].map(table)).await;
+        let apply = ["--drift", "apply"];
+        lab.follow_a_while(&source, &target, &apply).await;
+        let changes = [
+            "INSERT INTO same VALUES (1, '👍')",
+            "ALTER TABLE grown MODIFY v enum('👍', '👎')",
+            "INSERT INTO grown VALUES (1, '👎')",
+        ];
+        source.exec(&changes).await;
+        let ended = lab.follow(&source, &target, &apply).args(&["--complete"]);
+        ended.ok().await;
+        assert_says(
+            &target,
+            "SELECT same.v = '👍' AND grown.v = '👎' FROM same, grown",
+        )
+        .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn labels_of_another_case_are_other_labels() {
+    let lab = Lab::new(&[Kind::Mariadb]).await.expect("never off");
+    let source = lab.database(Kind::Mariadb, "cased").await;
+    let target = lab.database(Kind::Mariadb, "cased_copy").await;
+    for (end, label) in [(&source, "Yes"), (&target, "yes")] {
+        let table = format!("CREATE TABLE t (id int PRIMARY KEY, v enum('{label}'))");
+        end.exec(&[&table, "INSERT INTO t VALUES (1, 1)"]).await;
+    }
+    let refused = lab
+        .clone(&source, &target, &["--target-mode", "truncate"])
+        .run()
+        .await;
+    let is_named = refused.stderr.contains("is enum('yes'), not enum('Yes')");
+    assert!(refused.code != 0 && is_named, "{refused}");
+    assert_says(&target, "SELECT count(*) = 1 FROM t").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn labels_that_the_target_changes_stop_the_job() {
+    let Some(lab) = Lab::new(&[Kind::Mysql9, Kind::Mariadb]).await else {
+        return;
+    };
+    let source = lab.database(Kind::Mysql9, "cut").await;
+    let target = lab.database(Kind::Mariadb, "cut_copy").await;
+    source
+        .exec(&["CREATE TABLE t (id int PRIMARY KEY, v enum('a ') CHARSET binary)"])
+        .await;
+    let refused = lab.clone(&source, &target, &[]).run().await;
+    let is_named = refused.stderr.contains("makes enum('a') of enum('a ')");
+    assert!(refused.code != 0 && is_named, "{refused}");
+}

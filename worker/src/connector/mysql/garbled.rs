@@ -1,0 +1,274 @@
+//! What the catalogue shows wrongly of a column. It speaks utf8mb3, so an emoji in a label or a default is a `?` there
+//! and in SHOW CREATE TABLE; of an expression MySQL shows each byte as a character (measured on MariaDB 10.11, MySQL 9.7).
+//!
+//! ENUM and SET travel, and are compared, by number: a wrong label would change rows where no proof sees it. Only columns
+//! that look garbled cost a question, and none needs a right but SELECT.
+
+use std::ops::Range;
+
+use common::schema::{CanonicalType, CellForm, Column, ColumnDefault};
+
+use super::definition::lines;
+use super::error::{Failed, SYNTAX_ERROR};
+use super::quote::{ident, quoted_text, unhex, unquoted};
+use super::session::Session;
+use super::{columns, types};
+
+/// Mends the columns of `table`, which is a name as SQL, and returns its SHOW CREATE TABLE mended alike.
+pub async fn mend(
+    session: &mut Session,
+    table: &str,
+    columns: &mut [Column],
+    create: &str,
+) -> Result<String, Failed> {
+    let mut lines = Vec::from_iter(lines(create).into_iter().map(str::to_owned));
+    for column in columns.iter_mut().filter(|column| is_doubtful(column)) {
+        let start = |column: &Column| format!("  {} {}", ident(&column.name), column.native_type);
+        let shown = start(column);
+        mend_labels(session, table, column).await?;
+        // There is none if the table was altered meanwhile.
+        if let Some(line) = lines.iter_mut().find(|line| line.starts_with(&shown)) {
+            let mut clauses = line.split_off(shown.len());
+            mend_generated(column, &clauses);
+            mend_default(session, table, column, &mut clauses).await?;
+            *line = start(column) + &clauses;
+        }
+    }
+    Ok(lines.join("\n"))
+}
+
+fn is_doubtful(column: &Column) -> bool {
+    let said = match (&column.generated, &column.default) {
+        (Some(generated), _) => generated.expression.as_str(),
+        (_, Some(ColumnDefault::Literal(text) | ColumnDefault::Expression(text))) => text,
+        _ => "",
+    };
+    column.native_type.contains('?') || said.contains('?') || !said.is_ascii()
+}
+
+/// Whether its character set may have what the catalogue's lacks.
+fn is_wider(column: &Column) -> bool {
+    let charset = column.charset.as_deref();
+    !matches!(charset, Some("latin1" | "utf8" | "utf8mb3"))
+}
+
+/// Gives an ENUM or SET of `table` the labels that it has. Those that are no texts are written in digits.
+pub async fn mend_labels(
+    session: &mut Session,
+    table: &str,
+    column: &mut Column,
+) -> Result<(), Failed> {
+    let (CanonicalType::Enum { values } | CanonicalType::Set { values }) = &column.canonical else {
+        return Ok(());
+    };
+    let doubtful = Vec::from_iter((0..values.len()).filter(|at| values[*at].contains('?')));
+    if doubtful.is_empty() || !is_wider(column) {
+        return Ok(());
+    }
+    let mut found = match labels(session, table, column, &doubtful).await {
+        Err(failed) if failed.number == SYNTAX_ERROR => {
+            labels_in_use(session, table, column, &doubtful).await?
+        }
+        found => found?,
+    };
+    // From the end, so that the places of the others stay.
+    found.sort_by_key(|label| std::cmp::Reverse(label.place));
+    let literals = literals(&column.native_type);
+    for label in found {
+        let literal = match &label.text {
+            Some(text) if values.get(label.place) == Some(text) => continue,
+            Some(text) => quoted_text(text),
+            None => format!("x'{}'", label.digits),
+        };
+        if let Some(shown) = literals.get(label.place) {
+            column.native_type.replace_range(shown.clone(), &literal);
+        }
+    }
+    if let CanonicalType::Enum { values } | CanonicalType::Set { values } = &mut column.canonical {
+        *values = types::members(&column.native_type);
+    }
+    Ok(())
+}
+
+struct Label {
+    /// In its list, from 0.
+    place: usize,
+    /// None = Unicode doesn't have it.
+    text: Option<String>,
+    /// Its bytes, in hexadecimal.
+    digits: String,
+}
+
+/// Reads no row: a recursive query's columns have the types of its first part, so numbers become labels in it.
+async fn labels(
+    session: &mut Session,
+    table: &str,
+    column: &Column,
+    places: &[usize],
+) -> Result<Vec<Label>, Failed> {
+    let number = match column.canonical {
+        CanonicalType::Set { .. } => "1 << p.place",
+        _ => "p.place + 1",
+    };
+    let rows = format!(
+        "WITH RECURSIVE l (place, label) AS (SELECT -65536, t.{} FROM (SELECT 1) one LEFT JOIN {table} t ON FALSE \
+         UNION ALL SELECT p.place, {number} FROM l, {} p WHERE l.place < 0) SELECT * FROM l WHERE place >= 0",
+        ident(&column.name),
+        as_rows(places)
+    );
+    read_labels(session, column, &rows).await
+}
+
+/// MySQL 5.7 has no such queries: there the rows tell, of the labels that they use.
+async fn labels_in_use(
+    session: &mut Session,
+    table: &str,
+    column: &Column,
+    places: &[usize],
+) -> Result<Vec<Label>, Failed> {
+    let name = format!("t.{}", ident(&column.name));
+    let (label, is_used) = match column.canonical {
+        CanonicalType::Set { .. } => {
+            let before = format!("BIT_COUNT({name} & ((1 << p.place) - 1))");
+            (
+                format!("SUBSTRING_INDEX(SUBSTRING_INDEX({name}, ',', {before} + 1), ',', -1)"),
+                format!("{name} & (1 << p.place)"),
+            )
+        }
+        _ => (name.clone(), format!("{name} + 0 = p.place + 1")),
+    };
+    let rows = format!(
+        "SELECT p.place, MIN({label}) AS label FROM {table} t STRAIGHT_JOIN {} p WHERE {is_used} GROUP BY p.place",
+        as_rows(places)
+    );
+    read_labels(session, column, &rows).await
+}
+
+fn as_rows(places: &[usize]) -> String {
+    let rows = Vec::from_iter(places.iter().map(|at| format!("SELECT {at} AS place")));
+    format!("({})", rows.join(" UNION ALL "))
+}
+
+/// `rows` is a query with the columns `place` and `label`.
+async fn read_labels(
+    session: &mut Session,
+    column: &Column,
+    rows: &str,
+) -> Result<Vec<Label>, Failed> {
+    let label = Column {
+        name: "label".to_owned(),
+        ..column.clone()
+    };
+    let text = types::select(&label, CellForm::Canonical);
+    let sql = format!("SELECT place, HEX({text}), HEX(label) FROM ({rows}) found");
+    let rows = session.rows(&sql).await?;
+    let labels = rows.iter().filter_map(|row| match row.as_slice() {
+        [Some(place), Some(text), Some(digits)] => Some(Label {
+            place: place.parse().ok()?,
+            text: unhex(text).and_then(|bytes| String::from_utf8(bytes).ok()),
+            digits: digits.to_ascii_lowercase(),
+        }),
+        _ => None,
+    });
+    Ok(labels.collect())
+}
+
+/// Where the texts of a type stand, with their quotes.
+fn literals(native_type: &str) -> Vec<Range<usize>> {
+    let (mut found, mut end) = (Vec::new(), 0);
+    while let Some(gap) = native_type[end..].find('\'') {
+        let start = end + gap;
+        end = start + unquoted(&native_type.as_bytes()[start..]).1;
+        found.push(start..end);
+    }
+    found
+}
+
+/// SHOW CREATE TABLE has expressions as they are.
+fn mend_generated(column: &mut Column, clauses: &str) {
+    let shown = after(clauses, "AS").and_then(|at| inner(&clauses[at]));
+    if let (Some(generated), Some(shown)) = (&mut column.generated, shown) {
+        shown.clone_into(&mut generated.expression);
+    }
+}
+
+async fn mend_default(
+    session: &mut Session,
+    table: &str,
+    column: &mut Column,
+    clauses: &mut String,
+) -> Result<(), Failed> {
+    let Some(at) = after(clauses, "DEFAULT") else {
+        return Ok(());
+    };
+    let (shown, is_mariadb) = (&clauses[at.clone()], session.facts.mariadb);
+    let is_text = column.charset.is_some();
+    if let Some(expression) = inner(shown).filter(|_| !is_mariadb) {
+        column.default = Some(columns::expression_of(expression));
+    } else if let Some(ColumnDefault::Expression(text)) = &mut column.default {
+        shown.clone_into(text);
+    } else if let Some(charset) = column.charset.as_ref().filter(|_| shown.starts_with("0x")) {
+        let sql = format!("SELECT CONVERT(_{charset} {shown} USING utf8mb4)");
+        column.default = session.cell(&sql).await?.map(ColumnDefault::Literal);
+    } else if is_text && shown.starts_with('\'') {
+        let mut value = String::from_utf8_lossy(&unquoted(shown.as_bytes()).0).into_owned();
+        if is_mariadb && value.contains('?') && is_wider(column) {
+            // Of the table itself, a column that takes no NULL has no default in a row that isn't there.
+            let sql = format!(
+                "SELECT CONVERT(DEFAULT(t.{0}) USING utf8mb4) FROM (SELECT 1) one LEFT JOIN (SELECT {0} FROM {table} \
+                 LIMIT 0) t ON TRUE",
+                ident(&column.name)
+            );
+            let real = session.cell(&sql).await?;
+            if let Some(real) = real.filter(|real| !real.is_ascii() && *real != value) {
+                clauses.replace_range(at, &quoted_text(&real));
+                value = real;
+            }
+        }
+        column.default = Some(ColumnDefault::Literal(value));
+    }
+    Ok(())
+}
+
+fn inner(term: &str) -> Option<&str> {
+    term.strip_prefix('(')?.strip_suffix(')')
+}
+
+/// Where the term stands that follows a keyword among a column's clauses.
+fn after(clauses: &str, keyword: &str) -> Option<Range<usize>> {
+    let bytes = clauses.as_bytes();
+    let (mut terms, mut start, mut at, mut depth) = (Vec::new(), 0, 0, 0);
+    while let Some(byte) = bytes.get(at) {
+        match byte {
+            b'\'' | b'`' => at += unquoted(&bytes[at..]).1 - 1,
+            b'(' => depth += 1,
+            b')' => depth -= 1,
+            b' ' | b',' if depth == 0 => terms.push(std::mem::replace(&mut start, at + 1)..at),
+            _ => {}
+        }
+        at += 1;
+    }
+    terms.push(start..bytes.len());
+    let is_before = |term: &Range<usize>| clauses[term.clone()] != *keyword;
+    terms.into_iter().skip_while(is_before).nth(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::after;
+
+    #[test]
+    fn a_term_ends_outside_of_quotes_and_parentheses() {
+        for (clauses, term) in [
+            (" NOT NULL DEFAULT 'é, it''s',", Some("'é, it''s'")),
+            (
+                " DEFAULT f(`a)`, '\\' (') COMMENT 'x'",
+                Some("f(`a)`, '\\' (')"),
+            ),
+            (" DEFAULT 0xF09F9880", Some("0xF09F9880")),
+            (" COMMENT 'a DEFAULT b'", None),
+        ] {
+            assert_eq!(after(clauses, "DEFAULT").map(|at| &clauses[at]), term);
+        }
+    }
+}
