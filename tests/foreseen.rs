@@ -407,3 +407,38 @@ async fn tables_that_another_engine_refuses_are_named_before_any_is_made() {
     let whole = "SELECT c0 = repeat('😀', 50) AND c44 = c0 FROM address";
     assert_eq!(target.says(whole).await, Ok(true));
 }
+
+/// As when a database is copied to another one of its server.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_definer_without_rights_at_the_target_is_named_with_the_grant() {
+    let (lab, source, target) = ends(Kind::Mariadb, Kind::Mariadb).await.expect("never off");
+    let made = [
+        "CREATE OR REPLACE USER definer_of_views",
+        &format!("GRANT ALL ON `{}`.* TO definer_of_views", source.name),
+        "CREATE DEFINER = definer_of_views VIEW one AS SELECT id FROM t",
+        "CREATE DEFINER = definer_of_views VIEW two AS SELECT id FROM one",
+    ];
+    source.exec(&made).await;
+    let check = || {
+        Sterna::new(
+            lab.dir.path(),
+            &["check", &source.url, &target.url, "-o", "json"],
+        )
+    };
+    let grant = format!(
+        "GRANT SELECT, EXECUTE ON `{}`.* TO `definer_of_views`@`%`",
+        target.name
+    );
+    let found = check().run().await;
+    assert!(found.stdout.contains(&grant), "{found}");
+    target.exec(&[&grant]).await;
+    assert!(!check().run().await.stdout.contains(&grant));
+    lab.copy(&source, &target, &[]).await;
+    assert_eq!(
+        target
+            .says("SELECT count(*) = (SELECT count(*) FROM t) FROM two")
+            .await,
+        Ok(true)
+    );
+    target.exec(&["DROP USER definer_of_views"]).await;
+}

@@ -1,7 +1,9 @@
 //! MySQL's catalogue shows an emoji as `?`, and garbles expressions. Dumps are made of it and can't judge: queries do.
 
+use mysql_async::prelude::Queryable;
+
 use crate::archived::archive;
-use crate::harness::lab::{Database, Kind, Lab};
+use crate::harness::lab::{Database, Kind, Lab, mysql};
 use crate::harness::process::Sterna;
 
 const KINDS: [Kind; 4] = [Kind::Mariadb, Kind::Mysql9, Kind::Postgres, Kind::Sqlite];
@@ -147,4 +149,36 @@ async fn labels_that_the_target_changes_stop_the_job() {
     let refused = lab.clone(&source, &target, &[]).run().await;
     let is_named = refused.stderr.contains("makes enum('a') of enum('a ')");
     assert!(refused.code != 0 && is_named, "{refused}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_a_latin1_client_has_defined_means_the_same() {
+    let Some(lab) = Lab::new(&[Kind::Mariadb, Kind::Mysql9]).await else {
+        return;
+    };
+    for kind in [Kind::Mariadb, Kind::Mysql9] {
+        let source = lab.database(kind, "latin").await;
+        let mut client = mysql(&source.url).await;
+        for statement in [
+            &b"SET NAMES latin1"[..],
+            b"CREATE TABLE t (id int PRIMARY KEY, `gr\xf6\xdfe` varchar(9) CHARSET utf8mb4) ENGINE = MyISAM CHARSET latin1",
+            b"CREATE VIEW v AS SELECT `gr\xf6\xdfe` AS size, '\xe9' AS e FROM t",
+            b"CREATE TRIGGER fills BEFORE INSERT ON t FOR EACH ROW SET NEW.gr\xf6\xdfe = 'gro\xdf'",
+            b"CREATE FUNCTION f () RETURNS char(2) CHARSET utf8mb4 DETERMINISTIC RETURN '\xc3\xa9'",
+        ] {
+            client.query_drop(statement).await.expect("it is taken");
+        }
+        client.disconnect().await.expect("it ends");
+        let target = lab.database(kind, "latin_copy").await;
+        lab.copy(&source, &target, &[]).await;
+        for end in [&source, &target] {
+            end.exec(&["INSERT INTO t (id) VALUES (1)"]).await;
+            assert_says(
+                end,
+                "SELECT size = 'groß' AND e = 'é' AND f() = 'Ã©' FROM v",
+            )
+            .await;
+        }
+        verify(&lab, &source, &target).ok().await;
+    }
 }

@@ -5,6 +5,7 @@
 //! a definer exists at the target is asked there (`carry`).
 
 mod newer;
+mod shown;
 
 use std::collections::BTreeSet;
 
@@ -12,6 +13,7 @@ use common::engine::archive;
 use common::job::JobSpec;
 use common::schema::{Engine, ObjectStage, SchemaObject, TableSchema};
 
+use self::shown::show;
 use super::own_name;
 use super::quote::{ident, text};
 use super::session::{SQL_MODE, Session, TextRow};
@@ -79,38 +81,8 @@ fn reshaped(spec: &JobSpec, tables: &[TableSchema]) -> BTreeSet<String> {
     gone.map(|name| (*name).to_owned()).collect()
 }
 
-/// One answer of SHOW CREATE, its columns by name.
-struct Shown {
-    row: TextRow,
-}
-
-impl Shown {
-    fn cell(&self, at: usize) -> Option<&str> {
-        self.row.get(at)?.as_deref()
-    }
-}
-
-/// The server's errors of a table, routine, trigger, event or sequence that isn't there.
-const MISSING: [u16; 5] = [1146, 1305, 1360, 1539, 4091];
-
 /// Their number for a view that names what isn't there, or isn't its user's to see.
 const VIEW_INVALID: &str = "1356";
-
-/// None = it was dropped since it was listed.
-async fn show(
-    session: &mut Session,
-    what: &str,
-    database: &str,
-    name: &str,
-) -> Result<Option<Shown>> {
-    let sql = format!("SHOW CREATE {what} {}.{}", ident(database), ident(name));
-    match session.row(&sql).await {
-        Err(failed) if MISSING.contains(&failed.number) => Ok(None),
-        row => Ok(Some(Shown {
-            row: row?.unwrap_or_default(),
-        })),
-    }
-}
 
 /// Rows of an information_schema query.
 async fn listed(session: &mut Session, sql: String) -> Result<Vec<Vec<String>>> {

@@ -9,9 +9,10 @@ use common::schema::SchemaObject;
 
 use super::super::carry::namesakes;
 use super::super::error::MAY_NOT_LOG;
+use super::super::objects::definer;
 use super::super::quote::{ident, text};
 use super::super::variables::{global, grantee};
-use super::ask::{Asker, PROBE, cell};
+use super::ask::{Asker, PROBE, cell, may};
 use super::triggers::may_give;
 use crate::connector::Result;
 use crate::connector::answers::{in_the_way, listed};
@@ -50,7 +51,7 @@ pub async fn check(ask: &mut Asker<'_>) -> Result<Check> {
     }
     let refused = refused(ask, &missing).await?;
     if refused.is_empty() {
-        return Ok(ask.passed(name, "views, triggers and routines can be made"));
+        return definers(ask, name, &missing).await;
     }
     let found = format!(
         "log_bin_trust_function_creators is OFF: the server refuses {}",
@@ -60,6 +61,37 @@ pub async fn check(ask: &mut Asker<'_>) -> Result<Check> {
                  a function that isn't declared DETERMINISTIC, NO SQL or READS SQL DATA";
     let check = ask.failed(name, Code::CheckFound, found);
     Ok(check.means(means).fix(TRUST))
+}
+
+/// An account that the target has stays the definer, as on the source's own server: it may have rights in the source's
+/// database alone. Whoever gives them once the job has ended does right too, so this only warns.
+async fn definers(ask: &mut Asker<'_>, name: &str, missing: &[SchemaObject]) -> Result<Check> {
+    let made = missing.iter().filter(|_| !ask.request.spec.grants);
+    let made = made.filter_map(|object| object.statements.last());
+    let as_definer = made.filter(|sql| !sql.contains("SQL SECURITY INVOKER"));
+    let accounts = BTreeSet::from_iter(as_definer.filter_map(|sql| Some(definer(sql)?.0)));
+    let (database, mut powerless) = (&ask.host.database, Vec::new());
+    for account in accounts {
+        let shown = may(ask
+            .session
+            .rows(&format!("SHOW GRANTS FOR {account}"))
+            .await)?;
+        let grants = Vec::from_iter(shown.into_iter().flatten().flatten());
+        if !grants.is_empty() && !may_give(&grants, "SELECT", database) {
+            powerless.push(account.to_owned());
+        }
+    }
+    if powerless.is_empty() {
+        return Ok(ask.passed(name, "views, triggers and routines can be made"));
+    }
+    let (accounts, database) = (powerless.join(", "), ident(database));
+    let found =
+        format!("views, triggers or routines run as {accounts}, who may not read {database}");
+    Ok(ask
+        .warning(name, Code::Privileges, found)
+        .means("they fail at the target, and a view over a view or function stops the job once all is copied")
+        .fix(format!("GRANT SELECT, EXECUTE ON {database}.* TO {accounts}"))
+        .fix("-- and what else they have at the source, such as TRIGGER; or --grants, which gives it"))
 }
 
 fn right(kind: &str) -> Option<&'static str> {

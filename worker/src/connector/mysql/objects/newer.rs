@@ -4,7 +4,8 @@ use common::schema::SchemaObject;
 
 use super::super::quote::{ident, text};
 use super::super::session::Session;
-use super::{Collection, made_under, show};
+use super::shown::show;
+use super::{Collection, made_under};
 use crate::connector::Result;
 
 /// What routines in JavaScript import.
