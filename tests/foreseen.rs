@@ -442,3 +442,20 @@ async fn a_definer_without_rights_at_the_target_is_named_with_the_grant() {
     );
     target.exec(&["DROP USER definer_of_views"]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_carried_check_refuses_no_row_of_the_source() {
+    let table = [
+        "CREATE TABLE film (id int PRIMARY KEY, stars decimal(30,10) CHECK (stars <= 10), w smallint, h smallint,
+            net decimal(9,2), tax decimal(9,2), total decimal(9,2), CHECK (net + tax = total), CHECK (w * h > 0))",
+        "INSERT INTO film VALUES (1, 9, 1920, 1080, 0.1, 0.2, 0.3)",
+    ];
+    for to in [Kind::Sqlite, Kind::Postgres] {
+        let (lab, source, target) = ends(Kind::Mariadb, to).await.expect("never off");
+        source.exec(&table).await;
+        let report = lab.copy(&source, &target, &["-o", "json"]).await;
+        let is_left_out =
+            ["`stars` <=", "`w` *", "`net` +"].map(|check| report.stdout.contains(check));
+        assert_eq!(is_left_out, [false, false, to == Kind::Sqlite], "{report}");
+    }
+}

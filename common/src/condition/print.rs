@@ -93,17 +93,7 @@ impl Printer<'_> {
 
     fn part(&mut self, condition: &Condition) -> Option<(String, Kind)> {
         match condition {
-            Condition::Column(name) => {
-                let at = self.place(name)?;
-                let column = &self.between.target[at];
-                if !self.columns.contains(&column.name) {
-                    self.columns.push(column.name.clone());
-                }
-                Some((
-                    self.between.to.facts().lexis.quoted(&column.name),
-                    kind_of(column),
-                ))
-            }
+            Condition::Column(name) => self.column(name, false),
             Condition::Number(digits) => {
                 let whole = !digits.contains('.');
                 let kind = if whole { Kind::Whole } else { Kind::Number };
@@ -123,7 +113,7 @@ impl Printer<'_> {
                 Some((word.to_owned(), Kind::Truth))
             }
             Condition::Arithmetic(left, operator, right) => {
-                let ((one, kind), (two, other)) = (self.part(left)?, self.part(right)?);
+                let ((one, kind), (two, other)) = (self.operand(left)?, self.operand(right)?);
                 let number = |kind| matches!(kind, Kind::Number | Kind::Whole);
                 (number(kind) && number(other))
                     .then(|| (format!("({one} {operator} {two})"), Kind::Number))
@@ -144,6 +134,40 @@ impl Printer<'_> {
                 kept.then_some((text, kind))
             }
             _ => None,
+        }
+    }
+
+    /// A part that is computed with.
+    fn operand(&mut self, condition: &Condition) -> Option<(String, Kind)> {
+        match condition {
+            Condition::Column(name) => self.column(name, true),
+            other => self.part(other),
+        }
+    }
+
+    fn column(&mut self, name: &str, is_computed: bool) -> Option<(String, Kind)> {
+        let Between {
+            from, to, target, ..
+        } = *self.between;
+        let column = &target[self.place(name)?];
+        if !self.columns.contains(&column.name) {
+            self.columns.push(column.name.clone());
+        }
+        let (name, kind) = (to.facts().lexis.quoted(&column.name), kind_of(column));
+        if from == to || !matches!(kind, Kind::Number | Kind::Whole) {
+            return Some((name, kind));
+        }
+        // SQLite computes in doubles, where 0.1 + 0.2 isn't 0.3.
+        let is_decimal = matches!(
+            column.canonical,
+            CanonicalType::Decimal { scale: 1.., .. } | CanonicalType::Numeric
+        );
+        if is_computed && is_decimal && to.facts().takes_any_value {
+            return None;
+        }
+        match to.dialect().as_number(column, is_computed) {
+            Some(number) => Some((format!("CAST({name} AS {number})"), kind)),
+            None => Some((name, kind)),
         }
     }
 

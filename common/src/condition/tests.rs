@@ -61,7 +61,7 @@ fn what_both_engines_say_is_carried() {
             Mysql,
             Postgres,
             "`n` is not null or `n` + 1 <> 3",
-            "((\"n\" IS NOT NULL) OR ((\"n\" + 1) <> 3))",
+            "((\"n\" IS NOT NULL) OR ((CAST(\"n\" AS bigint) + 1) <> 3))",
         ),
         (Mysql, Postgres, "`live` = 1", "(\"live\" = TRUE)"),
         (Mysql, Postgres, "`n`", "(\"n\" <> 0)"),

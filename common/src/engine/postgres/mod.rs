@@ -136,6 +136,12 @@ impl Dialect for Postgres {
         indexes.chain(key).map(|name| ("index", name)).collect()
     }
 
+    /// The product of two `smallint` is one too, or an error.
+    fn as_number(&self, column: &Column, is_computed: bool) -> Option<&'static str> {
+        let is_narrow = matches!(column.canonical, CanonicalType::Int { bits: ..64, .. });
+        (is_computed && is_narrow).then_some("bigint")
+    }
+
     /// The name of a NOT NULL, which is kept since 18.
     fn needless_words(&self, words: &[&str]) -> usize {
         match words {

@@ -100,6 +100,11 @@ impl Dialect for Sqlite {
         names.map(|name| ("index", name)).collect()
     }
 
+    /// Among numbers that are kept as texts, 9 is more than 10.
+    fn as_number(&self, column: &Column, _: bool) -> Option<&'static str> {
+        self.is_called_text(column).then_some("NUMERIC")
+    }
+
     fn catalogue(&self) -> Entries {
         types::all()
     }
