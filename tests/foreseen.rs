@@ -459,3 +459,23 @@ async fn a_carried_check_refuses_no_row_of_the_source() {
         assert_eq!(is_left_out, [false, false, to == Kind::Sqlite], "{report}");
     }
 }
+
+/// As Android has the collation LOCALIZED.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_with_its_program_s_collations_and_functions_is_followed() {
+    let (lab, source, target) = ends(Kind::Sqlite, Kind::Postgres).await.expect("never off");
+    let made = [
+        "PRAGMA journal_mode = WAL",
+        "CREATE TABLE names (id integer PRIMARY KEY, v text COLLATE NOCASE UNIQUE)",
+        "INSERT INTO names VALUES (1, 'a')",
+        "CREATE TABLE made (twice int AS (id * 2), id integer PRIMARY KEY, v text DEFAULT (own()))",
+        "PRAGMA writable_schema = ON",
+        "UPDATE sqlite_master SET sql = replace(sql, 'NOCASE', 'LOCALIZED')",
+    ];
+    source.exec(&made).await;
+    lab.follow_a_while(&source, &target, &[]).await;
+    source.exec(&["INSERT INTO made VALUES (2, 'a')"]).await;
+    lab.follow(&source, &target, &["--complete"]).ok().await;
+    let both = "SELECT twice = 4 FROM made JOIN names USING (v)";
+    assert_eq!(target.says(both).await, Ok(true));
+}

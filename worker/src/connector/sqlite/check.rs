@@ -10,6 +10,7 @@ use common::change::FollowMode;
 use common::check::{Check, End};
 use common::code::{Code, ErrorClass};
 
+use super::error::lacks_program;
 use super::objects::refuse_others;
 use super::session::{Access, Session, args, cell, quote};
 use super::{Sqlite, file_bytes};
@@ -231,15 +232,17 @@ impl Asker<'_> {
             );
             return Ok(self.passed(name, found));
         }
-        let sql = format!("PRAGMA quick_check({NAMED_MAX})");
+        let (sql, mut unseen) = (format!("PRAGMA quick_check({NAMED_MAX})"), Vec::new());
         let rows = match session.rows(&sql, args([])).await {
             Ok(rows) => rows,
-            // A table that isn't the job's may have a collation that only its program knows.
-            Err(error) if error.failure.what.contains("no such collation") => {
+            Err(error) if lacks_program(&error) => {
                 let mut rows = Vec::new();
                 for table in &self.request.tables {
                     let sql = format!("PRAGMA quick_check({})", quote(&table.name));
-                    rows.extend(session.rows(&sql, args([])).await?);
+                    match session.rows(&sql, args([])).await {
+                        Err(error) if lacks_program(&error) => unseen.push(table.name.clone()),
+                        found => rows.extend(found?),
+                    }
                 }
                 rows
             }
@@ -253,7 +256,11 @@ impl Asker<'_> {
         }
         said.retain(|line| line != "ok");
         if said.is_empty() {
-            return Ok(self.passed(name, "PRAGMA quick_check says ok"));
+            let mut found = "PRAGMA quick_check says ok".to_owned();
+            if !unseen.is_empty() {
+                found += &format!("; only their program can check {}", listed(&unseen));
+            }
+            return Ok(self.passed(name, found));
         }
         let found = listed(&said);
         Ok(if said.iter().all(|line| is_about_values(line)) {

@@ -33,6 +33,12 @@ pub fn is_busy(error: &Driver) -> bool {
     matches!(primary_code(error), Some(BUSY | LOCKED))
 }
 
+/// Whether a statement needs a function or collation that only the file's own program has.
+pub fn lacks_program(error: &Error) -> bool {
+    let lacks = ["no such collation", "no such function", "unknown function"];
+    lacks.iter().any(|words| error.failure.what.contains(words))
+}
+
 /// Names the file, what was being done, and SQLite's own words.
 pub fn classify(role: Role, path: &Path, doing: &str, error: &Driver) -> Error {
     let words = match error {

@@ -26,6 +26,7 @@ use common::schema::{SchemaObject, TableSchema};
 
 use self::place::Place;
 use self::watch::{CHANGES, LOG, NUMBERED, NUMBERS_FROM, Watch, trigger_prefix};
+use super::error::lacks_program;
 use super::rowid::rowid_name;
 use super::session::{Access, Arguments, Session, args, bind, cell, literal, quote};
 use super::virtuals::is_virtual;
@@ -197,20 +198,23 @@ pub async fn watch(
 /// A broken trigger would stop the source's writers: SQLite compiles them here, or this fails.
 async fn prove(session: &mut Session, table: &TableSchema) -> Result<()> {
     let name = quote(&table.name);
-    let written = table
-        .columns
-        .iter()
-        .find(|column| column.generated.is_none() && !super::rowid::is_hidden_rowid(column));
+    // Not by the plan: for another engine it has generated columns as ordinary ones.
+    let first = "SELECT name FROM pragma_table_info(?) LIMIT 1";
+    let written = session.row(first, args([&table.name])).await?;
     let mut statements = vec![
         format!("EXPLAIN INSERT INTO {name} DEFAULT VALUES"),
         format!("EXPLAIN DELETE FROM {name}"),
     ];
-    if let Some(column) = written {
-        let column = quote(&column.name);
+    if let Some(row) = written {
+        let column = quote(&cell::<String>(&row, 0)?);
         statements.push(format!("EXPLAIN UPDATE {name} SET {column} = NULL"));
     }
     for sql in statements {
-        session.rows(&sql, args([])).await?;
+        match session.rows(&sql, args([])).await {
+            // Those who write to the table have it.
+            Err(error) if lacks_program(&error) => {}
+            compiled => drop(compiled?),
+        }
     }
     Ok(())
 }
