@@ -144,6 +144,8 @@ async fn tables_that_are_swapped_where_no_log_is_read_are_copied_anew_together()
         &source.url,
         &target.url,
         "--no-replay",
+        // Only the first partition is held: in another slot the second might be read before the swap.
+        "--slots=1",
         "--state-dir",
         &state,
     ];
