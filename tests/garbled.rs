@@ -175,7 +175,7 @@ async fn what_a_latin1_client_has_defined_means_the_same() {
             end.exec(&["INSERT INTO t (id) VALUES (1)"]).await;
             assert_says(
                 end,
-                "SELECT size = 'groß' AND e = 'é' AND f() = 'Ã©' FROM v",
+                "SELECT size = 'groß' AND e = 'é' AND hex(f()) = hex('Ã©') FROM v",
             )
             .await;
         }

@@ -458,18 +458,19 @@ async fn keys_and_indexes_hold_under_other_names() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn partitions_of_mariadb_stay_unless_their_column_gets_another_name() {
+async fn partitions_of_mariadb_stay_unless_their_column_is_renamed_or_masked() {
     let lab = Lab::new(&[Kind::Mariadb]).await.expect("never off");
     let source = lab.database(Kind::Mariadb, "parted").await;
     source
-        .exec(&["CREATE TABLE t (id int PRIMARY KEY, n int) PARTITION BY HASH (id) PARTITIONS 2"])
+        .exec(&["CREATE TABLE t (p int, n int) PARTITION BY HASH (p) PARTITIONS 2"])
         .await;
-    for (column, partitions) in [("n", 2), ("id", 0)] {
+    let (rename, mask) = ("rename = 'x'", "mask = { redact = 'x' }");
+    for (column, change, partitions) in [("n", rename, 2), ("p", rename, 0), ("p", mask, 0)] {
         let target = lab.database(Kind::Mariadb, "parted_copy").await;
         let rule =
-            format!("[[table]]\nname = 't'\n[[table.column]]\nname = '{column}'\nrename = 'x'\n");
+            format!("[[table]]\nname = 't'\n[[table.column]]\nname = '{column}'\n{change}\n");
         let job = job(&lab.dir, &source.url, &target.url, &rule);
-        let done = clone(&lab.dir, &job, column).ok().await;
+        let done = clone(&lab.dir, &job, &target.name).ok().await;
         assert_eq!(
             done.stdout.contains("its partitions are left out"),
             partitions == 0,

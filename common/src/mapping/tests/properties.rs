@@ -82,7 +82,12 @@ proptest! {
                     prop_assert!(target.columns.iter().all(|column| !column.native_type.is_empty() || from == to));
                 }
             }
-            // Only what has no type at all is refused.
+            // MySQL is given no rows without cells.
+            Err(failure) if failure.code == Code::UnsupportedTable => {
+                prop_assert_eq!((from, to), (Engine::Mysql, Engine::Mysql));
+                prop_assert!(sources.iter().any(|table| table.copied_columns().count() == 0));
+            }
+            // Else only what has no type at all is refused.
             Err(failure) => {
                 prop_assert_eq!(failure.code, Code::UnsupportedType);
                 let mut all = sources.iter().flat_map(|table| &table.columns);

@@ -65,11 +65,15 @@ pub async fn mend_labels(
     if doubtful.is_empty() || !is_wider(column) {
         return Ok(());
     }
+    let is_shown = |label: &Label| {
+        values
+            .get(label.place)
+            .is_some_and(|shown| label.may_look(shown))
+    };
     let mut found = match labels(session, table, column, &doubtful).await {
-        Err(failed) if failed.number == SYNTAX_ERROR => {
-            labels_in_use(session, table, column, &doubtful).await?
-        }
-        found => found?,
+        Ok(found) if found.len() == doubtful.len() && found.iter().all(is_shown) => found,
+        Err(failed) if failed.number != SYNTAX_ERROR => return Err(failed),
+        _ => labels_in_use(session, table, column, &doubtful).await?,
     };
     // From the end, so that the places of the others stay.
     found.sort_by_key(|label| std::cmp::Reverse(label.place));
@@ -99,6 +103,16 @@ struct Label {
     digits: String,
 }
 
+impl Label {
+    /// Whether the catalogue could have `shown` for it.
+    fn may_look(&self, shown: &str) -> bool {
+        let sure = |text: &str| text.replace(|c: char| c == '?' || !c.is_ascii(), "");
+        self.text
+            .as_deref()
+            .is_none_or(|text| sure(text) == sure(shown))
+    }
+}
+
 /// Reads no row: a recursive query's columns have the types of its first part, so numbers become labels in it.
 async fn labels(
     session: &mut Session,
@@ -119,7 +133,7 @@ async fn labels(
     read_labels(session, column, &rows).await
 }
 
-/// MySQL 5.7 has no such queries: there the rows tell, of the labels that they use.
+/// Where such a query gives no labels, as in MySQL 5.7, the rows tell, of the labels that they use.
 async fn labels_in_use(
     session: &mut Session,
     table: &str,
@@ -212,7 +226,9 @@ async fn mend_default(
         column.default = session.cell(&sql).await?.map(ColumnDefault::Literal);
     } else if is_text && shown.starts_with('\'') {
         let mut value = String::from_utf8_lossy(&unquoted(shown.as_bytes()).0).into_owned();
-        if is_mariadb && value.contains('?') && is_wider(column) {
+        // The default of a TEXT is kept as an expression.
+        let is_whole = matches!(column.canonical, CanonicalType::Text { max_chars: None });
+        if is_mariadb && !is_whole && value.contains('?') && is_wider(column) {
             // Of the table itself, a column that takes no NULL has no default in a row that isn't there.
             let sql = format!(
                 "SELECT CONVERT(DEFAULT(t.{0}) USING utf8mb4) FROM (SELECT 1) one LEFT JOIN (SELECT {0} FROM {table} \
