@@ -2,7 +2,7 @@
 //! and in SHOW CREATE TABLE; of an expression MySQL shows each byte as a character (measured on MariaDB 10.11, MySQL 9.7).
 //!
 //! ENUM and SET travel, and are compared, by number: a wrong label would change rows where no proof sees it. Only columns
-//! that look garbled cost a question, and none needs a right but SELECT.
+//! that look garbled cost a question.
 
 use std::ops::Range;
 
@@ -65,16 +65,7 @@ pub async fn mend_labels(
     if doubtful.is_empty() || !is_wider(column) {
         return Ok(());
     }
-    let is_shown = |label: &Label| {
-        values
-            .get(label.place)
-            .is_some_and(|shown| label.may_look(shown))
-    };
-    let mut found = match labels(session, table, column, &doubtful).await {
-        Ok(found) if found.len() == doubtful.len() && found.iter().all(is_shown) => found,
-        Err(failed) if failed.number != SYNTAX_ERROR => return Err(failed),
-        _ => labels_in_use(session, table, column, &doubtful).await?,
-    };
+    let mut found = Box::pin(labels(session, table, column, values, &doubtful)).await?;
     // From the end, so that the places of the others stay.
     found.sort_by_key(|label| std::cmp::Reverse(label.place));
     let literals = literals(&column.native_type);
@@ -113,27 +104,81 @@ impl Label {
     }
 }
 
-/// Reads no row: a recursive query's columns have the types of its first part, so numbers become labels in it.
+/// The labels at `places` of those that are `shown`, by the cheapest way that this server and user have.
 async fn labels(
+    session: &mut Session,
+    table: &str,
+    column: &Column,
+    shown: &[String],
+    places: &[usize],
+) -> Result<Vec<Label>, Failed> {
+    let fits = |label: &Label| {
+        shown
+            .get(label.place)
+            .is_some_and(|shown| label.may_look(shown))
+    };
+    let are_all = |found: &[Label]| found.len() == places.len() && found.iter().all(fits);
+    match labels_by_query(session, table, column, places).await {
+        Ok(found) if are_all(&found) => return Ok(found),
+        Err(failed) if failed.number != SYNTAX_ERROR => return Err(failed),
+        _ => {}
+    }
+    match labels_by_table(session, table, column, places).await {
+        Ok(found) if are_all(&found) => Ok(found),
+        Err(failed) if failed.number == 0 => Err(failed),
+        _ => labels_in_use(session, table, column, places).await,
+    }
+}
+
+/// The number of the label at `p.place`.
+fn number(column: &Column) -> &'static str {
+    match column.canonical {
+        CanonicalType::Set { .. } => "1 << p.place",
+        _ => "p.place + 1",
+    }
+}
+
+/// A recursive query's columns have the types of its first part, so numbers become labels in it. Not in MySQL 8.0.
+async fn labels_by_query(
     session: &mut Session,
     table: &str,
     column: &Column,
     places: &[usize],
 ) -> Result<Vec<Label>, Failed> {
-    let number = match column.canonical {
-        CanonicalType::Set { .. } => "1 << p.place",
-        _ => "p.place + 1",
-    };
+    let (name, number, places) = (ident(&column.name), number(column), as_rows(places));
     let rows = format!(
-        "WITH RECURSIVE l (place, label) AS (SELECT -65536, t.{} FROM (SELECT 1) one LEFT JOIN {table} t ON FALSE \
-         UNION ALL SELECT p.place, {number} FROM l, {} p WHERE l.place < 0) SELECT * FROM l WHERE place >= 0",
-        ident(&column.name),
-        as_rows(places)
+        "WITH RECURSIVE l (place, label) AS (SELECT -65536, t.{name} FROM (SELECT 1) one LEFT JOIN (SELECT {name} FROM \
+         {table} LIMIT 0) t ON TRUE UNION ALL SELECT p.place, {number} FROM l, {places} p WHERE l.place < 0) SELECT * \
+         FROM l WHERE place >= 0"
     );
     read_labels(session, column, &rows).await
 }
 
-/// Where such a query gives no labels, as in MySQL 5.7, the rows tell, of the labels that they use.
+/// The same in a temporary table, which takes a right of its own.
+async fn labels_by_table(
+    session: &mut Session,
+    table: &str,
+    column: &Column,
+    places: &[usize],
+) -> Result<Vec<Label>, Failed> {
+    let (name, number, places) = (ident(&column.name), number(column), as_rows(places));
+    let create = format!(
+        "CREATE TEMPORARY TABLE sterna_labels (place int PRIMARY KEY) SELECT 0 AS place, {name} AS label FROM {table} \
+         LIMIT 0"
+    );
+    session.run(&create).await?;
+    let fill = format!(
+        "INSERT INTO sterna_labels (place, label) SELECT p.place, {number} FROM {places} p"
+    );
+    let found = match session.run(&fill).await {
+        Ok(_) => read_labels(session, column, "SELECT * FROM sterna_labels").await,
+        Err(failed) => Err(failed),
+    };
+    session.run("DROP TEMPORARY TABLE sterna_labels").await?;
+    found
+}
+
+/// Reads the whole table, whose rows tell of the labels that they use.
 async fn labels_in_use(
     session: &mut Session,
     table: &str,
