@@ -32,6 +32,42 @@ async fn assert_refuses(database: &Database, statement: &str) {
     assert!(is_refused, "{statement}: {said:?}");
 }
 
+/// PostgreSQL says it only when it makes the index.
+#[tokio::test(flavor = "multi_thread")]
+async fn values_too_long_for_an_index_are_told_before_the_copy() {
+    // Of 3,000 bytes that nothing makes smaller.
+    let mariadb = "CONCAT(TO_BASE64(RANDOM_BYTES(1024)), TO_BASE64(RANDOM_BYTES(1024)), HEX(RANDOM_BYTES(116)))";
+    for (from, kind, long) in [
+        (Kind::Sqlite, "TEXT", "hex(randomblob(1500))"),
+        (Kind::Mariadb, "VARCHAR(3050) CHARSET latin1", mariadb),
+    ] {
+        let lab = Lab::new(&[from, Kind::Postgres]).await.expect("never off");
+        let source = lab.database(from, "long").await;
+        let target = lab.database(Kind::Postgres, "long_copy").await;
+        source
+            .exec(&[
+                &format!("CREATE TABLE page (id int PRIMARY KEY, url {kind}, title {kind})"),
+                "CREATE UNIQUE INDEX by_url ON page (url)",
+                "CREATE INDEX by_title ON page (title)",
+                "INSERT INTO page VALUES (1, 'short', NULL)",
+            ])
+            .await;
+        let said = async |verb| {
+            let asked = Sterna::new(lab.dir.path(), &[verb, &source.url, &target.url]);
+            asked.args(&["-o", "json"]).run().await.stdout
+        };
+        assert!(!said("plan").await.contains("may be too long"));
+        let insert = format!("INSERT INTO page VALUES (2, {long}, 'short')");
+        source.exec(&[insert]).await;
+        for verb in ["check", "plan"] {
+            let said = said(verb).await;
+            let told = "1 rows may be too long for the index by_url of page";
+            assert!(said.contains(told), "{said}");
+            assert!(!said.contains("too long for the index by_title"), "{said}");
+        }
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn of_postgres() {
     let Some(lab) = Lab::new(&[Kind::Postgres, Kind::Mariadb, Kind::Mysql9]).await else {

@@ -66,8 +66,9 @@ pub async fn run(spec: &JobSpec, secrets: &Secrets) -> Vec<Check> {
             }
         )
     );
-    if let (Ok(source), Ok(_)) = (&source, &at_source) {
-        checks.extend(source.broken_rows(tables.clone()).await);
+    if let (Ok(source), Ok(from)) = (&source, &at_source) {
+        let to = facts(&at_target).map_or(from.facts.engine, |to| to.after(&from.facts).engine);
+        checks.extend(source.check_rows(tables.clone(), to).await);
     }
     checks.extend(others);
     if let (Ok(target), Ok(from), Ok(to)) = (&target, &at_source, &at_target) {

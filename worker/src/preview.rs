@@ -30,7 +30,7 @@ pub async fn preview(spec: &JobSpec, secrets: &Secrets, slots: u32) -> Result<Pr
     let target = connector::open(&spec.target, secrets)?;
     let mut seen = inspect::look(&*source, &*target, spec).await?;
     let mut checks = Box::pin(seen.checks(&*source, &*target, spec)).await;
-    checks.extend(seen.broken_rows(&*source).await);
+    checks.extend(seen.check_rows(&*source).await);
     let (occupied, target_notes) = (seen.in_the_way.take(), seen.target_notes.clone());
     let catalog = seen.catalog(&*source, spec, slots).await?;
     if checks::in_the_way(&checks).is_none() {

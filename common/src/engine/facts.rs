@@ -127,6 +127,8 @@ pub enum Longest {
 pub struct Keys {
     /// Primary keys are made after the rows: sorting once costs less than placing each.
     pub after_rows: bool,
+    /// Bytes of an index's entry, where there is a bound that only the values can tell is kept.
+    pub entry_bytes_max: Option<u64>,
     /// Indexes over some rows.
     pub partial: bool,
     /// The definition of an index names its table.

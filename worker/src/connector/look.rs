@@ -7,7 +7,7 @@ use common::digest::Digest;
 use common::job::{JobSpec, Purpose, TargetMode};
 use common::plan::Plan;
 use common::schema::{
-    EndpointFacts, InspectedTable, SchemaObject, SourceMark, TableRef, TableSchema,
+    EndpointFacts, Engine, InspectedTable, SchemaObject, SourceMark, TableRef, TableSchema,
 };
 
 use super::end::{Machine, Role, Waiting};
@@ -94,11 +94,11 @@ pub trait Connector: Send + Sync {
         Vec::new()
     }
 
-    /// Whether rows of a source break the constraints of their `tables`; reads them, for some seconds. None = the
-    /// engine's other checks tell, or nobody answers.
-    async fn broken_rows(&self, tables: Vec<TableSchema>) -> Option<Check> {
-        let _ = tables;
-        None
+    /// Checks that read the rows of a source's `tables`, for some seconds: whether they break their constraints, and
+    /// fit the indexes of a target of the engine `to`. None where nobody answers, which other checks tell.
+    async fn check_rows(&self, tables: Vec<TableSchema>, to: Engine) -> Vec<Check> {
+        let _ = (tables, to);
+        Vec::new()
     }
 
     /// By what this database is recognized.

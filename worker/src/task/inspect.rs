@@ -267,9 +267,10 @@ impl Seen {
         checks::before_job((source, from), (target, to), spec, tables, objects).await
     }
 
-    /// See [`Connector::broken_rows`].
-    pub async fn broken_rows(&self, source: &dyn Connector) -> Option<Check> {
-        source.broken_rows(self.tables.clone()).await
+    /// See [`Connector::check_rows`].
+    pub async fn check_rows(&self, source: &dyn Connector) -> Vec<Check> {
+        let to = self.target.engine;
+        source.check_rows(self.tables.clone(), to).await
     }
 
     /// What the plan is made from: the chosen tables with their cuts.

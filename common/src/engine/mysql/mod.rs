@@ -67,6 +67,7 @@ const FACTS: Facts = Facts {
     },
     keys: Keys {
         after_rows: false,
+        entry_bytes_max: None,
         partial: false,
         index_names_table: false,
         in_definition: false,

@@ -65,6 +65,8 @@ const FACTS: Facts = Facts {
     },
     keys: Keys {
         after_rows: true,
+        // A third of a page, less the entry's header.
+        entry_bytes_max: Some(2_696),
         partial: true,
         index_names_table: true,
         in_definition: false,

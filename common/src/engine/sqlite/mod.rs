@@ -56,6 +56,7 @@ const FACTS: Facts = Facts {
     },
     keys: Keys {
         after_rows: false,
+        entry_bytes_max: None,
         partial: true,
         index_names_table: true,
         in_definition: true,

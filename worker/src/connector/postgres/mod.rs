@@ -80,7 +80,7 @@ use common::id::JobUid;
 use common::job::{Endpoint, JobSpec};
 use common::plan::{Plan, TablePlan};
 use common::schema::SchemaObject;
-use common::schema::{InspectedTable, SourceMark, TableRef, TableSchema};
+use common::schema::{Engine, InspectedTable, SourceMark, TableRef, TableSchema};
 
 use self::session::{Duty, Host};
 use super::pieces::{Piece, Read};
@@ -184,8 +184,8 @@ impl Connector for Postgres {
         check::run(&self.host, &request).await
     }
 
-    async fn broken_rows(&self, tables: Vec<TableSchema>) -> Option<Check> {
-        check::rows::broken(&self.host, tables).await
+    async fn check_rows(&self, tables: Vec<TableSchema>, to: Engine) -> Vec<Check> {
+        check::rows::run(&self.host, tables, to).await
     }
 
     async fn signs(&self) -> Result<Signs> {

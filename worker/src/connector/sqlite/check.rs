@@ -3,6 +3,7 @@
 //! of the target the write lock is taken and given back.
 
 mod left;
+pub mod rows;
 
 use std::path::Path;
 

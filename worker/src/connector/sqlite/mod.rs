@@ -302,6 +302,10 @@ impl Connector for Sqlite {
         check::run(self, &request).await
     }
 
+    async fn check_rows(&self, tables: Vec<TableSchema>, to: Engine) -> Vec<Check> {
+        check::rows::run(self, &tables, to).await
+    }
+
     async fn signs(&self) -> Result<Signs> {
         Ok(Signs {
             own: vec![Sign::of_file(&self.path)],

@@ -1,25 +1,31 @@
-//! Rows that came in under `foreign_key_checks = 0`, or MariaDB's `check_constraint_checks = 0`.
+//! Rows that came in under `foreign_key_checks = 0`, or MariaDB's `check_constraint_checks = 0`, and those that are too long for
+//! the target's indexes.
 
 use std::time::Duration;
 
 use async_trait::async_trait;
 use common::check::Check;
-use common::schema::TableSchema;
+use common::schema::{Column, Engine, TableSchema};
 
 use super::super::quote::{ident, table_name};
 use super::super::session::{Host, Session};
 use super::ask::open;
-use crate::connector::Role;
-use crate::connector::broken::{self, Counter};
+use crate::connector::counting::Counter;
+use crate::connector::{Role, broken, long_keys};
 
-/// See [`crate::connector::Connector::broken_rows`].
-pub async fn broken(host: &Host, mut tables: Vec<TableSchema>) -> Option<Check> {
-    let session = open(host, Role::Source).await.ok()?;
+/// See [`crate::connector::Connector::check_rows`].
+pub async fn run(host: &Host, mut tables: Vec<TableSchema>, to: Engine) -> Vec<Check> {
+    let Ok(session) = open(host, Role::Source).await else {
+        return Vec::new();
+    };
     if !session.facts.mariadb {
         // Nothing gets past those of MySQL.
         tables.iter_mut().for_each(|table| table.checks.clear());
     }
-    Some(broken::check(&mut At { host, session }, &tables).await)
+    let mut at = At { host, session };
+    let mut checks = vec![broken::check(&mut at, &tables).await];
+    checks.extend(long_keys::check(&mut at, &tables, (Engine::Mysql, to)).await);
+    checks
 }
 
 struct At<'a> {
@@ -35,6 +41,14 @@ impl Counter for At<'_> {
 
     fn column(&self, name: &str) -> String {
         ident(name)
+    }
+
+    fn bytes(&self, column: &Column) -> String {
+        let name = ident(&column.name);
+        match column.charset {
+            Some(_) => format!("length(CONVERT({name} USING utf8mb4))"),
+            None => format!("length({name})"),
+        }
     }
 
     async fn count(&mut self, sql: &str, time: Duration) -> Option<u64> {

@@ -4,17 +4,19 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use common::check::Check;
-use common::schema::{ForeignKey, TableSchema};
+use common::schema::{Column, Engine, ForeignKey, TableSchema};
 
 use super::super::quote::{ident, qualified};
 use super::super::session::{Host, Session};
 use super::ask::open;
-use crate::connector::Role;
-use crate::connector::broken::{self, Counter};
+use crate::connector::counting::Counter;
+use crate::connector::{Role, broken, long_keys};
 
-/// See [`crate::connector::Connector::broken_rows`].
-pub async fn broken(host: &Host, mut tables: Vec<TableSchema>) -> Option<Check> {
-    let session = open(host, Role::Source).await.ok()?;
+/// See [`crate::connector::Connector::check_rows`].
+pub async fn run(host: &Host, mut tables: Vec<TableSchema>, to: Engine) -> Vec<Check> {
+    let Ok(session) = open(host, Role::Source).await else {
+        return Vec::new();
+    };
     // One over a period isn't about equal values.
     let is_plain = |key: &ForeignKey| !key.native.iter().any(|sql| sql.contains(", PERIOD "));
     for table in &mut tables {
@@ -22,7 +24,10 @@ pub async fn broken(host: &Host, mut tables: Vec<TableSchema>) -> Option<Check> 
         table.checks.clear();
         table.foreign_keys.retain(is_plain);
     }
-    Some(broken::check(&mut At { host, session }, &tables).await)
+    let mut at = At { host, session };
+    let mut checks = vec![broken::check(&mut at, &tables).await];
+    checks.extend(long_keys::check(&mut at, &tables, (Engine::Postgres, to)).await);
+    checks
 }
 
 struct At<'a> {
@@ -43,6 +48,10 @@ impl Counter for At<'_> {
 
     fn column(&self, name: &str) -> String {
         ident(name)
+    }
+
+    fn bytes(&self, column: &Column) -> String {
+        format!("octet_length({}::text)", ident(&column.name))
     }
 
     async fn count(&mut self, sql: &str, time: Duration) -> Option<u64> {
