@@ -2,6 +2,8 @@
 //! `sterna clone` reads and writes with its user's rights: it answers that user's processes, and the
 //! administrator's, nobody else's.
 
+mod socket;
+
 use std::collections::HashSet;
 use std::net::{SocketAddr, SocketAddrV4};
 use std::sync::{Arc, Mutex};
@@ -15,8 +17,7 @@ use tonic::{Code as Grpc, Request, Status};
 const TABLE: &str = "/proc/self/net/tcp";
 
 /// The other ends that may ask. Found out when a connection is accepted, and anew when its port comes
-/// again: the table has a line for every connection of the machine, which is too much to read for each
-/// request.
+/// again.
 #[derive(Clone, Default)]
 pub(crate) struct Owners(Arc<Mutex<HashSet<SocketAddr>>>);
 
@@ -49,17 +50,19 @@ impl Owners {
 
 /// Whether the other end is a process of this one's user, or of the administrator.
 async fn may_ask(ours: Option<SocketAddr>, theirs: SocketAddr) -> bool {
-    let Ok(table) = tokio::fs::read_to_string(TABLE).await else {
-        // Where there is no such table there are no other users either: a sandbox.
-        return true;
-    };
     let (Some(SocketAddr::V4(ours)), SocketAddr::V4(theirs)) = (ours, theirs) else {
         return false;
     };
-    match (user(&table, ours, theirs), user(&table, theirs, ours)) {
-        (Some(us), Some(them)) => them == us || them == 0,
-        _ => false,
-    }
+    let (us, them) = match socket::user(ours, theirs) {
+        Some(us) => (Some(us), socket::user(theirs, ours)),
+        // The kernel can't be asked about one.
+        None => match tokio::fs::read_to_string(TABLE).await {
+            Ok(table) => (user(&table, ours, theirs), user(&table, theirs, ours)),
+            // Where there is no such table there are no other users either: a sandbox.
+            Err(_) => return true,
+        },
+    };
+    us.is_some() && (them == us || them == Some(0))
 }
 
 fn refusal() -> Status {
@@ -111,10 +114,16 @@ mod tests {
         let us = user(&read(), at, from);
         assert!(us.is_some());
         assert_eq!(user(&read(), from, at), us);
+        // Some kernels have the table alone.
+        let asked = socket::user(at, from);
+        assert!(asked.is_none() || asked == us);
+        assert_eq!(socket::user(from, at), asked);
+        // The kernel answers with the listener where there is no such connection.
+        assert_eq!(socket::user(at, at), None);
         drop(theirs);
         assert_eq!(
-            user(&read(), from, at),
-            None,
+            (user(&read(), from, at), socket::user(from, at)),
+            (None, None),
             "nobody's is not the administrator's"
         );
     }
