@@ -17,6 +17,7 @@ pub const DUPLICATE_KEY: u16 = 1062;
 /// A value was cut or isn't one of an ENUM's members.
 pub const DATA_TRUNCATED: u16 = 1265;
 pub const NO_SUCH_THREAD: u16 = 1094;
+pub const NO_SUCH_VARIABLE: u16 = 1193;
 /// Among others: a list of sessions or transactions, see `Session::rows_within`.
 pub const CANNOT_CONVERT_STRING: u16 = 3854;
 /// The user lacks a right on the table as a whole.

@@ -42,25 +42,24 @@ fn beside(database: &str) -> Books {
 
 /// Finds the tables; None = there are none (that this user may see).
 pub async fn find(session: &mut Session, database: &str) -> Result<Option<Books>, Failed> {
-    let sql = format!(
-        "SELECT table_schema = {0} FROM information_schema.tables WHERE \
-         (table_schema = {0} AND table_name IN ('fence', 'ledger')) OR \
-         (table_schema = {1} AND table_name IN ('sterna_fence', 'sterna_ledger'))",
-        text(DATABASE),
-        text(database)
-    );
-    let rows = session.rows(&sql).await?;
-    let found = |flag: &str| {
-        let here = |row: &&Vec<Option<String>>| row.first() == Some(&Some(flag.to_owned()));
-        rows.iter().filter(here).count() == 2
-    };
-    Ok(if found("1") {
-        Some(apart())
-    } else if found("0") {
-        Some(beside(database))
-    } else {
-        None
-    })
+    // One database at a time: asked about two, the server looks through all that it has.
+    for (place, names, books) in [
+        (DATABASE, "'fence', 'ledger'", apart()),
+        (
+            database,
+            "'sterna_fence', 'sterna_ledger'",
+            beside(database),
+        ),
+    ] {
+        let sql = format!(
+            "SELECT 1 FROM information_schema.tables WHERE table_schema = {} AND table_name IN ({names})",
+            text(place)
+        );
+        if session.rows(&sql).await?.len() == 2 {
+            return Ok(Some(books));
+        }
+    }
+    Ok(None)
 }
 
 /// Finds or creates the tables.

@@ -15,7 +15,7 @@ use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Opts, QueryResult, TextProtocol, Value};
 use tokio::time::{sleep, timeout};
 
-use super::error::{CANNOT_CONVERT_STRING, Failed, classify};
+use super::error::{CANNOT_CONVERT_STRING, Failed, NO_SUCH_VARIABLE, classify};
 use super::quote::{ident, readable};
 use crate::connector::own;
 use crate::connector::tls::Trusted;
@@ -179,8 +179,11 @@ impl Session {
     }
 
     async fn logs_statements(&mut self) -> Result<bool, Failed> {
-        let row = self.row("SHOW VARIABLES LIKE 'binlog_format'").await?;
-        let format = row.and_then(|row| row.into_iter().nth(1).flatten());
+        // Not by SHOW VARIABLES, for which the server prints them all.
+        let format = match self.cell("SELECT @@SESSION.binlog_format").await {
+            Err(failed) if failed.number == NO_SUCH_VARIABLE => None,
+            format => format?,
+        };
         Ok(format.is_some_and(|format| format.eq_ignore_ascii_case("STATEMENT")))
     }
 
