@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use common::job::JobSpec;
+use common::limits;
 use common::schema::{ObjectStage, SchemaObject};
 use serde::Deserialize;
 
@@ -11,7 +12,7 @@ use super::inspect_sql::{SCHEMAS, ask, own};
 use super::inspect_tables::Catalogued;
 use super::objects_after;
 use super::objects_operators::{self, OF_OTHERS};
-use super::objects_sql::{self, PLAIN};
+use super::objects_sql::{self, PLAIN, Query};
 use super::quote::text;
 use super::sequences::READABLE;
 use super::session::Session;
@@ -79,21 +80,41 @@ pub async fn read(session: &mut Session) -> Result<Vec<Dependent>> {
     let mut found = Vec::new();
     let mut groups = objects_sql::before_tables();
     if let Some(made) = groups.last_mut() {
-        made.extend([objects_operators::operators(), objects_operators::casts()]);
+        made.push(Query::of("pg_operator", objects_operators::operators()));
+        made.push(Query::of("pg_cast", objects_operators::casts()));
     }
-    for group in groups {
+    let after_data = objects_after::after_data();
+    let there = which_are_there(session, groups.iter().flatten().chain(&after_data)).await?;
+    let is_due = |query: &&Query| there.contains(query.if_any.as_str());
+    for group in &groups {
         let mut made = Vec::new();
-        for sql in group {
-            read_into(&mut made, session, &sql, ObjectStage::BeforeTables).await?;
+        for query in group.iter().filter(is_due) {
+            read_into(&mut made, session, &query.sql, ObjectStage::BeforeTables).await?;
         }
         made.sort_by_key(|found| found.at);
         found.append(&mut made);
     }
     values(&mut found, session).await?;
-    for sql in objects_after::after_data() {
-        read_into(&mut found, session, &sql, ObjectStage::AfterData).await?;
+    for query in after_data.iter().filter(is_due) {
+        read_into(&mut found, session, &query.sql, ObjectStage::AfterData).await?;
     }
     Ok(found)
+}
+
+/// The [`Query::if_any`] of those that may have an answer.
+async fn which_are_there<'a>(
+    session: &mut Session,
+    queries: impl Iterator<Item = &'a Query>,
+) -> Result<BTreeSet<&'a str>> {
+    let asked = BTreeSet::from_iter(queries.map(|query| query.if_any.as_str()));
+    let each = { asked.iter() }.map(|rows| format!("EXISTS (SELECT FROM pg_catalog.{rows})::text"));
+    let sql = format!("SELECT {}", Vec::from_iter(each).join(", "));
+    let answer = session
+        .rows_within(&sql, limits::CATALOG_DEADLINE_MS)
+        .await?;
+    let said = asked.into_iter().zip(answer.into_iter().flatten());
+    let there = said.filter(|(_, said)| said.as_deref() == Some("true"));
+    Ok(there.map(|(rows, _)| rows).collect())
 }
 
 /// What changes without a row event, as [`read`] gives it: labels of enum types, values of sequences.

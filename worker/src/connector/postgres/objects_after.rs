@@ -2,15 +2,36 @@
 //! policies, …. They answer as those of `objects_sql` do.
 
 use super::inspect_sql::{index_definition, options};
-use super::objects_sql::{comment, namespaced, object, relative};
+use super::objects_sql::{Query, USERS_FROM, comment, namespaced, object, relative};
 use crate::connector::guard::GUARDS;
 
 /// What needs the data or would act on it, in an order that mostly works.
-pub fn after_data() -> Vec<String> {
-    let mut queries = vec![views(), refreshes(), rules(), triggers()];
-    queries.extend(row_security());
-    queries.extend([statistics(), checks(), identities(), clustered()]);
-    queries.extend(comments());
+pub fn after_data() -> Vec<Query> {
+    let of_indexes = |condition: &str, sql| Query {
+        if_any: format!("pg_index WHERE {condition}"),
+        sql,
+    };
+    let [policies, secured] = row_security();
+    let mut queries = vec![
+        Query::of_those("pg_class", "relkind IN ('v', 'm')", views()),
+        Query::of_those("pg_class", "relkind = 'm'", refreshes()),
+        Query::of_those("pg_rewrite", "rulename <> '_RETURN'", rules()),
+        Query::of_those("pg_trigger", "NOT tgisinternal", triggers()),
+        Query::of("pg_policy", policies),
+        Query::of_those(
+            "pg_class",
+            "(relrowsecurity OR relforcerowsecurity)",
+            secured,
+        ),
+        Query::of("pg_statistic_ext", statistics()),
+        Query::of_those("pg_constraint", "NOT convalidated", checks()),
+        of_indexes("indisreplident", identities()),
+        of_indexes("indisclustered", clustered()),
+    ];
+    queries.extend(comments().into_iter().map(|sql| Query {
+        if_any: format!("pg_description WHERE objoid >= {USERS_FROM}"),
+        sql,
+    }));
     queries
 }
 
@@ -118,7 +139,7 @@ fn triggers() -> String {
     )
 }
 
-fn row_security() -> Vec<String> {
+fn row_security() -> [String; 2] {
     let name = "format('%I on %s', p.polname, c.oid::regclass)";
     let create = "format('CREATE POLICY %I ON %s AS %s FOR %s TO %s%s%s', p.polname, \
          c.oid::regclass, CASE WHEN p.polpermissive THEN 'PERMISSIVE' ELSE 'RESTRICTIVE' END, CASE \
@@ -138,7 +159,7 @@ fn row_security() -> Vec<String> {
     let force = "CASE WHEN c.relforcerowsecurity THEN format('ALTER TABLE %s FORCE ROW LEVEL \
                  SECURITY', c.oid::regclass) END";
     let condition = namespaced("pg_class", "c", "relnamespace");
-    vec![
+    [
         format!(
             "SELECT {}, p.oid::int8 AS at FROM pg_policy p JOIN pg_class c ON c.oid = p.polrelid {condition} ORDER \
              BY p.oid",

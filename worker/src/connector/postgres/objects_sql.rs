@@ -40,17 +40,54 @@ pub fn namespaced(class: &str, alias: &str, namespace: &str) -> String {
     format!("JOIN pg_namespace n ON n.oid = {alias}.{namespace} WHERE {SCHEMAS} AND {own}")
 }
 
+/// A query that is asked only of a database that may have what it asks for: to plan one takes the server longer than
+/// to find that out for all.
+pub struct Query {
+    /// A catalogue, and a condition that some row of it meets if the query has an answer.
+    pub if_any: String,
+    pub sql: String,
+}
+
+impl Query {
+    /// It asks for what users have made, and stands in `catalogue` with a number of its own.
+    pub fn of(catalogue: &str, sql: String) -> Query {
+        Query::of_those(catalogue, "true", sql)
+    }
+
+    /// The same of those that meet a `condition`.
+    pub fn of_those(catalogue: &str, condition: &str, sql: String) -> Query {
+        let if_any = format!("{catalogue} WHERE oid >= {USERS_FROM} AND {condition}");
+        Query { if_any, sql }
+    }
+}
+
+/// The first number that the server gives to what it hasn't come with.
+pub const USERS_FROM: u32 = 16_384;
+
 /// What tables may need: group after group, within each by `at`, which is the order in which the
 /// source made them.
-pub fn before_tables() -> Vec<Vec<String>> {
-    let mut made = types();
-    made.extend([domains(), sequences(), functions(), aggregates()]);
+pub fn before_tables() -> Vec<Vec<Query>> {
+    let [enums, composites, ranges] = types();
+    let made = vec![
+        Query::of_those("pg_type", "typtype = 'e'", enums),
+        Query::of_those("pg_class", "relkind = 'c'", composites),
+        Query::of_those("pg_type", "typtype = 'r'", ranges),
+        Query::of_those("pg_type", "typtype = 'd'", domains()),
+        Query::of_those("pg_class", "relkind = 'S'", sequences()),
+        Query::of("pg_proc", functions()),
+        Query::of_those("pg_proc", "prokind = 'a'", aggregates()),
+    ];
+    // `public` may have got another name.
+    let schemas = Query {
+        if_any: "pg_namespace".to_owned(),
+        sql: schemas(),
+    };
     vec![
-        vec![schemas()],
-        vec![extensions()],
-        vec![collations()],
-        vec![dictionaries()],
-        vec![text_searches()],
+        vec![schemas],
+        vec![Query::of("pg_extension", extensions())],
+        vec![Query::of("pg_collation", collations())],
+        vec![Query::of("pg_ts_dict", dictionaries())],
+        vec![Query::of("pg_ts_config", text_searches())],
         made,
     ]
 }
@@ -161,11 +198,12 @@ fn collations() -> String {
 }
 
 pub fn enums() -> String {
-    types().swap_remove(0)
+    let [enums, ..] = types();
+    enums
 }
 
 /// Enums, composite types and ranges.
-fn types() -> Vec<String> {
+fn types() -> [String; 3] {
     let name = "format_type(t.oid, NULL)";
     let comment = comment("TYPE", name, "obj_description(t.oid, 'pg_type')");
     let undo = format!("'DROP TYPE IF EXISTS ' || {name}");
@@ -200,7 +238,7 @@ fn types() -> Vec<String> {
             object("'type'", name, "NULL", statements, &undo)
         )
     };
-    vec![
+    [
         of(&[&labels, &comment], "", "t.typtype = 'e'"),
         of(
             &[&fields, &comment, &of_fields],
