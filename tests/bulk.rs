@@ -1,7 +1,7 @@
 //! Rows are read in bulk, whichever way the user signs in. A copy through the drivers would be as
 //! exact, so nothing else notices.
 
-use crate::harness::lab::{Database, Kind, Lab};
+use crate::harness::lab::{Database, Kind, Lab, shared_postgres};
 use crate::harness::postgres;
 
 const TABLE: &str = "CREATE TABLE bird (id INT PRIMARY KEY, name VARCHAR(20))";
@@ -73,4 +73,22 @@ async fn postgres_by_scram() {
     let url = server.url("bulk").replace("postgres@", "bulk:secret@");
     let (kind, name) = (Kind::Postgres, "bulk".to_owned());
     is_read_in_bulk(&lab, &Database { kind, url, name }).await;
+}
+
+/// Each connection is a process at the server, which reads its catalogue anew.
+#[tokio::test(flavor = "multi_thread")]
+async fn many_tables_of_postgres_take_few_connections() {
+    const TABLES: u32 = 100;
+    let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
+    let source = lab.database(Kind::Postgres, "many").await;
+    let target = lab.database(Kind::Postgres, "many_copy").await;
+    let create = |no| format!("CREATE TABLE t{no} AS SELECT {no} AS n");
+    source.exec(&Vec::from_iter((0..TABLES).map(create))).await;
+    lab.copy(&source, &target, &["--no-replay"]).await;
+    for end in [&source, &target] {
+        let sql = "SELECT sessions FROM pg_stat_database WHERE datname = current_database()";
+        let sessions = shared_postgres().sql(&end.name, sql);
+        let sessions: u32 = sessions.parse().expect("a count");
+        assert!(sessions < TABLES, "{sessions} sessions at {}", end.name);
+    }
 }

@@ -28,7 +28,7 @@ use super::error::Failed;
 use super::inspect_rows::ColumnRow;
 use super::inspect_tables;
 use super::quote::{ident, qualified, text};
-use super::session::{Host, Session};
+use super::session::{Duty, Host, Session};
 use crate::connector::{Current, DefineWork, Error, Occupied, Result};
 use crate::faults;
 
@@ -37,7 +37,7 @@ const SETTINGS: &str = "SET check_function_bodies = off; SET client_min_messages
 
 /// See [`crate::connector::Writable::define`].
 pub async fn run(host: &Host, work: DefineWork) -> Result<()> {
-    let mut session = host.open_for(&work.job).await?;
+    let mut session = host.open_for(&work.job, Duty::Define).await?;
     fence::register(&mut session, host, &work).await?;
     session.run(SETTINGS).await?;
     let mut at = Target {

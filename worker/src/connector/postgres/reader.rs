@@ -171,7 +171,7 @@ impl SourceReader for Reader {
         if batch.is_none()
             && let Some(Link::Rows(copies)) = self.link.take()
         {
-            copies.rows.close().await;
+            copies.rows.rest();
         }
         Ok(batch)
     }

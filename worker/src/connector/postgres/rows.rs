@@ -18,6 +18,7 @@ use tokio::time::{Instant, timeout};
 use super::error::{Failed, Said};
 use super::portal::{self, Portal};
 use super::session::pooler;
+use super::session::resting::{self, READERS, Ticket};
 use super::session::{Duty, Host, Link};
 use super::settings::{OWN_PATH, pinned, pinned_of};
 use super::tls::Wanted;
@@ -27,7 +28,6 @@ use crate::connector::{Result, Role, Room, own};
 /// Kind and length of a message.
 const HEADER: usize = 5;
 const PROTOCOL: i32 = 3 << 16;
-const TERMINATE: [u8; HEADER] = [b'X', 0, 0, 0, 4];
 /// The quickest of so many answers tells how far the server is.
 const ANSWERS: u32 = 3;
 
@@ -39,6 +39,9 @@ pub struct Rows {
     portal: Option<Portal>,
     /// What an answer takes for which the server has nothing to do, once that was asked.
     way: Option<Duration>,
+    ticket: Ticket,
+    /// The statements that pin what depends on the server.
+    pins: String,
 }
 
 /// How far [`Rows::fill`] came.
@@ -53,22 +56,46 @@ pub enum Filled {
 }
 
 impl Rows {
-    /// Connects and pins the session as for [`Duty::Read`]; None = the driver must.
+    /// A session that [rests](resting), or a new one, pinned as for [`Duty::Read`]; None = the driver must.
     pub async fn open(host: &Host, role: Role) -> Option<Rows> {
         // Nothing is set on a session that may be somebody else's next: the driver looks first.
         if !pooler::is_known(&host.name) {
             return None;
         }
+        if let Some(((wire, pins), ticket)) = READERS.take(host.whose, None) {
+            let woken = Rows::new(host, role, wire, pins, ticket).pinned();
+            if let Ok(Some(rows)) = timeout(resting::ANSWER_WAIT, woken).await {
+                return Some(rows);
+            }
+            // What has ended one has likely ended all.
+            resting::close(host.whose);
+        }
         let deadline = Duration::from_millis(limits::CONNECT_DEADLINE_MS);
-        let opening = timeout(deadline, sign_in(host, role));
-        let (mut rows, server) = opening.await.ok()?.ok()??;
+        let (wire, server) = timeout(deadline, sign_in(host)).await.ok()?.ok()??;
         // The server begins each session with a transaction.
-        own::count(&rows.name);
-        rows.run(&pinned(Duty::Read, Role::Source)).await.ok()?;
+        own::count(&host.name);
         let mut more = pinned_of(server.version_num, &server.encoding);
         more.push(OWN_PATH);
-        rows.run(&more.join("; ")).await.ok()?;
-        Some(rows)
+        let rows = Rows::new(host, role, wire, more.join("; "), Ticket::new(host.whose));
+        rows.pinned().await
+    }
+
+    fn new(host: &Host, role: Role, wire: Wire, pins: String, ticket: Ticket) -> Rows {
+        Rows {
+            wire,
+            name: host.name.clone(),
+            role,
+            portal: None,
+            way: None,
+            ticket,
+            pins,
+        }
+    }
+
+    async fn pinned(mut self) -> Option<Rows> {
+        self.run(&pinned(Duty::Read, Role::Source)).await.ok()?;
+        let pins = self.pins.clone();
+        self.run(&pins).await.ok().map(|()| self)
     }
 
     /// Long rows wait for this `room`.
@@ -177,10 +204,10 @@ impl Rows {
         }
     }
 
-    /// Says goodbye, so that the server logs no abort.
-    pub async fn close(mut self) {
-        // It closes the connection either way.
-        let _ = self.wire.send(&TERMINATE).await;
+    /// For when every statement was read to its end.
+    pub fn rest(mut self) {
+        self.wire.room = Room::default();
+        READERS.keep((self.wire, self.pins), self.ticket);
     }
 
     fn refused(&self, body: &[u8]) -> Failed {
@@ -223,7 +250,7 @@ async fn connect(link: &Link) -> io::Result<Option<Wire>> {
     Ok((link.tls.wanted != Wanted::Always).then_some(wire))
 }
 
-async fn sign_in(host: &Host, role: Role) -> io::Result<Option<(Rows, Server)>> {
+async fn sign_in(host: &Host) -> io::Result<Option<(Wire, Server)>> {
     let link = &host.link;
     let Some(mut wire) = connect(link).await? else {
         return Ok(None);
@@ -278,14 +305,7 @@ async fn sign_in(host: &Host, role: Role) -> io::Result<Option<(Rows, Server)>> 
             _ => {}
         }
     }
-    let rows = Rows {
-        wire,
-        name: host.name.clone(),
-        role,
-        portal: None,
-        way: None,
-    };
-    Ok(Some((rows, server)))
+    Ok(Some((wire, server)))
 }
 
 impl Server {

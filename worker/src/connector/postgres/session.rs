@@ -4,7 +4,7 @@
 
 mod host;
 pub mod pooler;
-mod resting;
+pub mod resting;
 
 use std::time::Duration;
 
@@ -62,6 +62,8 @@ pub struct Session {
     in_transaction: bool,
     /// None = it is closed after this use.
     ticket: Option<Ticket>,
+    /// Somebody may come to end it, for work that it has left undone: it is closed after this use.
+    pub is_sought: bool,
     /// How long the server may be silent while rows are read.
     pub read_deadline_ms: u64,
     pub facts: ServerFacts,
@@ -72,6 +74,7 @@ impl Drop for Session {
         if let (Some(conn), Some(ticket)) = (self.conn.take(), self.ticket.take())
             && !self.busy
             && !self.in_transaction
+            && !self.is_sought
         {
             let name = std::mem::take(&mut self.name);
             resting::give(conn, ticket, name, self.facts.version_num);
@@ -95,6 +98,7 @@ impl Session {
             read_deadline_ms: limits::TRANSFER_DEADLINE_MS,
             in_transaction: false,
             ticket: None,
+            is_sought: false,
             facts: ServerFacts::default(),
         };
         session.pin(purpose, &host.schema).await?;

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use common::code::Code;
 use common::epoch::TxnId;
+use common::id::JobUid;
 use common::limits;
 use common::plan::TablePlan;
 use common::state::Decision;
@@ -128,6 +129,7 @@ impl Load {
 /// Into which table of which server.
 pub struct Copying {
     host: Host,
+    job: JobUid,
     load: Arc<Load>,
     /// For rows that are texts: the same in the binary format, until a cell comes that only the server can read.
     packed: Option<(Packing, Arc<Load>)>,
@@ -155,6 +157,7 @@ impl Copying {
 pub fn open(host: &Host, txn: TxnId, table: &TablePlan) -> Writer<Copying> {
     let copying = Copying {
         host: host.clone(),
+        job: txn.job.clone(),
         load: Arc::new(Load::copying(host, table)),
         packed: None,
         copy: None,
@@ -181,7 +184,11 @@ impl Loader for Copying {
     type Session = Session;
 
     async fn connect(&mut self) -> Result<(Session, Option<Books>)> {
-        connect(&self.host).await
+        let mut session = self.host.open_for(&self.job, Duty::Load).await?;
+        // The partition's next owner ends the session that the fence names, whatever that does by then.
+        session.is_sought = true;
+        let books = fence::find(&mut session, &self.host).await?;
+        Ok((session, books))
     }
 
     async fn open(&mut self, session: &mut Session, _txn: &TxnId) -> Result<()> {
@@ -249,14 +256,15 @@ impl Loader for Copying {
     }
 
     async fn commit(&mut self, session: &mut Session, books: &Books, txn: &TxnId) -> bool {
-        if durable(session) {
-            return matches!(session.end(txn, Decision::Commit).await, Ok(true));
-        }
-        let commit = session.run_within("COMMIT", limits::BEGIN_DEADLINE_MS);
-        if commit.await.is_err() {
-            return false;
-        }
-        matches!(books.committed(session, txn).await, Ok(Some(epoch)) if epoch == txn.epoch)
+        let is_committed = if durable(session) {
+            matches!(session.end(txn, Decision::Commit).await, Ok(true))
+        } else {
+            let commit = session.run_within("COMMIT", limits::BEGIN_DEADLINE_MS);
+            commit.await.is_ok()
+                && matches!(books.committed(session, txn).await, Ok(Some(epoch)) if epoch == txn.epoch)
+        };
+        session.is_sought = !is_committed;
+        is_committed
     }
 
     async fn rollback(&mut self, session: &mut Session, txn: &TxnId) -> bool {

@@ -34,7 +34,7 @@ pub struct Host {
     /// `user@host:port/database`, for messages.
     pub name: String,
     /// See [`resting::whose`].
-    whose: u128,
+    pub whose: u128,
 }
 
 /// What a connection by another driver needs. Holds the password, so it has no Debug.
@@ -134,11 +134,11 @@ impl Host {
         }
     }
 
-    /// The same for definitions at a target, whose session the job's fence will name.
-    pub async fn open_for(&self, job: &JobUid) -> Result<Session, Failed> {
-        let mut session = match self.wake(Role::Target, Duty::Define, Some(job)).await {
+    /// The same at a target, for work whose session the job's fence will name.
+    pub async fn open_for(&self, job: &JobUid, purpose: Duty) -> Result<Session, Failed> {
+        let mut session = match self.wake(Role::Target, purpose, Some(job)).await {
             Some(session) => session,
-            None => self.begin(Role::Target, Duty::Define, false).await?,
+            None => self.begin(Role::Target, purpose, false).await?,
         };
         if let Some(ticket) = &mut session.ticket {
             ticket.job = Some(job.clone());
@@ -147,7 +147,7 @@ impl Host {
     }
 
     async fn wake(&self, role: Role, purpose: Duty, job: Option<&JobUid>) -> Option<Session> {
-        let (conn, ticket) = resting::take(self.whose, job)?;
+        let (conn, ticket) = resting::SESSIONS.take(self.whose, job)?;
         let pinned = Session::pinned(self, conn, Some(ticket), role, purpose);
         let session = timeout(resting::ANSWER_WAIT, pinned).await;
         let session = session.ok().and_then(Result::ok);

@@ -19,17 +19,21 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{texts, vouched};
 use crate::connector::own;
+use crate::connector::wire::Wire;
 
 /// The steps of a job are no further apart.
 const KEPT: Duration = Duration::from_secs(2);
 /// What is altered of a role or a database holds for new sessions only: none is used again that is older.
 const AGE_MAX: Duration = Duration::from_secs(10);
-/// Of one endpoint; fewer than the connections that a job leaves to others.
+/// Of one endpoint and kind; fewer than the connections that a job leaves to others.
 const RESTING_MAX: usize = 4;
 /// One that takes longer to answer is no better than a new one.
 pub const ANSWER_WAIT: Duration = Duration::from_secs(2);
 
-static RESTING: Mutex<Vec<Resting>> = Mutex::new(Vec::new());
+/// Those of the driver.
+pub static SESSIONS: Shelf<PgConnection> = Shelf::new();
+/// Those that read in bulk, each with the statements that pin what depends on its server.
+pub static READERS: Shelf<(Wire, String)> = Shelf::new();
 
 /// Who may use a connection again.
 #[derive(Clone)]
@@ -58,11 +62,11 @@ impl Ticket {
     }
 }
 
-type Place = Mutex<Option<PgConnection>>;
+type Place<C> = Mutex<Option<C>>;
 
-struct Resting {
+struct Resting<C> {
     ticket: Ticket,
-    place: Weak<Place>,
+    place: Weak<Place<C>>,
     _holder: AbortOnDropHandle<()>,
 }
 
@@ -70,11 +74,68 @@ fn locked<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
     of.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Those that are still there, the longest resting first.
-fn resting() -> MutexGuard<'static, Vec<Resting>> {
-    let mut resting = locked(&RESTING);
-    resting.retain(|one| one.place.strong_count() > 0 && one.ticket.opened.elapsed() < AGE_MAX);
-    resting
+/// Connections of one kind.
+pub struct Shelf<C>(Mutex<Vec<Resting<C>>>);
+
+impl<C: Send + 'static> Shelf<C> {
+    const fn new() -> Shelf<C> {
+        Shelf(Mutex::new(Vec::new()))
+    }
+
+    /// Those that are still there, the longest resting first.
+    fn resting(&self) -> MutexGuard<'_, Vec<Resting<C>>> {
+        let mut resting = locked(&self.0);
+        resting.retain(|one| one.place.strong_count() > 0 && one.ticket.opened.elapsed() < AGE_MAX);
+        resting
+    }
+
+    /// One that is `job`'s, else one that is nobody's. It may have been ended meanwhile.
+    pub fn take(&self, whose: u128, job: Option<&JobUid>) -> Option<(C, Ticket)> {
+        let wanted = Ticket::new(whose);
+        let mut resting = self.resting();
+        let of = |job: Option<&JobUid>| {
+            let fits =
+                |one: &Resting<C>| one.ticket.is_beside(&wanted) && one.ticket.job.as_ref() == job;
+            resting.iter().rposition(fits)
+        };
+        let at = of(job).or_else(|| of(None))?;
+        let place = resting[at].place.upgrade();
+        let ticket = resting.remove(at).ticket;
+        let conn = locked(&*place?).take()?;
+        Some((conn, ticket))
+    }
+
+    /// Lets one rest that has nothing of its work left.
+    pub fn keep(&self, conn: C, ticket: Ticket) {
+        if ticket.opened.elapsed() >= AGE_MAX {
+            return;
+        }
+        let place = Arc::new(Mutex::new(Some(conn)));
+        let known = Arc::downgrade(&place);
+        let holder = tokio::spawn(async move {
+            sleep(KEPT).await;
+            drop(place);
+        });
+        let mut resting = self.resting();
+        let beside = |one: &Resting<C>| one.ticket.is_beside(&ticket);
+        if resting.iter().filter(|one| beside(one)).count() >= RESTING_MAX
+            && let Some(longest) = resting.iter().position(beside)
+        {
+            resting.remove(longest);
+        }
+        resting.push(Resting {
+            ticket,
+            place: known,
+            _holder: AbortOnDropHandle::new(holder),
+        });
+    }
+
+    fn close(&self, whose: u128) -> bool {
+        let mut resting = self.resting();
+        let count = resting.len();
+        resting.retain(|one| one.ticket.whose != whose);
+        resting.len() < count
+    }
 }
 
 /// What only those have in common who may use each other's sessions.
@@ -88,27 +149,9 @@ pub fn whose(endpoint: &Endpoint, password: Option<&SecretString>) -> u128 {
     hasher.finish()
 }
 
-/// One that is `job`'s, else one that is nobody's. It may have been ended meanwhile.
-pub fn take(whose: u128, job: Option<&JobUid>) -> Option<(PgConnection, Ticket)> {
-    let wanted = Ticket::new(whose);
-    let mut resting = resting();
-    let of = |job: Option<&JobUid>| {
-        let fits = |one: &Resting| one.ticket.is_beside(&wanted) && one.ticket.job.as_ref() == job;
-        resting.iter().rposition(fits)
-    };
-    let at = of(job).or_else(|| of(None))?;
-    let place = resting[at].place.upgrade();
-    let ticket = resting.remove(at).ticket;
-    let conn = locked(&*place?).take()?;
-    Some((conn, ticket))
-}
-
 /// Closes all of an endpoint; whether there were any.
 pub fn close(whose: u128) -> bool {
-    let mut resting = resting();
-    let count = resting.len();
-    resting.retain(|one| one.ticket.whose != whose);
-    resting.len() < count
+    SESSIONS.close(whose) | READERS.close(whose)
 }
 
 /// Clears a connection to the server `name` of that version, and lets it rest; or closes it.
@@ -122,7 +165,7 @@ pub fn give(mut conn: PgConnection, ticket: Ticket, name: String, version_num: u
     }
     runtime.spawn(async move {
         if let Ok(Ok(true)) = timeout(ANSWER_WAIT, clear(&mut conn, &name, version_num)).await {
-            keep(conn, ticket);
+            SESSIONS.keep(conn, ticket);
         }
     });
 }
@@ -142,25 +185,4 @@ async fn clear(conn: &mut PgConnection, name: &str, version_num: u32) -> sqlx::R
     own::count(name);
     let row = vouched(&sql).fetch_one(conn).await?;
     Ok(texts(&row).into_iter().next().flatten().as_deref() == Some("off"))
-}
-
-fn keep(conn: PgConnection, ticket: Ticket) {
-    let place = Arc::new(Mutex::new(Some(conn)));
-    let known = Arc::downgrade(&place);
-    let holder = tokio::spawn(async move {
-        sleep(KEPT).await;
-        drop(place);
-    });
-    let mut resting = resting();
-    let beside = |one: &Resting| one.ticket.is_beside(&ticket);
-    if resting.iter().filter(|one| beside(one)).count() >= RESTING_MAX
-        && let Some(longest) = resting.iter().position(beside)
-    {
-        resting.remove(longest);
-    }
-    resting.push(Resting {
-        ticket,
-        place: known,
-        _holder: AbortOnDropHandle::new(holder),
-    });
 }
