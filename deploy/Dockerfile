@@ -22,8 +22,6 @@ COPY --from=build /out/sterna /usr/local/bin/sterna
 COPY --from=build --chown=10001:10001 /out/var /var/lib/sterna
 USER 10001:10001
 WORKDIR /var/lib/sterna
-# Else glibc keeps what long rows took, for each thread: see "Memory" in docs/operations.md.
-ENV MALLOC_MMAP_THRESHOLD_=4194304 MALLOC_TRIM_THRESHOLD_=8388608
 # 7400: coordinators, workers and clients. 7461: /metrics, /healthz, /readyz.
 EXPOSE 7400 7461
 VOLUME /var/lib/sterna

@@ -1,5 +1,6 @@
 //! The binary: reads the command line, starts the log, runs one command, ends with its status.
 
+mod allocator;
 mod cli;
 mod client;
 mod commands;
@@ -30,6 +31,7 @@ use std::time::Duration;
 use common::code::{Code, Failure};
 
 fn main() -> ExitCode {
+    allocator::settle();
     let cli = match endpoint::parse_args() {
         Ok(cli) => cli,
         Err(status) => return ExitCode::from(status),

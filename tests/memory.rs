@@ -116,6 +116,26 @@ async fn a_row_of_64_mib_goes_through_an_archive_in_256_mib() {
     }
 }
 
+/// Of a size that glibc would keep for each thread.
+#[tokio::test(flavor = "multi_thread")]
+async fn rows_of_12_mib_go_to_an_archive_in_256_mib() {
+    let lab = Lab::new(&[Kind::Sqlite]).await.expect("always there");
+    let source = lab.database(Kind::Sqlite, "src").await;
+    for table in ["a", "b", "c", "d"] {
+        source
+            .exec(&[
+                format!("CREATE TABLE {table} (id INTEGER PRIMARY KEY, v BLOB)"),
+                format!(
+                    "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 8) \
+                     INSERT INTO {table} SELECT i, randomblob(12 << 20) FROM n"
+                ),
+            ])
+            .await;
+    }
+    let peak = peak_of_jobs(&[&source.url, &archive(&lab, Kind::Sqlite).url], "").await;
+    assert!(peak < PEAK_MAX, "{} MiB", peak >> 20);
+}
+
 /// Each slot has a table, whose estimate says nothing of its rows: PostgreSQL has compressed them.
 #[tokio::test(flavor = "multi_thread")]
 async fn long_rows_of_several_tables_take_turns() {
