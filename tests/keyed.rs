@@ -61,11 +61,62 @@ async fn values_too_long_for_an_index_are_told_before_the_copy() {
         source.exec(&[insert]).await;
         for verb in ["check", "plan"] {
             let said = said(verb).await;
-            let told = "1 rows may be too long for the index by_url of page";
+            let told = "1 rows may be too long for the index on (url) of page";
             assert!(said.contains(told), "{said}");
-            assert!(!said.contains("too long for the index by_title"), "{said}");
+            assert!(
+                !said.contains("too long for the index on (title)"),
+                "{said}"
+            );
         }
+        let state = lab.dir.file("long-state");
+        let clone = || {
+            Sterna::new(
+                lab.dir.path(),
+                &["clone", &source.url, &target.url, "--state-dir", &state],
+            )
+        };
+        let stopped = clone().run().await;
+        assert!(
+            stopped.stderr.contains("make an index \"by_url\""),
+            "{stopped}"
+        );
+        target
+            .exec(&["CREATE UNIQUE INDEX by_url ON page (md5(url))"])
+            .await;
+        clone().ok().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_primary_key_that_is_too_long_is_told_and_has_a_way_out() {
+    let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
+    let source = lab.database(Kind::Sqlite, "long").await;
+    let target = lab.database(Kind::Postgres, "long_copy").await;
+    source
+        .exec(&[
+            "CREATE TABLE page (url TEXT NOT NULL PRIMARY KEY)",
+            "INSERT INTO page VALUES (hex(randomblob(1500)))",
+            "CREATE TABLE site (id INTEGER PRIMARY KEY)",
+        ])
+        .await;
+    let asked = |verb| Sterna::new(lab.dir.path(), &[verb, &source.url, &target.url]);
+    let check = asked("check").run().await;
+    assert!(
+        check
+            .stdout
+            .contains("too long for the primary key of page"),
+        "{check}"
+    );
+    let clone = || asked("clone").args(&["--state-dir", &lab.dir.file("state")]);
+    let stopped = clone().run().await;
+    assert!(
+        stopped.stderr.contains("leave the table out with -x"),
+        "{stopped}"
+    );
+    clone()
+        .args(&["-x", "page", "--target-mode", "recreate"])
+        .ok()
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -11,8 +11,8 @@ const WORDS: Words = Words {
     verb: "may be too long for",
     none: "no row was found that is too long for an index of the target",
     means: "the target takes such values into an index only if it can compress them; else the job stops when the rows \
-            are copied, and says how to make an index over their hashes: to spare that, shorten them or drop the \
-            index at the source",
+            are copied, until that index is made by hand over their hashes, which a primary key can't be: shorten \
+            them first, or leave the table out with -x",
 };
 /// What a value of a fixed length takes at most, and a text beside its bytes.
 const VALUE_BYTES: u64 = 8;
@@ -30,12 +30,12 @@ pub async fn check(
         for (what, names) in keys(table, from) {
             let columns = Vec::from_iter(names.iter().filter_map(|name| table.column(name)));
             let room = most.saturating_sub(VALUE_BYTES * columns.len() as u64);
-            let longest = columns.iter().filter_map(|column| longest(column));
-            if longest.fold(0, u64::saturating_add) <= room {
+            let each = columns.iter().filter_map(|column| longest(column));
+            if each.fold(0, u64::saturating_add) <= room {
                 continue;
             }
             let lengths = { columns.iter() }
-                .filter(|column| self::longest(column).is_some())
+                .filter(|column| longest(column).is_some())
                 .map(|column| format!("coalesce({}, 0)", counter.bytes(column)));
             let length = Vec::from_iter(lengths).join(" + ");
             questions.push(Question {
@@ -52,10 +52,10 @@ pub async fn check(
 }
 
 /// The primary key and the indexes over whole values, each with its columns.
-fn keys(table: &TableSchema, from: Engine) -> Vec<(String, Vec<&String>)> {
+fn keys(table: &TableSchema, from: Engine) -> Vec<(String, Vec<&str>)> {
     let mut keys = vec![(
         "the primary key".to_owned(),
-        Vec::from_iter(&table.primary_key),
+        Vec::from_iter(table.primary_key.iter().map(String::as_str)),
     )];
     for index in &table.indexes {
         let native = index.native.as_deref().unwrap_or_default();
@@ -65,8 +65,9 @@ fn keys(table: &TableSchema, from: Engine) -> Vec<(String, Vec<&String>)> {
         let is_settled = from.dialect().is_special_index(native)
             || parts.iter().any(|part| part.prefix.is_some());
         if !is_settled {
-            let names = parts.iter().map(|part| &part.name);
-            keys.push((format!("the index {}", index.name), names.collect()));
+            let names = Vec::from_iter(parts.iter().map(|part| part.name.as_str()));
+            // Many have no name that their user has given them.
+            keys.push((format!("the index on ({})", names.join(", ")), names));
         }
     }
     keys

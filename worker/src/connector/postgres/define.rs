@@ -346,7 +346,10 @@ async fn key(at: &mut Target, plan: &TablePlan) -> Result<()> {
         text(&ddl::name(&plan.target, &at.schema))
     );
     if at.session.cell(&there).await?.is_none() {
-        at.change(&make).await?;
+        let anew = "shorten the long keys at the source, or leave the table out with -x; then run again with \
+                    --target-mode recreate";
+        let made = at.change(&make).await;
+        made.map_err(|failed| if_too_long(failed, anew.to_owned()))?;
     }
     Ok(())
 }
@@ -371,7 +374,11 @@ pub async fn index(
     for made in ddl::indexes(plan, at.same_engine, &at.schema) {
         if !there.contains(&made.name) {
             let created = at.change(&made.create).await;
-            created.map_err(|failed| if_too_long(failed, &made.name))?;
+            let by_hand = format!(
+                "make an index {} at the target yourself, over md5() of the long columns, then resume the job",
+                ident(&made.name)
+            );
+            created.map_err(|failed| if_too_long(failed, by_hand))?;
             faults::point(Fault::IndexMidway).await?;
         }
     }
@@ -397,14 +404,11 @@ pub async fn index(
 }
 
 /// An entry of a B-tree holds some 2,700 bytes, where other engines hash or cut what is longer.
-fn if_too_long(failed: Failed, index: &str) -> Error {
+fn if_too_long(failed: Failed, way_out: String) -> Error {
     const PROGRAM_LIMIT_EXCEEDED: &str = "54000";
     let mut error = failed.error;
     if failed.sqlstate == PROGRAM_LIMIT_EXCEEDED {
-        error.failure.fixes.push(format!(
-            "make an index {} at the target yourself, over md5() of the long columns, then resume the job",
-            ident(index)
-        ));
+        error.failure.fixes.push(way_out);
     }
     error
 }
