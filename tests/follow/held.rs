@@ -7,8 +7,10 @@ use super::living::Set;
 use crate::faults::hands::Holder;
 use crate::faults::pool::Engine;
 use crate::faults::statements::books;
-use crate::harness::lab::{Kind, Lab};
+use crate::harness::lab::{Database, Kind, Lab};
+use crate::harness::postgres;
 use crate::harness::process::soon;
+use crate::harness::wait::until;
 
 fn lags(status: &Value, ms: u64) -> bool {
     status["follow"]["lag_ms"]
@@ -117,4 +119,41 @@ async fn who_locks_an_sqlite_file_is_named() {
     follows.kill().await;
     lab.follow(&source, &target, &["--complete"]).ok().await;
     assert_eq!(target.says("SELECT count(*) = 2 FROM t").await, Ok(true));
+}
+
+/// Autovacuum gives way to who has waited for `deadlock_timeout`, which here is longer than anybody waits.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_takes_the_place_of_a_table_that_is_being_vacuumed() {
+    let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
+    let source = lab.database(Kind::Postgres, "vacuumed").await;
+    let server = postgres::Server::start(&["autovacuum_naptime=1s", "deadlock_timeout=1h"]);
+    server.create("copy");
+    let target = Database {
+        kind: Kind::Postgres,
+        url: server.url("copy"),
+        name: "copy".to_owned(),
+    };
+    source
+        .exec(&[
+            "CREATE TABLE t (id int PRIMARY KEY)",
+            "INSERT INTO t VALUES (0)",
+        ])
+        .await;
+    lab.follow_a_while(&source, &target, &[]).await;
+    target
+        .exec(&[
+            "ALTER TABLE t SET (fillfactor = 10, autovacuum_vacuum_cost_delay = 100, autovacuum_vacuum_cost_limit = 1)",
+            "INSERT INTO t SELECT generate_series(1, 100000)",
+        ])
+        .await;
+    let is_so = async |what: &str, sql: &str| {
+        until(what, soon(), || async {
+            (server.sql("copy", sql) == "t").then_some(())
+        })
+        .await;
+    };
+    let vacuums = "SELECT count(*) > 0 FROM pg_stat_progress_vacuum WHERE relid = 't'::regclass";
+    is_so("autovacuum", vacuums).await;
+    let _job = lab.follow(&source, &target, &["--reload", "t"]).spawn();
+    is_so("the new copy", "SELECT count(*) = 1 FROM t").await;
 }

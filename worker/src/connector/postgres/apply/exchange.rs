@@ -50,7 +50,7 @@ pub async fn run(at: &mut Target, tables: &[Exchange]) -> Result<()> {
     if left.is_empty() {
         return Ok(());
     }
-    at.change("BEGIN").await?;
+    begin_without_vacuum(at, &left).await?;
     let mut then = Then::default();
     let copied: Vec<String> = { left.iter() }
         .map(|exchange| text(&exchange.table.target.name))
@@ -90,6 +90,30 @@ pub async fn run(at: &mut Target, tables: &[Exchange]) -> Result<()> {
         add_if_it_can_be(at, key).await?;
     }
     at.change("COMMIT").await?;
+    Ok(())
+}
+
+/// Begins the transaction with a lock on old and new tables that sends autovacuum away and lets readers be. A table
+/// that was just loaded is likely being vacuumed, which gives way only to who has waited for `deadlock_timeout`: a
+/// second for each, in which no change is applied.
+async fn begin_without_vacuum(at: &mut Target, exchanges: &[&Exchange]) -> Result<()> {
+    let tables = { exchanges.iter() }.flat_map(|one| [&one.table.target, &one.beside.target]);
+    let sql = format!(
+        "SELECT format('LOCK TABLE ONLY %s IN SHARE UPDATE EXCLUSIVE MODE', oid::regclass) FROM pg_class WHERE \
+         relkind = 'r' AND oid = ANY ({})",
+        ddl::numbers(tables, &at.schema)
+    );
+    let locks = first_cells(&mut at.session, &sql).await?;
+    // Not every user may.
+    let is_impatient = at.session.run("SET deadlock_timeout = 20").await.is_ok();
+    at.change("BEGIN").await?;
+    for lock in &locks {
+        at.change(lock).await?;
+    }
+    if is_impatient {
+        // Who looks for a deadlock too early leaves it to a reader to find it, and to fail.
+        at.change("RESET deadlock_timeout").await?;
+    }
     Ok(())
 }
 
