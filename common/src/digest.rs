@@ -77,6 +77,7 @@ impl RowHasher {
     }
 
     /// Appends a cell: the canonical type's tag (never 0) and the canonical bytes.
+    #[inline]
     pub fn cell(&mut self, tag: u8, bytes: &[u8]) {
         debug_assert_ne!(tag, 0, "0 is the tag of NULL");
         let mut head = [tag; 9];
@@ -108,6 +109,7 @@ impl RowHasher {
     }
 
     /// Ends the row and returns its hash; the next cell starts a new row.
+    #[inline]
     pub fn finish(&mut self) -> u128 {
         match self.streaming.take() {
             Some(hasher) => hasher.digest128(),

@@ -13,11 +13,21 @@ fn pair(tens: u8, ones: u8) -> Option<i64> {
 }
 
 /// The two digits of a number below 100.
+#[inline]
 pub fn paired(number: i64) -> [u8; 2] {
-    [b'0' + (number / 10) as u8, b'0' + (number % 10) as u8]
+    const PAIRS: [[u8; 2]; 100] = {
+        let (mut pairs, mut number) = ([[0; 2]; 100], 0);
+        while number < 100 {
+            pairs[number as usize] = [b'0' + number / 10, b'0' + number % 10];
+            number += 1;
+        }
+        pairs
+    };
+    PAIRS[number as usize % PAIRS.len()]
 }
 
 /// `YYYY-MM-DD`, from year 1 to 9999, as days since 1970.
+#[inline]
 pub fn day(cell: &[u8]) -> Option<i64> {
     let [y1, y2, y3, y4, b'-', m1, m2, b'-', d1, d2] = cell else {
         return None;
@@ -70,23 +80,24 @@ pub fn time(cell: &[u8]) -> Option<(i64, usize)> {
 }
 
 /// As [`day`] reads it.
+#[inline]
 pub fn print_day(out: &mut Vec<u8>, day: i64) -> Result<(), String> {
     if !DAYS.contains(&day) {
         return Err("has a day that no database has".to_owned());
     }
-    let day = day + MARCH_FIRST;
-    let (centuries, rest) = (day / 146_097, day % 146_097);
-    let year = (rest - rest / 1_460 + rest / 36_524 - rest / 146_096) / 365;
-    let of_year = rest - (year * 365 + year / 4 - year / 100);
+    // In quarters of days, a century and a year are whole numbers long (Neri and Schneider).
+    let quarters = 4 * (day + MARCH_FIRST) as u32 + 3;
+    let (centuries, rest) = (quarters / 146_097, (quarters % 146_097) | 3);
+    let (year, of_year) = (centuries * 100 + rest / 1_461, rest % 1_461 / 4);
     let month = (5 * of_year + 2) / 153;
     let of_month = of_year - (153 * month + 2) / 5 + 1;
     let (year, month) = if month < 10 {
-        (centuries * 400 + year, month + 3)
+        (year, month + 3)
     } else {
-        (centuries * 400 + year + 1, month - 9)
+        (year + 1, month - 9)
     };
-    let ([y1, y2], [y3, y4]) = (paired(year / 100), paired(year % 100));
-    let ([m1, m2], [d1, d2]) = (paired(month), paired(of_month));
+    let [[y1, y2], [y3, y4], [m1, m2], [d1, d2]] =
+        [year / 100, year % 100, month, of_month].map(|part| paired(part.into()));
     out.extend_from_slice(&[y1, y2, y3, y4, b'-', m1, m2, b'-', d1, d2]);
     Ok(())
 }

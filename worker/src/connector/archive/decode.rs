@@ -194,6 +194,7 @@ fn assemble(
 }
 
 /// Appends the cell of a value.
+#[inline(always)]
 fn typed(
     kept: &Kept,
     form: CellForm,
@@ -313,6 +314,7 @@ impl Column {
     }
 
     /// The next row's value; None = NULL.
+    #[inline(always)]
     fn next(&mut self) -> Option<Value<'_>> {
         let level = self.levels.get(self.row).copied();
         self.row += 1;

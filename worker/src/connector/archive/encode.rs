@@ -279,6 +279,7 @@ impl Buffer {
     }
 
     /// Takes a value of the column's own type.
+    #[inline(always)]
     fn push(&mut self, value: Value<'_>) -> bool {
         match (&mut self.values, value) {
             (Values::Bool(values), Value::Bool(value)) => values.push(value),

@@ -1,5 +1,7 @@
 //! Canonical cells as values of Parquet's types. A cell is taken only if its value prints as just this cell
 //! again, so that what an archive gives back is what was put into it; for any other there is `_exact`.
+//!
+//! What is done for each cell is inlined into the loops of `encode` and `decode`, where no value then goes by memory.
 
 use std::io::Write as _;
 
@@ -124,6 +126,7 @@ impl Shape {
     }
 
     /// The value that prints as this canonical cell; None = there is none. `spare` is room for one.
+    #[inline(always)]
     pub fn read<'a>(
         &self,
         style: Style,
@@ -191,6 +194,7 @@ impl Shape {
     }
 
     /// Appends the canonical cell of a value.
+    #[inline(always)]
     pub fn print(&self, style: Style, value: Value<'_>, out: &mut Vec<u8>) -> Result<(), String> {
         match (self, value) {
             (Shape::Bool, Value::Bool(yes)) => out.push(if yes { b'1' } else { b'0' }),
@@ -357,6 +361,7 @@ fn scaled(cell: &[u8], scale: u16, bare: bool) -> Option<i128> {
     }
 }
 
+#[inline(always)]
 fn print_whole(out: &mut Vec<u8>, number: impl itoa::Integer) {
     out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
 }

@@ -61,6 +61,7 @@ pub fn decode_row(table: &str, fields: &[Field], line: &[u8], batch: &mut RowBat
 }
 
 /// Appends `cell` in its shape; bytes as their type prints them.
+#[inline(always)]
 pub fn decode_cell(
     shape: Shape,
     cell: &[u8],
