@@ -136,17 +136,23 @@ impl Host {
 
     /// The same at a target, for work whose session the job's fence will name.
     pub async fn open_for(&self, job: &JobUid, purpose: Duty) -> Result<Session, Failed> {
-        let mut session = match self.wake(Role::Target, purpose, Some(job)).await {
+        let job = (job.clone(), purpose);
+        let mut session = match self.wake(Role::Target, purpose, Some(&job)).await {
             Some(session) => session,
             None => self.begin(Role::Target, purpose, false).await?,
         };
         if let Some(ticket) = &mut session.ticket {
-            ticket.job = Some(job.clone());
+            ticket.job = Some(job);
         }
         Ok(session)
     }
 
-    async fn wake(&self, role: Role, purpose: Duty, job: Option<&JobUid>) -> Option<Session> {
+    async fn wake(
+        &self,
+        role: Role,
+        purpose: Duty,
+        job: Option<&(JobUid, Duty)>,
+    ) -> Option<Session> {
         let (conn, ticket) = resting::SESSIONS.take(self.whose, job)?;
         let pinned = Session::pinned(self, conn, Some(ticket), role, purpose);
         let session = timeout(resting::ANSWER_WAIT, pinned).await;

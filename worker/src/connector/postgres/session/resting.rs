@@ -17,7 +17,7 @@ use tokio::runtime::{Handle, Id};
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{texts, vouched};
+use super::{Duty, texts, vouched};
 use crate::connector::own;
 use crate::connector::wire::Wire;
 
@@ -42,8 +42,9 @@ pub struct Ticket {
     /// Its connection lives by this one.
     runtime: Id,
     opened: Instant,
-    /// Whose fence names the session: that job ends it when it sees fit, so it is no use to others.
-    pub job: Option<JobUid>,
+    /// Whose fence names the session: that job ends it when it sees fit, so it is no use to others. Nor does
+    /// one that has defined load, or the other way: a resolver, also a late one, ends all that have defined.
+    pub job: Option<(JobUid, Duty)>,
 }
 
 impl Ticket {
@@ -90,10 +91,10 @@ impl<C: Send + 'static> Shelf<C> {
     }
 
     /// One that is `job`'s, else one that is nobody's. It may have been ended meanwhile.
-    pub fn take(&self, whose: u128, job: Option<&JobUid>) -> Option<(C, Ticket)> {
+    pub fn take(&self, whose: u128, job: Option<&(JobUid, Duty)>) -> Option<(C, Ticket)> {
         let wanted = Ticket::new(whose);
         let mut resting = self.resting();
-        let of = |job: Option<&JobUid>| {
+        let of = |job: Option<&(JobUid, Duty)>| {
             let fits =
                 |one: &Resting<C>| one.ticket.is_beside(&wanted) && one.ticket.job.as_ref() == job;
             resting.iter().rposition(fits)
