@@ -191,6 +191,49 @@ async fn copied(from: Kind, to: Kind) {
     }
 }
 
+/// In a subquery SQLite calls the first two otherwise; the others are names of Sterna's own there.
+#[tokio::test(flavor = "multi_thread")]
+async fn columns_of_sqlite_are_followed_and_restored_whatever_they_are_called() {
+    let lab = Lab::new(&[Kind::Sqlite, Kind::Postgres]).await;
+    let lab = lab.expect("never off");
+    let source = lab.database(Kind::Sqlite, "words").await;
+    let columns = r#""true" INT, "false" INT, sterna_id INT, sterna_op INT"#;
+    source
+        .exec(&[
+            format!("CREATE TABLE keyless ({columns})"),
+            format!(r#"CREATE TABLE keyed ({columns}, PRIMARY KEY ("true"))"#),
+        ])
+        .await;
+    let followed = lab.database(Kind::Sqlite, "words_followed").await;
+    lab.follow_a_while(&source, &followed, &[]).await;
+    for table in ["keyless", "keyed"] {
+        source
+            .exec(&[
+                format!("INSERT INTO {table} VALUES (5, 6, 7, 8), (9, 10, 11, 12)"),
+                format!(r#"UPDATE {table} SET "true" = 4 WHERE sterna_id = 7"#),
+                format!("DELETE FROM {table} WHERE sterna_id = 11"),
+            ])
+            .await;
+    }
+    lab.follow(&source, &followed, &["--complete"]).ok().await;
+    values::assert_same(&source, &followed, &[]).await;
+    // A value of another kind is converted by a query of SQLite's.
+    let stray = r#"UPDATE keyless SET "false" = '6th'"#;
+    source.exec(&[stray]).await;
+    let archive = crate::archived::archive(&lab, Kind::Sqlite);
+    lab.clone(&source, &archive, &[]).ok().await;
+    let restored = lab.database(Kind::Postgres, "words_restored").await;
+    let converted = [
+        "--cast",
+        "int=bigint",
+        "--accept",
+        "storage-class:keyless.false",
+    ];
+    lab.clone(&archive, &restored, &converted).ok().await;
+    let both = r#"SELECT "true" = 4 AND "false" = 6 FROM keyless"#;
+    assert_eq!(restored.says(both).await, Ok(true));
+}
+
 macro_rules! copied {
     ($($name:ident: $from:ident, $to:ident;)*) => {
         $(#[tokio::test(flavor = "multi_thread")]

@@ -9,10 +9,9 @@ use rusqlite::{Connection, params_from_iter};
 
 use super::cells::read_any;
 use super::forms::{leave_dynamic, without_key};
-use super::layout::Layout;
+use super::layout::{Layout, derived_name};
 use super::row::{self, Columns, Stored};
 use super::rowid::rowid_name;
-use super::session::quote;
 use super::survey::judge;
 use crate::connector::spelling::Reshape;
 use crate::connector::{Error, ReadRequest, Result};
@@ -40,14 +39,14 @@ struct Converter {
 impl Converter {
     /// `list` is about the columns of `table`.
     fn new(table: &TableSchema, list: &[String]) -> rusqlite::Result<Converter> {
-        let bound = |column: &Column| format!("? AS {}", quote(&column.name));
+        let bound = |column: &Column| format!("? AS {}", derived_name(&column.name));
         let mut row: Vec<String> = table.copied_columns().map(bound).collect();
         // It would name the row in an error.
-        row.extend(rowid_name(table).map(|name| format!("'?' AS {}", quote(&name))));
+        row.extend(rowid_name(table).map(|name| format!("'?' AS {}", derived_name(&name))));
         Ok(Converter {
             conn: Connection::open_in_memory()?,
             select: format!(
-                "SELECT {} FROM (SELECT {}) AS s",
+                "SELECT {} FROM (SELECT {}) AS o",
                 list.join(", "),
                 row.join(", ")
             ),
@@ -88,7 +87,7 @@ fn each<E>(
 
 /// What makes canonical batches of native ones.
 pub fn canonical(request: &ReadRequest) -> Result<Reshape> {
-    let (layout, list) = Layout::new(request, false)?;
+    let (layout, list) = Layout::derived(request, false, 0)?;
     let converter = Converter::new(&request.table, &list).map_err(unconverted)?;
     Ok(Box::new(move |batch| {
         let mut made = RowBatch::new(layout.width());

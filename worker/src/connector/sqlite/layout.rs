@@ -42,18 +42,34 @@ struct ReadColumn {
     mended: bool,
 }
 
+/// What a subquery calls a column of the table. Its own name won't do: SQLite renames one that is called `true` or
+/// `false` there, and it may be that of a column of the log.
+pub fn derived_name(name: &str) -> String {
+    quote(&format!("_{name}"))
+}
+
 impl Layout {
-    /// The layout of a request's rows, and its SELECT list.
+    /// The layout of a request's rows, and its SELECT list; the table is called `s`.
     pub fn new(request: &ReadRequest, wide_text: bool) -> Result<(Layout, Vec<String>)> {
-        Layout::aliased(request, wide_text, "s", 0)
+        Layout::of(request, wide_text, 0, |name| format!("s.{}", quote(name)))
     }
 
-    /// Of rows that are called `alias` in a SELECT that has `base` other columns before theirs.
-    pub fn aliased(
+    /// Of the rows of a subquery `o` whose columns have their [`derived_name`], in a SELECT that has `base` other
+    /// columns before theirs.
+    pub fn derived(
         request: &ReadRequest,
         wide_text: bool,
-        alias: &str,
         base: usize,
+    ) -> Result<(Layout, Vec<String>)> {
+        let quoted = |name: &str| format!("o.{}", derived_name(name));
+        Layout::of(request, wide_text, base, quoted)
+    }
+
+    fn of(
+        request: &ReadRequest,
+        wide_text: bool,
+        base: usize,
+        quoted: fn(&str) -> String,
     ) -> Result<(Layout, Vec<String>)> {
         let table = &request.table;
         let own: Vec<_> = table.copied_columns().collect();
@@ -67,7 +83,6 @@ impl Layout {
             );
             return Err(Error::permanent(Code::Internal, what));
         }
-        let quoted = |name: &str| format!("{alias}.{}", quote(name));
         let mut list: Vec<String> = own.iter().map(|column| quoted(&column.name)).collect();
         let mut columns = Vec::with_capacity(own.len());
         for (place, (column, ty)) in own.iter().zip(types).enumerate() {

@@ -10,7 +10,7 @@ use common::plan::TablePlan;
 
 use super::watch::{CHANGES, DELETED, INSERTED, SEEN, Watch};
 use super::window::{Filling, Gone, Sink, Span};
-use crate::connector::sqlite::layout::Layout;
+use crate::connector::sqlite::layout::{Layout, derived_name};
 use crate::connector::sqlite::rowid::rowid_name;
 use crate::connector::sqlite::session::{Session, args, bind, cell, quote};
 use crate::connector::{ReadRequest, Result};
@@ -49,15 +49,15 @@ pub async fn deliver(
 ) -> Result<std::result::Result<Filling, Gone>> {
     let replaced = replaced(session, span, watch, table).await?;
     let request = ReadRequest::source(plan, Vec::new(), Vec::new());
-    let (layout, list) = Layout::aliased(&request, span.wide, "o", 0)?;
+    let (layout, list) = Layout::derived(&request, span.wide, 0)?;
     let mut cells: Vec<String> = (1..)
         .zip(&watch.image)
-        .map(|(place, name): (usize, _)| format!("l.c{place} AS {}", quote(name)))
+        .map(|(place, name): (usize, _)| format!("l.c{place} AS {}", derived_name(name)))
         .collect();
     if let Some(rowid) = rowid_name(&watch.table)
         && !watch.image.contains(&rowid)
     {
-        cells.push(format!("l.c0 AS {}", quote(&rowid)));
+        cells.push(format!("l.c0 AS {}", derived_name(&rowid)));
     }
     let (filter, arguments) = span.filter(table);
     let sql = format!(

@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use super::bind_id;
 use super::watch::{CHANGES, INSERTED, Ident, Watch};
 use crate::connector::changes::Event;
-use crate::connector::sqlite::layout::Layout;
+use crate::connector::sqlite::layout::{Layout, derived_name};
 use crate::connector::sqlite::rowid::rowid_name;
 use crate::connector::sqlite::session::{Arguments, Session, args, cell, quote};
 use crate::connector::{Error, Origin, ReadRequest, Result};
@@ -227,7 +227,7 @@ async fn one_pass(
 ) -> Result<std::result::Result<(), Gone>> {
     let request = ReadRequest::source(plan, Vec::new(), Vec::new());
     let (new, mut list) = Layout::new(&request, span.wide)?;
-    let (old, olds) = Layout::aliased(&request, span.wide, "o", list.len())?;
+    let (old, olds) = Layout::derived(&request, span.wide, list.len())?;
     list.extend(olds);
     let (sql, arguments) = select(session, span, watch, table, list).await?;
     let width = new.width();
@@ -306,7 +306,7 @@ async fn select(
     Ok((sql, arguments))
 }
 
-/// The logged cells under the names they have in the table; what isn't logged is NULL.
+/// The logged cells, each called after its column of the table; what isn't logged is NULL.
 fn old_cells(watch: &Watch, key: &[String]) -> Vec<String> {
     let mut cells: Vec<String> = (0..key.len())
         .map(|place| format!("l.c{place} AS \"sterna_k{place}\""))
@@ -326,7 +326,7 @@ fn old_cells(watch: &Watch, key: &[String]) -> Vec<String> {
             (None, Some(place)) => format!("l.c{place}"),
             (None, None) => "NULL".to_owned(),
         };
-        cells.push(format!("{value} AS {}", quote(name)));
+        cells.push(format!("{value} AS {}", derived_name(name)));
     }
     cells
 }
