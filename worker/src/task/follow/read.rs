@@ -38,6 +38,10 @@ impl Reading {
         let cut = || Error::transient(Code::Internal, "the stream of changes was cut short");
         match self.task.join_next().await {
             Some(Ok(Err(error))) => Err(error),
+            // The same place of the log would make it panic again.
+            Some(Err(end)) if end.is_panic() => {
+                Err(Error::permanent(Code::Internal, end.to_string()))
+            }
             _ => Err(cut()),
         }
     }

@@ -2,7 +2,7 @@
 
 use common::id::TableNo;
 use common::schema::CellForm;
-use worker::connector::changes::Event;
+use worker::connector::changes::{Effect, Event};
 use worker::connector::{FetchRequest, Followable};
 
 use crate::postgres::follow::{open, plans, read, rows, secure, server, sides, story, until};
@@ -60,18 +60,52 @@ async fn they_have_the_values_that_the_source_gave_them() {
     source.release(&job).await.expect("released");
 }
 
+/// Whether the server's log has generated columns.
+fn are_logged() -> bool {
+    let is_new = "SELECT current_setting('server_version_num') >= '180000'";
+    server().sql("postgres", is_new) == "t"
+}
+
+/// The expression is read from the catalogue as it is now, the row from the log as it was.
+#[tokio::test]
+async fn an_input_that_is_renamed_before_its_row_is_read_is_drift() {
+    if are_logged() {
+        return;
+    }
+    let server = server();
+    server.create("renamed_input");
+    let table =
+        "CREATE TABLE t (id int PRIMARY KEY, n int, next int GENERATED ALWAYS AS (n + 1) STORED)";
+    server.sql("renamed_input", table);
+    let url = server.url("renamed_input");
+    let source = connector(&url);
+    let tables = plans(&source, &url, CellForm::Canonical).await;
+    let job = job();
+    let from = secure(&source, &job, &tables).await;
+    let mut stream = open(&source, &job, &tables, &from).await;
+    let changes = "INSERT INTO t VALUES (1, 1); ALTER TABLE t RENAME n TO m";
+    server.sql("renamed_input", changes);
+    let end = source.log_end().await.expect("an end");
+    let events = until(stream.as_mut(), &end).await;
+    let Some(Event::Drift(drift)) = events.last() else {
+        panic!("{events:?}");
+    };
+    assert_eq!(
+        (&drift.tables[..], drift.effect),
+        (&[TableNo(0)][..], Effect::Rows)
+    );
+    assert!(!events.iter().any(|event| matches!(event, Event::Rows(_))));
+    drop(stream);
+    source.release(&job).await.expect("released");
+}
+
 /// The value of an update that leaves out a part of what it is made from only the row can tell.
 #[tokio::test]
 async fn what_the_log_can_t_tell_is_named() {
-    let server = server();
-    if server.sql(
-        "postgres",
-        "SELECT current_setting('server_version_num') >= '180000'",
-    ) == "t"
-    {
-        // Its log has generated columns.
+    if are_logged() {
         return;
     }
+    let server = server();
     server.create("untold");
     server.sql(
         "untold",

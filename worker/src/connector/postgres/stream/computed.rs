@@ -73,6 +73,8 @@ pub struct Computed {
     table: String,
     columns: Vec<(Cell, Generated)>,
     inputs: Vec<(Cell, Input)>,
+    /// An input that the log's rows don't have. The catalogue is that of now: it was renamed or added since.
+    lacking: Option<String>,
 }
 
 impl Computed {
@@ -82,19 +84,23 @@ impl Computed {
         missing: Vec<Generated>,
         cell: impl Fn(&str) -> Option<Cell>,
     ) -> Option<Computed> {
-        let cell = |name: &str| cell(name).expect("a relation that is as planned has no others");
         let mut inputs: Vec<(Cell, Input)> = Vec::new();
+        let mut lacking = None;
         for input in missing.iter().flat_map(|column| &column.inputs) {
             if inputs.iter().all(|(_, known)| known != input) {
-                inputs.push((cell(&input.name), input.clone()));
+                match cell(&input.name) {
+                    Some(cell) => inputs.push((cell, input.clone())),
+                    None => lacking = Some(input.name.clone()),
+                }
             }
         }
-        let columns = missing.into_iter();
-        let columns: Vec<_> = columns.map(|column| (cell(&column.name), column)).collect();
+        let placed = |column: Generated| Some((cell(&column.name)?, column));
+        let columns = Vec::from_iter(missing.into_iter().filter_map(placed));
         (!columns.is_empty()).then(|| Computed {
             table: table.to_owned(),
             columns,
             inputs,
+            lacking,
         })
     }
 
@@ -105,6 +111,10 @@ impl Computed {
 
     /// Puts the values where they are missing.
     async fn fill(&self, session: &mut Session, mut batch: ChangeBatch) -> Result<ChangeBatch> {
+        if let Some(input) = &self.lacking {
+            let what = format!("it is made from {input}, which the log's rows don't have");
+            return Err(Error::permanent(Code::LogUnusable, what));
+        }
         let width = batch.rows.columns();
         let cells: Vec<Option<&[u8]>> = batch.rows.cells().collect();
         let rows: Vec<&[Option<&[u8]>]> = cells.chunks(width.max(1)).collect();
