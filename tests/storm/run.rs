@@ -134,6 +134,10 @@ impl Run<'_> {
             player.end().await;
         }
         let last = place::end(&self.source).await;
+        // What isn't logged has no place in the log: only the job's words tell that it may have come after the proof.
+        let was_proving = |word: &&str| job.err().contains(word);
+        let is_late =
+            self.script.has("not-logged") && ["Verifying", "Completed"].iter().any(was_proving);
         if self.script.way.follows() {
             let there = timed("copying", until(&mut job, &["in sync:"], HANGS)).await;
             if there == Seen::Nothing {
@@ -153,7 +157,7 @@ impl Run<'_> {
         let shown = said.split_once("source as of ");
         let shown = shown.and_then(|(_, rest)| place::read(rest));
         if self.script.way == Way::Copy
-            && shown < last
+            && (shown < last || is_late)
             && (self.stops.is_empty() || said.contains("NOT verified"))
         {
             return Verdict::Unsure;
