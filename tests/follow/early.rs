@@ -93,6 +93,28 @@ async fn meanwhile(job: Sterna, point: &str, source: &Database, statements: &[&s
     job.finish(secs(150)).await
 }
 
+/// Its rows are copied and found equal, so nothing else would tell that their keys are given out again.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sequence_that_moves_before_rows_are_read_without_a_log_goes_on_beyond_them() {
+    for (kind, next) in [
+        (Kind::Postgres, "nextval('s')"),
+        (Kind::Mariadb, "nextval(s)"),
+    ] {
+        let lab = Lab::new(&[kind]).await.expect("never off");
+        let source = lab.database(kind, "counted").await;
+        let target = lab.database(kind, "counted_copy").await;
+        let table = "CREATE TABLE bill (id bigint PRIMARY KEY)";
+        source.exec(&["CREATE SEQUENCE s CACHE 1", table]).await;
+        let insert = format!("INSERT INTO bill VALUES ({next})");
+        let job = lab.clone(&source, &target, &["--no-replay"]);
+        let ended = meanwhile(job, "create-midway", &source, &[&insert, &insert]).await;
+        assert_eq!(ended.code, 0, "{ended}");
+        target.exec(&[&insert]).await;
+        let went_on = "SELECT count(*) = 3 AND max(id) = 3 FROM bill";
+        assert_eq!(target.says(went_on).await, Ok(true));
+    }
+}
+
 /// Once those are gone no table is followed for a while, and the one that was made meanwhile is new only once.
 #[tokio::test(flavor = "multi_thread")]
 async fn tables_that_go_before_they_are_copied_stop_the_job_once() {

@@ -1,5 +1,5 @@
-//! Makes what had to wait for the data: views, triggers, sequence values, …. Where the source was
-//! followed, its sequences have moved since the plan was made; they aren't in its log. See also [`common::revision`].
+//! Makes what had to wait for the data: views, triggers, sequence values, …. The source's sequences may have
+//! moved since the plan was made, and no log tells that. See also [`common::revision`].
 
 use std::collections::BTreeSet;
 
@@ -21,10 +21,9 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
     let tables = plan.tables.iter().map(|table| table.target.full_name());
     let tables: BTreeSet<String> = tables.collect();
     objects.retain(|object| !object.kind.ends_with("view") || !tables.contains(&object.name));
-    if plan.follow != FollowMode::Off {
-        let source = ctx.source()?;
-        let refreshing = source.refresh(&mut objects, &ctx.job.spec);
-        ctx.meter.timed(Wait::Source, refreshing).await?;
+    match plan.follow {
+        FollowMode::Off => refresh_values(ctx, &mut objects).await?,
+        _ => refresh(ctx, &mut objects).await?,
     }
     if ctx.job.spec.grants {
         // Not in the plan, which is stored and shown.
@@ -42,6 +41,26 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
         Err(error) if error.class == ErrorClass::Permanent => Ok(done),
         surveyed => surveyed,
     }
+}
+
+async fn refresh(ctx: &TaskContext, objects: &mut Vec<SchemaObject>) -> Result<()> {
+    let source = ctx.source()?;
+    let refreshing = source.refresh(objects, &ctx.job.spec);
+    ctx.meter.timed(Wait::Source, refreshing).await
+}
+
+/// Without a log too, rows are read later than the plan: those that came between have had their keys.
+async fn refresh_values(ctx: &TaskContext, objects: &mut [SchemaObject]) -> Result<()> {
+    let values = Vec::from_iter(objects.iter_mut().filter(|object| object.is_value()));
+    if values.is_empty() {
+        return Ok(());
+    }
+    let mut now = Vec::from_iter(values.iter().map(|value| SchemaObject::clone(value)));
+    refresh(ctx, &mut now).await?;
+    for (value, now) in values.into_iter().zip(now) {
+        *value = now;
+    }
+    Ok(())
 }
 
 /// Removes those that would act on what is applied at the target, or beside it.
