@@ -79,11 +79,19 @@ fn same_index(engine: Engine, one: &Index, two: &Index) -> bool {
         && native(one) == native(two)
 }
 
-/// A server may make an index for a foreign key that has none.
+/// A server may make an index for a foreign key that has none, and drops it once another begins with its columns.
 fn of_foreign_key(measure: Measure<'_>, table: &TableSchema, index: &Index) -> bool {
+    let over = names(index);
+    let begins_alike = |other: &Index| {
+        let first = other.columns.iter().take(over.len());
+        let whole = first.filter(|column| column.prefix.is_none() && !column.descending);
+        let whole = Vec::from_iter(whole.map(|column| column.name.clone()));
+        other.name != index.name && same_names(measure.engine, &whole, &over)
+    };
     let mut keys = table.foreign_keys.iter();
     measure.engine.facts().keys.make_indexes
-        && keys.any(|key| same_names(measure.engine, &key.columns, &names(index)))
+        && keys.any(|key| same_names(measure.engine, &key.columns, &over))
+        && !table.indexes.iter().any(begins_alike)
 }
 
 fn foreign_keys(

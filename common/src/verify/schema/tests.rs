@@ -143,6 +143,34 @@ fn keys_indexes_and_checks_are_compared() {
 }
 
 #[test]
+fn an_index_of_a_foreign_key_is_the_server_s_own_until_another_serves_the_key() {
+    let over = |t: &mut TableSchema, name: &str, columns: &[&str]| {
+        let column = |name: &&str| IndexColumn {
+            name: (*name).to_owned(),
+            ..t.indexes[0].columns[0].clone()
+        };
+        let index = Index {
+            name: name.to_owned(),
+            unique: false,
+            columns: columns.iter().map(column).collect(),
+            ..t.indexes[0].clone()
+        };
+        t.indexes.push(index);
+    };
+    let beside = |columns: &[&str]| {
+        told(|t| {
+            over(t, "fk", &["w"]);
+            over(t, "more", columns);
+        })
+    };
+    assert_eq!(beside(&["v", "w"]), ["index more: - / (v, w)"]);
+    assert_eq!(
+        beside(&["w", "v"]),
+        ["index fk: - / (w)", "index more: - / (w, v)"]
+    );
+}
+
+#[test]
 fn between_engines_only_what_is_certain_is_told() {
     let same = |change: fn(&mut TableSchema)| assert_eq!(told_as(false, change), [""; 0]);
     same(|t| t.native_ddl = None);
