@@ -4,7 +4,8 @@
 use super::living::{Living, Set};
 use crate::faults::hands::texts;
 use crate::faults::pool::Engine;
-use crate::harness::lab::Database;
+use crate::harness::lab::{Database, Kind, Lab};
+use crate::harness::oracle::values;
 use crate::harness::process::Sterna;
 
 const ENGINE: Engine = Engine::PostgresPrepared;
@@ -115,4 +116,31 @@ async fn what_is_made_of_them_is_right_while_they_are_followed() {
     living.until_caught_up().await;
     living.source.exec(&[RENAMED]).await;
     living.complete().await;
+}
+
+/// What the log doesn't tell is read at the source, which has gone on since.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_table_that_is_altered_before_they_are_read_is_copied_again() {
+    let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
+    for (alter, name) in [("RENAME TO memo", "memo"), ("DROP spare", "note")] {
+        let source = lab.database(Kind::Postgres, "unread").await;
+        let target = lab.database(Kind::Sqlite, "unread_copy").await;
+        source.exec(&notes(&source)).await;
+        source.exec(&["ALTER TABLE note ADD spare int"]).await;
+        lab.follow_a_while(&source, &target, &[]).await;
+        let update = "UPDATE note SET title = 'new' WHERE id = 1";
+        source
+            .exec(&[update, &format!("ALTER TABLE note {alter}")])
+            .await;
+        let job = || lab.follow(&source, &target, &["--complete"]);
+        let stopped = job().run().await;
+        assert!(stopped.stderr.contains("error[ST2015]"), "{stopped}");
+        job()
+            .args(&["--drift", "apply", "--dropped", "drop"])
+            .ok()
+            .await;
+        let is_made = format!("SELECT about LIKE 'new%' FROM {name} WHERE id = 1");
+        assert_eq!(target.says(&is_made).await, Ok(true));
+        values::assert_same(&source, &target, &[]).await;
+    }
 }

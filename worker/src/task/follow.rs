@@ -12,6 +12,7 @@ mod look;
 mod read;
 mod redefine;
 mod show;
+mod unread;
 mod write;
 
 use std::collections::BTreeSet;
@@ -226,6 +227,10 @@ impl<'a> Follow<'a> {
         if let Some(no) = set.tangled() {
             self.in_order.insert(no);
             return Ok(None);
+        }
+        if let (Some(no), Err(refused)) = (set.unread(), &followed) {
+            drop(set);
+            return Box::pin(self.without_unread(no, refused.clone())).await;
         }
         match followed? {
             Pause::There => {

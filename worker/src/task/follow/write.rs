@@ -66,6 +66,8 @@ pub struct Set<'a> {
     in_order: BTreeSet<TableNo>,
     /// What was refused may go well in the log's order.
     tangled: Option<TableNo>,
+    /// The source has refused for good to read its rows again.
+    unread: Option<TableNo>,
     /// What is committed.
     mark: Mark,
     /// What will be, once what is gathered is.
@@ -132,6 +134,7 @@ impl<'a> Set<'a> {
             exact: strict,
             in_order: BTreeSet::new(),
             tangled: None,
+            unread: None,
             next,
             mark,
             snapshots: snapshots.collect(),

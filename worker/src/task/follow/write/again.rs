@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use common::change::net::{NetChanges, Patch};
-use common::code::Code;
+use common::code::{Code, ErrorClass};
 use common::id::TableNo;
 use common::limits;
 use common::value::RowBatch;
@@ -35,6 +35,11 @@ impl Set<'_> {
     pub fn is_beyond_held(&self) -> bool {
         let is_beyond = |held: &Held| self.next.position.order >= held.end;
         self.held.as_ref().is_none_or(is_beyond) && self.next.position.order >= self.read_until
+    }
+
+    /// The table of which the source has refused to read rows again.
+    pub fn unread(&self) -> Option<TableNo> {
+        self.unread
     }
 
     /// Takes V, if what it is needed for isn't in one that is kept.
@@ -87,7 +92,11 @@ impl Set<'_> {
             for cell in some.iter().flatten() {
                 request.keys.push(cell);
             }
-            let rows = table.rows(held.fetch(request).await?)?;
+            let fetched = held.fetch(request).await;
+            if matches!(&fetched, Err(error) if error.class == ErrorClass::Permanent) {
+                self.unread = Some(no);
+            }
+            let rows = table.rows(fetched?)?;
             count = if rows.is_full() {
                 (count / 2).max(1)
             } else {

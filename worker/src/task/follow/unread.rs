@@ -1,0 +1,43 @@
+//! Values that the log leaves out are read at the source, which is ahead of the log: their table may have been dropped,
+//! renamed or altered by then. That is drift, met before its statement.
+
+use common::change::Mark;
+use common::code::Code;
+use common::id::TableNo;
+
+use super::Follow;
+use super::write::Set;
+use crate::connector::changes::{Drift, Effect};
+use crate::connector::{Error, Result};
+use crate::task::altered;
+
+impl Follow<'_> {
+    /// Goes on without the table whose rows the source has refused, or stops by its name; the refusal stands if the
+    /// table is as it was. Returns as [`Follow::once`].
+    pub(super) async fn without_unread(
+        &mut self,
+        no: TableNo,
+        refused: Error,
+    ) -> Result<Option<Mark>> {
+        let mut set = Set::open(self.ctx, self.strict(), &self.from, &self.apart).await?;
+        let Some(plan) = set.plan(no).cloned() else {
+            return Err(refused);
+        };
+        let error = altered::if_changed(self.ctx, &plan, refused, false).await;
+        if error.failure.code != Code::SchemaDrift {
+            return Err(error);
+        }
+        let drift = Drift {
+            position: set.mark().position.clone(),
+            tables: vec![no],
+            new: Vec::new(),
+            effect: Effect::Rows,
+            added: None,
+            name: plan.source.full_name(),
+            statement: "it is gone, or has another name or other columns".to_owned(),
+            why: "values that the log leaves out can't be read from it any more".to_owned(),
+        };
+        self.drifted(&mut set, &drift).await?;
+        Ok(self.has_news(&set).then(|| set.mark().clone()))
+    }
+}
