@@ -73,11 +73,11 @@ fn way(line: &str) -> Option<Way> {
         return Some(Way::Once(options(&["--reload", &tables])));
     }
     match value(line, " -t ") {
-        Some(tables) if line.contains("sterna verify ") => return Some(Way::Repair(tables)),
         Some(tables) if line.contains("sterna clone ") => {
             let again = ["-t", &tables, "--target-mode", "recreate"];
             return Some(Way::Once(options(&again)));
         }
+        Some(tables) if line.contains("sterna verify ") => return Some(Way::Repair(tables)),
         _ => {}
     }
     if let Some(accepted) = value(line, "--accept ") {

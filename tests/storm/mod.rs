@@ -14,6 +14,7 @@ mod dump;
 mod generate;
 mod known;
 mod model;
+mod notes;
 mod own;
 mod place;
 mod play;

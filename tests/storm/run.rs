@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::advice::{Way as Out, ways_out};
 use super::dump;
+use super::notes::{names, told_by_now};
 use super::place;
 use super::play::Player;
 use super::script::{Script, Way, When};
@@ -24,14 +25,16 @@ const HELD: Duration = Duration::from_millis(700);
 const REACHED: Duration = Duration::from_millis(2_500);
 /// So often a job may stop, be gone on with, and stop again.
 const STOPS_MAX: usize = 8;
+/// The exit status of `sterna verify` that has found differences.
+const DIFFERS: i32 = 10;
 
 /// What came out.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Verdict {
     /// Exit 0, and both databases are the same; the codes of the stops on the way, and what was done.
     Equal(Vec<String>),
-    /// A plain copy ended while the source was still being changed, or a loss was accepted for a column that has
-    /// another name since: there is nothing to compare with.
+    /// A plain copy ended or failed while the source was still being changed, or a loss was accepted for a column that
+    /// has another name since: there is nothing to compare with.
     Unsure,
     /// What must never be: a short word for the kind, and everything known.
     Wrong(String, String),
@@ -211,6 +214,10 @@ impl Run<'_> {
         if !found.rows.is_empty() && !self.are_left_out(&accepted).await {
             return Verdict::Unsure;
         }
+        let differs = !found.rows.is_empty() || !found.definitions.is_empty();
+        if differs && self.is_told_by_verify().await {
+            return Verdict::Unsure;
+        }
         if !found.rows.is_empty() {
             return Verdict::Wrong("rows".to_owned(), found.rows.join("\n"));
         }
@@ -219,6 +226,17 @@ impl Run<'_> {
             return Verdict::Wrong("definitions".to_owned(), format!("{told}\n{said}"));
         }
         Verdict::Equal(self.stops.clone())
+    }
+
+    /// The advice to copy some tables alone says that `sterna verify` has the last word on the others.
+    async fn is_told_by_verify(&self) -> bool {
+        if !self.stops.last().is_some_and(|stop| stop.contains(" -t ")) {
+            return false;
+        }
+        let state = self.dir.join("others").display().to_string();
+        let verify = Sterna::new(&self.dir, &["verify", &self.url, &self.target.url]);
+        let said = verify.args(&["--state-dir", &state]).named("others");
+        said.run().await.code == DIFFERS
     }
 
     /// Columns (`table.column`) whose values may have become others, as it was accepted.
@@ -358,53 +376,6 @@ impl Run<'_> {
                 .await;
         }
     }
-}
-
-/// Names in the notes of the report about what was defined otherwise meanwhile, and isn't carried. A job that `applies`
-/// drift has no such excuse for indexes and defaults.
-fn told_by_now(said: &str, applies: bool) -> Vec<String> {
-    let mut names = Vec::new();
-    // Like notes of many tables are one line.
-    let notes = said.lines().filter_map(|line| line.strip_prefix("note "));
-    let parts = notes.flat_map(|line| {
-        // A definition may have semicolons too: each part begins with a word of ours.
-        let later = line.match_indices("; ").map(|(at, _)| &line[at + 2..]);
-        std::iter::once(line).chain(later.filter(|part| part.starts_with(char::is_lowercase)))
-    });
-    for line in parts {
-        let words: Vec<&str> = ["note"]
-            .into_iter()
-            .chain(line.split_whitespace())
-            .collect();
-        // `note the foreign key k of t is broken by rows that the source has`
-        if let ["note", "the", "foreign", "key", name, ..] = &words[..] {
-            names.push(name.to_lowercase());
-        }
-        // The copy of one table, as it was advised, makes no trigger or view of another, and says so.
-        if let ["note", "trigger" | "view", name, ..] = &words[..]
-            && line.ends_with("it is about a table that is not copied")
-        {
-            names.push(name.to_lowercase());
-        }
-        // `note index i of t is at the source by now, and not at the target`
-        if let [_, kind, name, rest @ ..] = &words[..]
-            && !(applies && ["index", "default"].contains(kind))
-            && (line.contains(" by now") || line.contains(" is gone at the source"))
-        {
-            names.push(name.trim_matches('"').to_lowercase());
-            if let ["of", table, ..] = rest {
-                names.push(table.to_lowercase());
-            }
-        }
-    }
-    names
-}
-
-/// Whether a line of a dump speaks of that object.
-fn names(line: &str, name: &str) -> bool {
-    let line = line.to_lowercase();
-    let mut words = line.split(|c: char| !c.is_alphanumeric() && c != '_');
-    words.any(|word| word == name) || (name.len() > 3 && line.contains(name))
 }
 
 /// The first error's code.

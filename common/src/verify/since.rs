@@ -203,7 +203,7 @@ pub fn failure(lost: &[SchemaDifference], spec: &JobSpec, followed: bool) -> Fai
     let copied: Vec<&str> = copied.into_iter().collect();
     let mut fixes = Vec::new();
     if !copied.is_empty() {
-        fixes.push(again(&copied.join(","), spec, followed));
+        fixes.push(before_proof(&copied.join(","), spec, followed));
     }
     if let Some(table) = lost.iter().find(is_gone) {
         fixes.push(format!(
@@ -227,6 +227,17 @@ pub fn again(tables: &str, spec: &JobSpec, followed: bool) -> String {
     };
     let ends = ends(spec);
     format!("sterna clone {ends} -t '{tables}' --target-mode recreate: copies it anew")
+}
+
+/// [`again`] for a job that has failed before its rows were compared: without a log that is another job, of these
+/// tables alone.
+fn before_proof(tables: &str, spec: &JobSpec, followed: bool) -> String {
+    let again = again(tables, spec, followed);
+    if followed {
+        return again;
+    }
+    let ends = ends(spec);
+    format!("{again}, and verifies no other table: sterna verify {ends} then compares all")
 }
 
 /// Both URLs, as a shell reads them.
@@ -292,8 +303,11 @@ mod tests {
             found: None,
         });
         let failure = failure(&lost, &spec, false);
-        let command = "sterna clone 'postgres://u@h/d?schema=s&sslmode=require' sqlite:/x.db -t '{a,b}' \
-                       --target-mode recreate: copies it anew";
+        let ends = "'postgres://u@h/d?schema=s&sslmode=require' sqlite:/x.db";
+        let command = format!(
+            "sterna clone {ends} -t '{{a,b}}' --target-mode recreate: copies it anew, and verifies no other table: \
+             sterna verify {ends} then compares all"
+        );
         assert_eq!(failure.fixes, [command]);
     }
 }
