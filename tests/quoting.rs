@@ -197,6 +197,7 @@ async fn columns_of_sqlite_are_followed_and_restored_whatever_they_are_called() 
     let lab = Lab::new(&[Kind::Sqlite, Kind::Postgres]).await;
     let lab = lab.expect("never off");
     let source = lab.database(Kind::Sqlite, "words").await;
+    source.exec(&["PRAGMA journal_mode = WAL"]).await;
     let columns = r#""true" INT, "false" INT, sterna_id INT, sterna_op INT"#;
     source
         .exec(&[
