@@ -104,10 +104,12 @@ async fn a_sequence_that_moves_before_rows_are_read_without_a_log_goes_on_beyond
         let source = lab.database(kind, "counted").await;
         let target = lab.database(kind, "counted_copy").await;
         let table = "CREATE TABLE bill (id bigint PRIMARY KEY)";
-        source.exec(&["CREATE SEQUENCE s CACHE 1", table]).await;
+        let sequences = ["CREATE SEQUENCE s CACHE 1", "CREATE SEQUENCE gone"];
+        source.exec(&[sequences[0], sequences[1], table]).await;
         let insert = format!("INSERT INTO bill VALUES ({next})");
         let job = lab.clone(&source, &target, &["--no-replay"]);
-        let ended = meanwhile(job, "create-midway", &source, &[&insert, &insert]).await;
+        let changes = [insert.as_str(), &insert, "DROP SEQUENCE gone"];
+        let ended = meanwhile(job, "create-midway", &source, &changes).await;
         assert_eq!(ended.code, 0, "{ended}");
         target.exec(&[&insert]).await;
         let went_on = "SELECT count(*) = 3 AND max(id) = 3 FROM bill";

@@ -14,6 +14,7 @@ use common::job::JobSpec;
 use common::schema::{Engine, ObjectStage, SchemaObject, TableSchema};
 
 use self::shown::show;
+use super::error::{Failed, NO_SUCH_TABLE};
 use super::own_name;
 use super::quote::{ident, text};
 use super::session::{SQL_MODE, Session, TextRow};
@@ -131,7 +132,11 @@ async fn sequences(session: &mut Session, database: &str, found: &mut Collection
 pub const VALUE: &str = "sequence value";
 
 /// What sets a sequence of the target to where that of the source is now.
-async fn value(session: &mut Session, database: &str, name: &str) -> Result<String> {
+async fn value(
+    session: &mut Session,
+    database: &str,
+    name: &str,
+) -> std::result::Result<String, Failed> {
     let state = format!(
         "SELECT next_not_cached_value, cycle_count FROM {}.{}",
         ident(database),
@@ -153,7 +158,11 @@ pub async fn refresh(
     objects: &mut [SchemaObject],
 ) -> Result<()> {
     for object in objects.iter_mut().filter(|object| object.kind == VALUE) {
-        object.statements = vec![value(session, database, &object.name).await?];
+        match value(session, database, &object.name).await {
+            // One that is gone is named by the last proof.
+            Err(failed) if failed.number == NO_SUCH_TABLE => {}
+            value => object.statements = vec![value?],
+        }
     }
     Ok(())
 }
