@@ -117,6 +117,28 @@ async fn a_sequence_that_moves_before_rows_are_read_without_a_log_goes_on_beyond
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_table_that_goes_before_the_proof_is_dropped_as_the_error_says() {
+    let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
+    let source = lab.database(Kind::Postgres, "gone").await;
+    let target = lab.database(Kind::Postgres, "gone_copy").await;
+    let table = r#""Other"."Two Words""#;
+    let make = format!(
+        r#"CREATE SCHEMA "Other"; CREATE TABLE {table} (id int PRIMARY KEY);
+        CREATE TABLE t (id int PRIMARY KEY); CREATE VIEW v AS TABLE t"#
+    );
+    source.exec(&[make]).await;
+    let (job, drop) = (
+        || lab.follow(&source, &target, &["--complete"]),
+        format!("DROP TABLE {table}"),
+    );
+    let ended = meanwhile(job(), "objects-midway", &source, &[&drop]).await;
+    let advice = format!("{drop} at the target");
+    assert!(ended.stderr.contains(&advice), "{ended}");
+    target.exec(&[drop]).await;
+    job().ok().await;
+}
+
 /// Once those are gone no table is followed for a while, and the one that was made meanwhile is new only once.
 #[tokio::test(flavor = "multi_thread")]
 async fn tables_that_go_before_they_are_copied_stop_the_job_once() {

@@ -19,7 +19,7 @@ const NAME: &str = "definitions";
 pub fn foreseen(changed: &[SchemaDifference], plan: &Plan, spec: &JobSpec) -> Check {
     let lost = since::lost(changed, plan, spec);
     if !lost.is_empty() {
-        let failure = since::failure(&lost, spec, true);
+        let failure = since::failure(&lost, &plan.tables, spec, true);
         let check = Check::failed(NAME, End::Both, failure.code, failure.what);
         let check = check.means("applications would miss rows at the target");
         return failure.fixes.into_iter().fold(check, Check::fix);

@@ -101,7 +101,7 @@ impl Job {
             self.take_missing_keys(found.missing_keys)
         } else {
             let missed: Vec<&str> = lost.iter().map(|one| one.object.as_str()).collect();
-            let failure = since::failure(&lost, &self.spec, self.is_followed());
+            let failure = since::failure(&lost, &plan.tables, &self.spec, self.is_followed());
             Err(self.with_reason(failure, &missed))
         }
     }

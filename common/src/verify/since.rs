@@ -187,8 +187,13 @@ pub fn lost(changed: &[SchemaDifference], plan: &Plan, spec: &JobSpec) -> Vec<Sc
     changed.iter().filter(is_lost).cloned().collect()
 }
 
-/// The error for what is [`lost`]; `followed` is whether the job can copy a table again.
-pub fn failure(lost: &[SchemaDifference], spec: &JobSpec, followed: bool) -> Failure {
+/// The error for what is [`lost`] of the planned `tables`; `followed` is whether the job can copy a table again.
+pub fn failure(
+    lost: &[SchemaDifference],
+    tables: &[TablePlan],
+    spec: &JobSpec,
+    followed: bool,
+) -> Failure {
     let code = if followed {
         Code::SchemaDrift
     } else {
@@ -206,12 +211,23 @@ pub fn failure(lost: &[SchemaDifference], spec: &JobSpec, followed: bool) -> Fai
         fixes.push(before_proof(&copied.join(","), spec, followed));
     }
     if let Some(table) = lost.iter().find(is_gone) {
+        let name = at_target(table, tables, spec);
         fixes.push(format!(
-            "DROP TABLE {} at the target, then resume the job",
-            table.name
+            "DROP TABLE {name} at the target, then resume the job"
         ));
     }
     fixes.into_iter().fold(failure, Failure::fix)
+}
+
+/// A table's name for a statement at the target: bare, it might be another table's.
+fn at_target(table: &SchemaDifference, tables: &[TablePlan], spec: &JobSpec) -> String {
+    let planned = { tables.iter() }.find(|plan| plan.source.full_name() == table.object);
+    let schema = planned.and_then(|plan| plan.target.schema.as_ref());
+    let quoted = |name: &String| match spec.target.engine() {
+        Some(engine) => engine.facts().lexis.quoted(name),
+        None => name.clone(),
+    };
+    Vec::from_iter(schema.into_iter().chain([&table.name]).map(quoted)).join(".")
 }
 
 /// What copies tables anew, whose names have commas between.
@@ -302,7 +318,7 @@ mod tests {
             expected: Some("a table".to_owned()),
             found: None,
         });
-        let failure = failure(&lost, &spec, false);
+        let failure = failure(&lost, &[], &spec, false);
         let ends = "'postgres://u@h/d?schema=s&sslmode=require' sqlite:/x.db";
         let command = format!(
             "sterna clone {ends} -t '{{a,b}}' --target-mode recreate: copies it anew, and verifies no other table: \
