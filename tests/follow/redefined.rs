@@ -142,3 +142,28 @@ async fn a_comment_that_is_not_carried_is_named() {
         assert!(ended.stdout.lines().any(is_named), "{ended}");
     }
 }
+
+/// MariaDB lets a foreign key refer to the beginning of a key, PostgreSQL doesn't.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_foreign_key_that_the_target_can_t_have_any_more_is_named() {
+    let lab = Lab::new(&[Kind::Mariadb, Kind::Postgres]).await;
+    let lab = lab.expect("never off");
+    let source = lab.database(Kind::Mariadb, "widened").await;
+    let target = lab.database(Kind::Postgres, "widened_copy").await;
+    source
+        .exec(&[
+            "CREATE TABLE u (id int PRIMARY KEY, n int NOT NULL)",
+            "CREATE TABLE c (id int PRIMARY KEY, u int, CONSTRAINT c_u FOREIGN KEY (u) REFERENCES u (id))",
+            "INSERT INTO u VALUES (1, 1)",
+            "INSERT INTO c VALUES (1, 1)",
+        ])
+        .await;
+    lab.follow_a_while(&source, &target, &APPLY).await;
+    let widen = "ALTER TABLE u DROP PRIMARY KEY, ADD PRIMARY KEY (id, n)";
+    source.exec(&[widen]).await;
+    let ended = lab.follow(&source, &target, &APPLY).args(&["--complete"]);
+    let ended = ended.ok().await;
+    let note = "the foreign key c_u of c is not made: u has no unique key on id";
+    assert!(ended.stdout.contains(note), "{ended}");
+    values::assert_same(&source, &target, &[]).await;
+}

@@ -187,8 +187,8 @@ pub fn not_made(key: &ForeignKey, table: &TableSchema, why: &str) -> String {
     format!("the foreign key {key} of {table} is not made: {why}")
 }
 
-/// Why the target can't have the key.
-fn obstacle(
+/// Why a target of another engine can't have the key of `table` to `parent`, both as they are there; None = it can.
+pub fn obstacle(
     key: &ForeignKey,
     table: &TableSchema,
     parent: &TableSchema,

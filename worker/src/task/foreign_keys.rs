@@ -1,7 +1,8 @@
 //! Makes the foreign keys of one table, after every table has its rows and indexes.
 
+use common::engine::keys;
 use common::id::TableNo;
-use common::plan::TablePlan;
+use common::plan::{Plan, TablePlan};
 use common::schema::{ForeignKey, TableSchema};
 use common::task::{TaskKind, TaskResult};
 
@@ -11,11 +12,15 @@ use crate::task::catalogue;
 use crate::unit::TaskContext;
 
 pub async fn run(ctx: &TaskContext, table: TableNo) -> Result<TaskResult> {
-    let (plan, left) = (ctx.plan()?, left(ctx).await?);
+    let (plan, mark) = (ctx.plan()?, catalogue::followed(ctx).await?);
     let (mut tables, at) = (plan.tables.clone(), table.0 as usize);
-    let mut notes = tables
-        .get_mut(at)
-        .map_or_else(Vec::new, |own| cut(own, &left));
+    let mut notes = Vec::new();
+    if let Some(own) = tables.get_mut(at) {
+        // Those that aren't followed any more may never have got all their rows, nor their keys.
+        notes = cut(own, &at_target(plan, mark.apart.aside.keys()));
+        let altered = at_target(plan, mark.altered.keys());
+        notes.extend(cut_unfit(&mut own.target, &altered, plan));
+    }
     let own = tables.get(at).cloned();
     ctx.define_with(
         TaskKind::ForeignKeys { table },
@@ -35,22 +40,38 @@ pub async fn run(ctx: &TaskContext, table: TableNo) -> Result<TaskResult> {
     })
 }
 
-/// The target's tables that aren't followed any more. They may never have got all their rows, nor their keys.
-async fn left(ctx: &TaskContext) -> Result<Vec<&TableSchema>> {
-    let aside = catalogue::followed(ctx).await?.apart.aside;
-    let tables = &ctx.plan()?.tables;
-    let left = aside.keys().filter_map(|no| tables.get(no.0 as usize));
-    Ok(left.map(|table| &table.target).collect())
+fn at_target<'a, 'b>(
+    plan: &'a Plan,
+    tables: impl Iterator<Item = &'b TableNo>,
+) -> Vec<&'a TableSchema> {
+    let planned = tables.filter_map(|no| plan.tables.get(no.0 as usize));
+    planned.map(|table| &table.target).collect()
+}
+
+fn refers(key: &ForeignKey, table: &TableSchema) -> bool {
+    let schema = &key.references_schema;
+    table.name == key.references_table && (schema.is_none() || *schema == table.schema)
+}
+
+/// Removes the keys that another engine can't have since their table was `altered`, as a new plan would, and says why.
+fn cut_unfit(table: &mut TableSchema, altered: &[&TableSchema], plan: &Plan) -> Vec<String> {
+    let (mut notes, to) = (Vec::new(), plan.target.engine);
+    if plan.source.engine == to || plan.target.archive.is_some() {
+        return notes;
+    }
+    for key in std::mem::take(&mut table.foreign_keys) {
+        let parent = altered.iter().find(|one| refers(&key, one));
+        match parent.and_then(|parent| keys::obstacle(&key, table, parent, to)) {
+            Some(why) => notes.push(keys::not_made(&key, table, &why)),
+            None => table.foreign_keys.push(key),
+        }
+    }
+    notes
 }
 
 /// Removes the keys that refer to one of `left`, and says which.
 fn cut(table: &mut TablePlan, left: &[&TableSchema]) -> Vec<String> {
-    let is_to_left = |key: &mut ForeignKey| {
-        let schema = &key.references_schema;
-        left.iter().any(|one| {
-            one.name == key.references_table && (schema.is_none() || *schema == one.schema)
-        })
-    };
+    let is_to_left = |key: &mut ForeignKey| left.iter().any(|one| refers(key, one));
     let name = table.target.full_name();
     let told = |key: ForeignKey| {
         format!(
