@@ -136,7 +136,7 @@ async fn a_table_that_goes_before_the_proof_is_dropped_as_the_error_says() {
     let advice = format!("{drop} at the target");
     assert!(ended.stderr.contains(&advice), "{ended}");
     target.exec(&[drop]).await;
-    job().ok().await;
+    job().args(&["--drift", "apply"]).ok().await;
 }
 
 /// Once those are gone no table is followed for a while, and the one that was made meanwhile is new only once.

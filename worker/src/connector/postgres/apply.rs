@@ -186,7 +186,7 @@ impl Engine for Sets {
             schema: self.host.schema.clone(),
             same_engine: tables.iter().any(|exchange| ddl_is_own(&exchange.table)),
         };
-        exchange::run(&mut at, tables).await?;
+        exchange::run(&mut at, tables, &self.work.tables).await?;
         Ok(at.session)
     }
 

@@ -6,6 +6,7 @@
 
 use common::code::Code;
 use common::fault::Fault;
+use common::plan::TablePlan;
 use common::schema::{Member, TableSchema};
 
 use crate::connector::postgres::beside::{BOUNDS, attachment, owned, parents};
@@ -33,12 +34,12 @@ struct Then {
     attached: Vec<String>,
     /// Foreign keys of others hold on to every partition of the table they refer to.
     keys: Vec<String>,
-    /// Those of the copies, and of tables that aren't followed: see [`add_if_it_can_be`].
+    /// Those of the copies, of tables that aren't followed, and of another engine's: see [`add_if_it_can_be`].
     tried: Vec<String>,
 }
 
-/// See [`crate::connector::TargetApplier::exchange`].
-pub async fn run(at: &mut Target, tables: &[Exchange]) -> Result<()> {
+/// See [`crate::connector::TargetApplier::exchange`]; `own` are all tables of the job.
+pub async fn run(at: &mut Target, tables: &[Exchange], own: &[TablePlan]) -> Result<()> {
     let mut left = Vec::new();
     for exchange in tables {
         let beside = ddl::name(&exchange.beside.target, &at.schema);
@@ -56,10 +57,12 @@ pub async fn run(at: &mut Target, tables: &[Exchange]) -> Result<()> {
         .map(|exchange| text(&exchange.table.target.name))
         .collect();
     let copied = copied.join(", ");
+    // Another engine may let a key refer to what this one doesn't. The job's end names such a key.
+    let own = if at.same_engine { &[] } else { own };
     // While all have their names: what hangs on several is read as it is to be made again.
     for exchange in &left {
         make_room(at, exchange).await?;
-        free(at, exchange, &copied, &mut then).await?;
+        free(at, exchange, (&copied, own), &mut then).await?;
     }
     // A routine is put back as it was, whatever it would find.
     at.change("SET LOCAL check_function_bodies = off").await?;
@@ -202,8 +205,13 @@ async fn make_room(at: &mut Target, exchange: &Exchange) -> Result<()> {
     Ok(())
 }
 
-/// Takes off what hangs on the old table, if there is one.
-async fn free(at: &mut Target, exchange: &Exchange, copied: &str, then: &mut Then) -> Result<()> {
+/// Takes off what hangs on the old table, if there is one. Keys of `own` tables come back only if they can.
+async fn free(
+    at: &mut Target,
+    exchange: &Exchange,
+    (copied, own): (&str, &[TablePlan]),
+    then: &mut Then,
+) -> Result<()> {
     let (new, table) = (&exchange.beside.target, &exchange.table.target);
     let (place, name) = (ddl::name(new, &at.schema), ddl::name(table, &at.schema));
     // Before the table gets its owner, and they with it.
@@ -215,7 +223,9 @@ async fn free(at: &mut Target, exchange: &Exchange, copied: &str, then: &mut The
     };
     disinherit(at, &old, &exchange.left).await?;
     refuse_unknown(&mut at.session, &old, &name).await?;
-    for statement in take_off(at, (&old, &name, &place), (copied, &exchange.left), then).await? {
+    let loose = { exchange.left.iter() }.chain(own.iter().map(|plan| &plan.target));
+    let loose = ddl::numbers(loose, &at.schema);
+    for statement in take_off(at, (&old, &name, &place), (copied, &loose), then).await? {
         let changed = at.change(&statement).await;
         changed.map_err(|failed| failed.about(HANGS))?;
     }
@@ -322,22 +332,22 @@ async fn refuse_unknown(session: &mut Session, old: &str, name: &str) -> Result<
 }
 
 /// Statements that take off what hangs on the old table, before it is moved; what puts it on the new one
-/// comes `then`. `copied` are the names of all tables that are exchanged, `left` those that aren't followed.
+/// comes `then`. `copied` are the names of all tables that are exchanged, `loose` is an array of those whose
+/// keys are only tried.
 async fn take_off(
     at: &mut Target,
     (old, name, new): (&str, &str, &str),
-    (copied, left): (&str, &[TableSchema]),
+    (copied, loose): (&str, &str),
     then: &mut Then,
 ) -> Result<Vec<String>> {
     // So that every name is printed whole.
     at.change("SET LOCAL search_path = pg_catalog").await?;
-    let left = ddl::numbers(left, &at.schema);
     // Keys that refer to a partitioned table refer to each of its partitions.
     let keys = format!(
         "SELECT format('ALTER TABLE %s DROP CONSTRAINT %I', c.conrelid::regclass, c.conname), \
          format('ALTER TABLE %s ADD CONSTRAINT %I %s', c.conrelid::regclass, c.conname, \
          pg_get_constraintdef(c.oid)), CASE WHEN r.relname IN ({copied}) THEN 'own' ELSE r.relkind::text \
-         END, (r.oid = ANY ({left}))::text FROM pg_constraint c JOIN pg_class r ON r.oid = c.conrelid WHERE c.contype = 'f' AND \
+         END, (r.oid = ANY ({loose}))::text FROM pg_constraint c JOIN pg_class r ON r.oid = c.conrelid WHERE c.contype = 'f' AND \
          (c.confrelid = {old} OR c.confrelid IN (SELECT relid FROM pg_partition_ancestors({old}))) AND \
          c.conrelid <> {old} AND c.conparentid = 0"
     );
@@ -348,8 +358,8 @@ async fn take_off(
         let (key, of) = (cells.next(), cells.next().unwrap_or_default());
         // A table that was copied too brings its own.
         let key = key.filter(|_| of != "own");
-        let is_left = cells.next().is_some_and(|said| said == "true");
-        let keys = if is_left {
+        let is_loose = cells.next().is_some_and(|said| said == "true");
+        let keys = if is_loose {
             &mut then.tried
         } else {
             &mut then.keys
