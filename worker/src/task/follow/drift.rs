@@ -34,6 +34,20 @@ pub enum Settled {
     Strangers(BTreeSet<String>),
 }
 
+/// A change of a table that shows otherwise than by its statement in the log. It counts from where the target stands.
+pub fn unlogged(set: &Set<'_>, (no, plan): (TableNo, &TablePlan), what: &str, why: &str) -> Drift {
+    Drift {
+        position: set.mark().position.clone(),
+        tables: vec![no],
+        new: Vec::new(),
+        effect: Effect::Rows,
+        added: None,
+        name: plan.source.full_name(),
+        statement: what.to_owned(),
+        why: why.to_owned(),
+    }
+}
+
 /// Decides, and alters the target where that is all there is to do. Everything before the statement
 /// is committed by now.
 pub async fn settle(

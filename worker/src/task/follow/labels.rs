@@ -9,8 +9,7 @@ use common::revision;
 use common::schema::{CanonicalType, Column, SchemaObject, TableSchema};
 use common::task::TaskKind;
 
-use super::{Follow, Set};
-use crate::connector::changes::{Drift, Effect};
+use super::{Follow, Set, drift};
 use crate::connector::{Error, Result, Role};
 use crate::unit::TaskContext;
 
@@ -75,16 +74,12 @@ impl Follow<'_> {
         if !is_relabelled(&plan.source, now) {
             return Ok(false);
         }
-        let drift = Drift {
-            position: set.mark().position.clone(),
-            tables: vec![no],
-            new: Vec::new(),
-            effect: Effect::Rows,
-            added: None,
-            name: table.to_owned(),
-            statement: "an enum type got labels".to_owned(),
-            why: "the target refused a row with one of them".to_owned(),
-        };
+        let drift = drift::unlogged(
+            &set,
+            (no, &plan),
+            "an enum type got labels",
+            "the target refused a row with one of them",
+        );
         self.drifted(&mut set, &drift).await?;
         Ok(true)
     }

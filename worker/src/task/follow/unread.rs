@@ -5,9 +5,8 @@ use common::change::Mark;
 use common::code::Code;
 use common::id::TableNo;
 
-use super::Follow;
 use super::write::Set;
-use crate::connector::changes::{Drift, Effect};
+use super::{Follow, drift};
 use crate::connector::{Error, Result};
 use crate::task::altered;
 
@@ -27,16 +26,12 @@ impl Follow<'_> {
         if error.failure.code != Code::SchemaDrift {
             return Err(error);
         }
-        let drift = Drift {
-            position: set.mark().position.clone(),
-            tables: vec![no],
-            new: Vec::new(),
-            effect: Effect::Rows,
-            added: None,
-            name: plan.source.full_name(),
-            statement: "it is gone, or has another name or other columns".to_owned(),
-            why: "values that the log leaves out can't be read from it any more".to_owned(),
-        };
+        let drift = drift::unlogged(
+            &set,
+            (no, &plan),
+            "it is gone, or has another name or other columns",
+            "values that the log leaves out can't be read from it any more",
+        );
         self.drifted(&mut set, &drift).await?;
         Ok(self.has_news(&set).then(|| set.mark().clone()))
     }
