@@ -128,15 +128,35 @@ async fn a_table_that_goes_before_the_proof_is_dropped_as_the_error_says() {
         CREATE TABLE t (id int PRIMARY KEY); CREATE VIEW v AS TABLE t"#
     );
     source.exec(&[make]).await;
-    let (job, drop) = (
-        || lab.follow(&source, &target, &["--complete"]),
-        format!("DROP TABLE {table}"),
-    );
-    let ended = meanwhile(job(), "objects-midway", &source, &[&drop]).await;
-    let advice = format!("{drop} at the target");
+    let job = lab.clone(&source, &target, &["--no-replay"]);
+    let drop = format!("DROP TABLE {table}");
+    let ended = meanwhile(job, "objects-midway", &source, &[&drop]).await;
+    let advice = format!("{drop} at the target, then sterna verify ");
     assert!(ended.stderr.contains(&advice), "{ended}");
     target.exec(&[drop]).await;
-    job().args(&["--drift", "apply"]).ok().await;
+    let verify = ["verify", &source.url, &target.url];
+    Sterna::new(lab.dir.path(), &verify).ok().await;
+}
+
+/// Another table refers to it, so it couldn't just be dropped at the target.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_followed_table_that_goes_before_the_proof_is_left_behind_in_one_step() {
+    let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
+    let source = lab.database(Kind::Postgres, "gone").await;
+    let target = lab.database(Kind::Postgres, "gone_copy").await;
+    source
+        .exec(&[
+            "CREATE TABLE u (id int PRIMARY KEY)",
+            "CREATE TABLE t (id int PRIMARY KEY, u int REFERENCES u)",
+            "CREATE VIEW v AS TABLE t",
+        ])
+        .await;
+    let job = || lab.follow(&source, &target, &["--complete"]);
+    let ended = meanwhile(job(), "objects-midway", &source, &["DROP TABLE u CASCADE"]).await;
+    assert!(ended.stderr.contains("--reload 'u'"), "{ended}");
+    let ended = job().args(&["--reload", "u"]).ok().await;
+    let note = "u is gone at the source, the target's stays as it was";
+    assert!(ended.stdout.contains(note), "{ended}");
 }
 
 /// Once those are gone no table is followed for a while, and the one that was made meanwhile is new only once.

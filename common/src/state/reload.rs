@@ -53,7 +53,7 @@ impl State {
         match job.phase {
             Phase::Following => job.to_reload.extend(tables),
             Phase::Failed if goes_on => {
-                job.set_aside(&tables, "it is copied again");
+                job.set_aside(&tables, "a reload was asked for");
                 job.to_reload.extend(tables);
                 // What was proven then is proven again.
                 if job.failed_in >= Some(Phase::Following) {

@@ -16,6 +16,8 @@ use crate::verify::{Difference, SchemaDifference, schema};
 
 /// Objects that an error names.
 const NAMED_MAX: usize = 5;
+/// What a reload does of tables of which some are gone.
+pub const AS_IT_IS: &str = "goes on with what the source has of these names by now";
 
 /// What a plan made now would ask for otherwise than `before`; `altered` are tables that followed
 /// their source. Both plans are made by the same rules, so that nothing but the source can differ.
@@ -201,20 +203,32 @@ pub fn failure(
     };
     let failure = Failure::new(code, listed(lost));
     let is_gone = |one: &&SchemaDifference| one.kind == "table" && one.expected.is_none();
-    let copied: BTreeSet<&str> = { lost.iter() }
-        .filter(|one| !is_gone(one))
-        .map(|one| one.object.as_str())
-        .collect();
-    let copied: Vec<&str> = copied.into_iter().collect();
+    let names_of = |lost: Vec<&SchemaDifference>| {
+        let names: BTreeSet<&str> = lost.iter().map(|one| one.object.as_str()).collect();
+        Vec::from_iter(names).join(",")
+    };
+    let (gone, copied): (Vec<_>, Vec<_>) = lost.iter().partition(is_gone);
+    // Dropping it at the target would only lead to the stop at its statement in the log.
+    if followed && !spec.shares_tables() && !gone.is_empty() {
+        let command = spec.reload_command(&names_of(lost.iter().collect()));
+        return failure.fix(format!("{command}: {AS_IT_IS}"));
+    }
     let mut fixes = Vec::new();
     if !copied.is_empty() {
-        fixes.push(before_proof(&copied.join(","), spec, followed));
+        fixes.push(before_proof(&names_of(copied), spec, followed));
     }
-    if let Some(table) = lost.iter().find(is_gone) {
+    if let Some(table) = gone.first() {
         let name = at_target(table, tables, spec);
-        fixes.push(format!(
-            "DROP TABLE {name} at the target, then resume the job"
-        ));
+        // Without a log a job doesn't go on once its source has changed.
+        let then = if followed {
+            "resume the job".to_owned()
+        } else {
+            format!(
+                "sterna verify {}: the job has verified no table",
+                ends(spec)
+            )
+        };
+        fixes.push(format!("DROP TABLE {name} at the target, then {then}"));
     }
     fixes.into_iter().fold(failure, Failure::fix)
 }

@@ -10,7 +10,7 @@ use common::id::TableNo;
 use common::mapping::other_flavour;
 use common::plan::{Plan, TablePlan};
 use common::schema::{Column, ColumnDefault, Member, TableRef, TableSchema, There};
-use common::verify::schema;
+use common::verify::{schema, since};
 
 use super::look;
 use super::redefine::{self, has_other_columns, is_freed, planned, reads_alike};
@@ -290,10 +290,14 @@ fn stop_at(
     concerned: &[(TableNo, Option<TableSchema>)],
 ) -> Error {
     if concerned.iter().any(|(_, present)| present.is_none()) {
-        let then = "goes on with what the source has of these names by now";
         // It may be one of these by now.
         let came = &set.mark().apart.newcomers;
-        return stopped(ctx, drift, "the source has no such table now", (then, came));
+        return stopped(
+            ctx,
+            drift,
+            "the source has no such table now",
+            (since::AS_IT_IS, came),
+        );
     }
     let mut error = stop(ctx, drift, &drift.why);
     if let [(no, Some(present))] = concerned
