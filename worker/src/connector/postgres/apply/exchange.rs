@@ -34,7 +34,9 @@ struct Then {
     attached: Vec<String>,
     /// Foreign keys of others hold on to every partition of the table they refer to.
     keys: Vec<String>,
-    /// Those of the copies, of tables that aren't followed, and of another engine's: see [`add_if_it_can_be`].
+    /// Those of tables that aren't followed, and of another engine's: see [`add_if_it_can_be`].
+    loose: Vec<String>,
+    /// Those of the copies, likewise.
     tried: Vec<String>,
 }
 
@@ -80,6 +82,7 @@ pub async fn run(at: &mut Target, tables: &[Exchange], own: &[TablePlan]) -> Res
         dropped,
         attached,
         keys,
+        loose,
         tried,
     } = &then;
     for statement in [hung, routines, dropped, attached, keys]
@@ -88,6 +91,11 @@ pub async fn run(at: &mut Target, tables: &[Exchange], own: &[TablePlan]) -> Res
     {
         let changed = at.change(statement).await;
         changed.map_err(|failed| failed.about(HANGS))?;
+    }
+    for key in loose {
+        if !add_if_it_can_be(at, key).await? {
+            tracing::warn!(%key, "a foreign key doesn't fit the new copy of its table, and is dropped");
+        }
     }
     for key in tried {
         add_if_it_can_be(at, key).await?;
@@ -136,17 +144,19 @@ fn into_family(exchange: &Exchange, home: &str) -> Vec<String> {
 
 /// A copy has the keys that the source has by now. What they refer to may have come to the source, or got its name
 /// there, after it was copied. A table that isn't followed has those of its time, and is gone or comes anew.
-async fn add_if_it_can_be(at: &mut Target, key: &str) -> Result<()> {
+/// False = there is nothing that it could refer to.
+async fn add_if_it_can_be(at: &mut Target, key: &str) -> Result<bool> {
     let tried = format!("SAVEPOINT tried; {key}; RELEASE tried");
     let Err(failed) = at.change(&tried).await else {
-        return Ok(());
+        return Ok(true);
     };
     if !NOTHING_TO_REFER_TO.contains(&failed.sqlstate.as_str()) {
         return Err(failed
             .about("a foreign key of a table that was copied again")
             .into());
     }
-    Ok(at.change("ROLLBACK TO tried; RELEASE tried").await?)
+    at.change("ROLLBACK TO tried; RELEASE tried").await?;
+    Ok(false)
 }
 
 /// Rows that are there aren't looked at, but for a partitioned table's, which knows no such keys (before
@@ -360,7 +370,7 @@ async fn take_off(
         let key = key.filter(|_| of != "own");
         let is_loose = cells.next().is_some_and(|said| said == "true");
         let keys = if is_loose {
-            &mut then.tried
+            &mut then.loose
         } else {
             &mut then.keys
         };
