@@ -116,6 +116,27 @@ async fn a_row_of_64_mib_goes_through_an_archive_in_256_mib() {
     }
 }
 
+/// Bytes that nothing makes smaller, which PostgreSQL sends and takes as twice as many digits.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_bytea_of_64_mib_goes_through_an_archive_in_256_mib() {
+    const NOISE: &str = "(SELECT string_agg(sha512(int4send(i)), '' ORDER BY i) FROM generate_series(1, 1 << 20) i)";
+    let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
+    let source = lab.database(Kind::Postgres, "src").await;
+    let archive = archive(&lab, Kind::Postgres);
+    let target = lab.database(Kind::Postgres, "tgt").await;
+    source
+        .exec(&[
+            "CREATE TABLE huge (id int PRIMARY KEY, v bytea)",
+            &format!("INSERT INTO huge VALUES (1, ''), (2, {NOISE}), (3, NULL)"),
+        ])
+        .await;
+    let peak = peak_of_jobs(&[&source.url, &archive.url, &target.url], "").await;
+    assert!(peak < PEAK_MAX, "{} MiB", peak >> 20);
+    let whole =
+        format!("SELECT array_agg(v ORDER BY id) = ARRAY['', {NOISE}, NULL]::bytea[] FROM huge");
+    assert_eq!(target.says(&whole).await, Ok(true));
+}
+
 /// Of a size that glibc would keep for each thread.
 #[tokio::test(flavor = "multi_thread")]
 async fn rows_of_12_mib_go_to_an_archive_in_256_mib() {

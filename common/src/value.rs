@@ -2,6 +2,7 @@
 //! canonical bytes a digest is made of.
 
 use std::borrow::Cow;
+use std::ops::Range;
 
 use crate::canonical::{canonical_decimal, canonical_inet, expanded, strip_fraction, uuid};
 use crate::digest::{Digest, RowHasher};
@@ -72,6 +73,27 @@ impl RowBatch {
             "a reader let a cell of {length} bytes through"
         );
         self.lengths.push(length as u32);
+    }
+
+    /// Appends a row whose `cells` lie one after another in `row`; None = NULL. The buffer becomes the batch's, so
+    /// that a huge row isn't there twice. It is at most [`limits::CELL_BYTES_MAX`] long.
+    pub fn adopt_row(&mut self, mut row: Vec<u8>, cells: &[Option<Range<usize>>]) {
+        assert!(
+            row.len() <= limits::CELL_BYTES_MAX,
+            "a reader let too long a row through"
+        );
+        let mut end = 0;
+        for cell in cells {
+            self.lengths
+                .push(cell.as_ref().map_or(NULL, |cell| cell.len() as u32));
+            if let Some(cell) = cell {
+                row.copy_within(cell.clone(), end);
+                end += cell.len();
+            }
+        }
+        row.truncate(end);
+        row.splice(..0, self.data.drain(..));
+        self.data = row;
     }
 
     #[inline]

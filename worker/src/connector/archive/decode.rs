@@ -96,11 +96,14 @@ fn read(
     take: &mut dyn FnMut(RowBatch) -> bool,
 ) -> std::result::Result<u64, Broken> {
     let file = SerializedFileReader::new(data)?;
-    let (mut rows, mut chunk) = (0, ROWS_FIRST);
-    // A group's last batch may be one huge row: it is handed on when its pages are gone, and after the last the file.
-    let mut last = None;
+    let (mut rows, mut at_a_time) = (0, ROWS_FIRST);
+    // A group's last rows may be one huge row. They are put together when no reader holds their pages, after the last
+    // group not the file either, and are handed on when the pages are gone.
+    let mut last: Option<Chunk> = None;
     for group in 0..file.num_row_groups() {
-        if last.take().is_some_and(|batch| !take(batch)) {
+        if let Some(last) = last.take()
+            && !take(last.into_batch(layout, wanted)?)
+        {
             return Ok(rows);
         }
         let group = file.get_row_group(group)?;
@@ -114,41 +117,69 @@ fn read(
             group.metadata().num_rows(),
         );
         let each = usize::try_from(bytes / count.max(1)).unwrap_or_default();
-        chunk = chunk.min(BATCH_BYTES / each.max(1)).max(1);
-        let open = |place: &usize| Ok(Column::new(group.get_column_reader(*place)?));
-        let columns: Parquet<Vec<Column>> = wanted.columns.iter().map(open).collect();
-        let mut columns = columns?;
-        let mut exact = Column::new(group.get_column_reader(layout.columns.len())?);
+        at_a_time = at_a_time.min(BATCH_BYTES / each.max(1)).max(1);
+        let places = wanted.columns.iter().copied().chain([layout.columns.len()]);
+        let readers = places.map(|place| group.get_column_reader(place));
+        let mut readers = readers.collect::<Parquet<Vec<ColumnReader>>>()?;
+        let mut chunk = Chunk {
+            columns: readers.iter().map(Column::new).collect(),
+            rows: 0,
+        };
         let end = rows + count.unsigned_abs();
-        loop {
-            let found = exact.fill(chunk)?;
-            for column in &mut columns {
-                if column.fill(chunk)? != found {
-                    let what = "its columns have different lengths";
-                    return Err(ParquetError::General(what.to_owned()).into());
-                }
-            }
-            if found == 0 {
-                break;
-            }
-            let batch = assemble(layout, wanted, &mut columns, &mut exact, found)?;
-            rows += found as u64;
-            let each = (batch.bytes() / found).max(1);
-            chunk = (BATCH_BYTES / each).clamp(1, ROWS_MAX);
+        while chunk.fill(&mut readers, at_a_time)? {
+            rows += chunk.rows as u64;
             if rows >= end {
-                last = Some(batch);
+                last = Some(chunk);
                 break;
             }
+            let batch = chunk.batch(layout, wanted)?;
+            let each = (batch.bytes() / chunk.rows).max(1);
+            at_a_time = (BATCH_BYTES / each).clamp(1, ROWS_MAX);
             if !take(batch) {
                 return Ok(rows);
             }
         }
     }
     drop(file);
-    if let Some(batch) = last {
-        take(batch);
+    if let Some(last) = last {
+        take(last.into_batch(layout, wanted)?);
     }
     Ok(rows)
+}
+
+/// Some rows of the wanted columns, and of `_exact` behind them.
+struct Chunk {
+    columns: Vec<Column>,
+    rows: usize,
+}
+
+impl Chunk {
+    /// Takes the next rows in place of those that were held; false = there are none.
+    fn fill(&mut self, readers: &mut [ColumnReader], rows: usize) -> Parquet<bool> {
+        let mut found = None;
+        for (column, reader) in self.columns.iter_mut().zip(readers) {
+            let rows = column.fill(reader, rows)?;
+            if *found.get_or_insert(rows) != rows {
+                let what = "its columns have different lengths";
+                return Err(ParquetError::General(what.to_owned()));
+            }
+        }
+        self.rows = found.unwrap_or_default();
+        Ok(self.rows > 0)
+    }
+
+    fn batch(&mut self, layout: &Layout, wanted: &Wanted) -> std::result::Result<RowBatch, Broken> {
+        let (columns, exact) = self.columns.split_at_mut(wanted.columns.len());
+        assemble(layout, wanted, columns, &mut exact[0], self.rows)
+    }
+
+    fn into_batch(
+        mut self,
+        layout: &Layout,
+        wanted: &Wanted,
+    ) -> std::result::Result<RowBatch, Broken> {
+        self.batch(layout, wanted)
+    }
 }
 
 /// Puts cells side by side.
@@ -234,7 +265,6 @@ fn untyped(
 
 /// Some rows of one column.
 struct Column {
-    reader: ColumnReader,
     /// 1 where there is a value.
     levels: Vec<i16>,
     held: Held,
@@ -253,9 +283,9 @@ enum Held {
 }
 
 impl Column {
-    fn new(reader: ColumnReader) -> Column {
+    fn new(reader: &ColumnReader) -> Column {
         use ColumnReader as R;
-        let held = match &reader {
+        let held = match reader {
             R::BoolColumnReader(_) => Held::Bool(Vec::new()),
             R::Int32ColumnReader(_) => Held::Int32(Vec::new()),
             R::Int64ColumnReader(_) => Held::Int64(Vec::new()),
@@ -265,7 +295,6 @@ impl Column {
             R::ByteArrayColumnReader(_) | R::Int96ColumnReader(_) => Held::Bytes(Vec::new()),
         };
         Column {
-            reader,
             levels: Vec::new(),
             held,
             row: 0,
@@ -274,12 +303,12 @@ impl Column {
     }
 
     /// Takes the next rows in place of those that were held; how many there were.
-    fn fill(&mut self, rows: usize) -> Parquet<usize> {
+    fn fill(&mut self, reader: &mut ColumnReader, rows: usize) -> Parquet<usize> {
         use ColumnReader as R;
         self.levels.clear();
         (self.row, self.value) = (0, 0);
         let levels = Some(&mut self.levels);
-        let (found, _, _) = match (&mut self.reader, &mut self.held) {
+        let (found, _, _) = match (reader, &mut self.held) {
             (R::BoolColumnReader(reader), Held::Bool(values)) => {
                 values.clear();
                 reader.read_records(rows, levels, None, values)?

@@ -261,6 +261,13 @@ impl Buffer {
                 None => false,
             };
         }
+        if let (Shape::Bytes, Values::Bytes(bytes, ends)) = (&column.shape, &mut self.values)
+            && spelling.unpack(cell, bytes)
+        {
+            ends.push(bytes.len());
+            self.levels.push(1);
+            return true;
+        }
         canonical.clear();
         if spelling.canonical(cell, canonical).is_err() {
             return false;

@@ -34,8 +34,11 @@ impl Decoder {
         let mut carried = std::mem::take(&mut self.carried);
         carried.extend_from_slice(piece);
         let taken = self.rows(table, &carried, batch)?;
-        carried.drain(..taken);
-        self.carried = carried;
+        self.carried = match taken {
+            0 => carried,
+            // What a long row took is given back.
+            _ => carried[taken..].to_vec(),
+        };
         Ok(())
     }
 

@@ -1,6 +1,8 @@
 //! The text format of COPY: rows as lines, cells between tabs, `\N` for NULL, a backslash before
 //! what would be read as one of these.
 
+use std::ops::Range;
+
 use common::code::Code;
 use common::limits;
 use common::value::{CellCursor, RowBatch};
@@ -57,6 +59,23 @@ pub fn decode_row(table: &str, fields: &[Field], line: &[u8], batch: &mut RowBat
             Error::permanent(Code::Internal, what)
         })?;
     }
+    Ok(())
+}
+
+/// [`decode_row`] of a line that may be huge: where cells stay as COPY writes them, the batch keeps its buffer.
+pub fn adopt_row(table: &str, fields: &[Field], line: Vec<u8>, batch: &mut RowBatch) -> Result<()> {
+    let mut start = 0;
+    let cell = |end: usize| {
+        let cell = std::mem::replace(&mut start, end + 1)..end;
+        (&line[cell.clone()] != b"\\N").then_some(cell)
+    };
+    let ends = memchr::memchr_iter(b'\t', &line).chain([line.len()]);
+    let cells: Vec<Option<Range<usize>>> = ends.map(cell).collect();
+    let is_kept = fields.iter().all(|field| field.shape == Shape::Escaped);
+    if !is_kept || cells.len() != fields.len() || line.len() > limits::CELL_BYTES_MAX {
+        return decode_row(table, fields, &line, batch);
+    }
+    batch.adopt_row(line, &cells);
     Ok(())
 }
 
@@ -268,6 +287,21 @@ mod tests {
     fn field(shape: Shape) -> Field {
         let name = "c".to_owned();
         Field { name, shape }
+    }
+
+    #[test]
+    fn an_adopted_row_is_the_decoded_one() {
+        for shape in [Shape::Escaped, Shape::Text] {
+            let fields = [field(shape), field(shape), field(shape)];
+            let (mut adopted, mut decoded) = (RowBatch::new(3), RowBatch::new(3));
+            for line in ["a\t\\N\tb\\tc", "\t\t", "\\N\t\\\\N\t\\N", "too\tfew"] {
+                let line = line.as_bytes();
+                let one = adopt_row("t", &fields, line.to_vec(), &mut adopted);
+                let other = decode_row("t", &fields, line, &mut decoded);
+                assert_eq!(one.is_ok(), other.is_ok());
+                assert_eq!(adopted, decoded);
+            }
+        }
     }
 
     /// Encodes in pieces of one byte, then reads it back.

@@ -15,7 +15,7 @@ use common::value::RowBatch;
 use tokio::sync::mpsc;
 
 use super::copybinary;
-use super::copytext::{Field, decode_row};
+use super::copytext::{Field, adopt_row, decode_row};
 use super::quote::{ident, idents, qualified};
 use super::rows::{Filled, Rows};
 use super::session::{Duty, Host, Session};
@@ -290,8 +290,8 @@ impl Lines {
                 decode_row(&self.table, &self.fields, line, batch)?;
             } else {
                 self.carried.extend_from_slice(line);
-                decode_row(&self.table, &self.fields, &self.carried, batch)?;
-                self.carried = Vec::new();
+                let line = std::mem::take(&mut self.carried);
+                adopt_row(&self.table, &self.fields, line, batch)?;
             }
             rest = after;
         }

@@ -199,8 +199,36 @@ impl Rows {
             if taken > 0 {
                 continue;
             }
+            if self.wait(&mut take).await? {
+                return Ok(Filled::Enough);
+            }
+        }
+    }
+
+    /// Waits for a whole message, but gives `take` a long row as it arrives, so that it isn't held here too. True =
+    /// `take` has enough.
+    async fn wait(&mut self, take: &mut impl FnMut(&[u8]) -> Result<bool>) -> Result<bool> {
+        let waited = self.wire.wait_for(HEADER).await;
+        waited.map_err(|error| self.broken(&error))?;
+        let header = self.wire.arrived();
+        let is_long_row = |length: &usize| header[0] == b'd' && *length > limits::LONG_ROW_BYTES;
+        let Some(mut left) = length_of(header).filter(is_long_row) else {
             let waited = wait_for_message(&mut self.wire).await;
             waited.map_err(|error| self.broken(&error))?;
+            return Ok(false);
+        };
+        self.wire.room.make(HEADER + left).await;
+        self.wire.took(HEADER);
+        loop {
+            let waited = self.wire.wait_for(1).await;
+            waited.map_err(|error| self.broken(&error))?;
+            let piece = left.min(self.wire.arrived().len());
+            let enough = take(&self.wire.arrived()[..piece])?;
+            self.wire.took(piece);
+            left -= piece;
+            if left == 0 {
+                return Ok(enough);
+            }
         }
     }
 

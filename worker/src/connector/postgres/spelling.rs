@@ -11,6 +11,8 @@ use crate::connector::spelling::{Spelling, Style};
 
 /// Digits of a money as it is printed where `lc_monetary` is C, which every reader sets.
 const PRINTED_DIGITS: usize = 2;
+/// How COPY begins a bytea.
+const BYTEA_PREFIX: &[u8] = b"\\\\x";
 
 struct Cells {
     render: Render,
@@ -122,6 +124,17 @@ impl Spelling for Cells {
         Ok(())
     }
 
+    fn unpack(&self, native: &[u8], out: &mut Vec<u8>) -> bool {
+        let is_printed = |digits: &[u8]| {
+            let is_digit = |byte: &u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
+            digits.len().is_multiple_of(2) && digits.iter().all(is_digit)
+        };
+        self.render == Render::Hex
+            && native.strip_prefix(BYTEA_PREFIX).is_some_and(is_printed)
+            // Without the backslash that COPY has added.
+            && bytes(&native[1..], out).is_some()
+    }
+
     fn native(&self, canonical: &[u8], out: &mut Vec<u8>) -> Result<(), String> {
         let text = || std::str::from_utf8(canonical).unwrap_or_default();
         match self.render {
@@ -140,7 +153,7 @@ impl Spelling for Cells {
             Render::Hex => {
                 const DIGITS: &[u8; 16] = b"0123456789abcdef";
                 out.reserve(canonical.len() * 2 + 3);
-                out.extend_from_slice(b"\\\\x");
+                out.extend_from_slice(BYTEA_PREFIX);
                 for byte in canonical {
                     out.push(DIGITS[usize::from(byte >> 4)]);
                     out.push(DIGITS[usize::from(byte & 15)]);
@@ -229,6 +242,23 @@ mod tests {
             updates_itself: false,
             generated: None,
             comment: String::new(),
+        }
+    }
+
+    #[test]
+    fn only_what_copy_would_write_again_is_unpacked() {
+        let bytea = column("bytea", CanonicalType::Bytes { max_len: None });
+        let cells = spelling(&bytea, &[]);
+        for (native, bytes) in [
+            (r"\\x00ff", Some(&b"\0\xff"[..])),
+            (r"\\x", Some(b"")),
+            (r"\\x00FF", None),
+            (r"\\x00f", None),
+            (r"\x00", None),
+        ] {
+            let mut out = Vec::new();
+            assert_eq!(cells.unpack(native.as_bytes(), &mut out), bytes.is_some());
+            assert_eq!(out, bytes.unwrap_or_default(), "{native}");
         }
     }
 
