@@ -68,6 +68,15 @@ impl Bounds {
         Some(KeyBound((begin..end).map(value).collect()))
     }
 
+    /// The half-open range below the bound `at`, from the one before it. The first has no beginning, and the one after
+    /// the last bound no end.
+    pub fn range(&self, at: usize) -> KeyRange {
+        KeyRange {
+            from: at.checked_sub(1).and_then(|before| self.get(before)),
+            until: self.get(at),
+        }
+    }
+
     /// About what they take in an entry of the log.
     pub fn bytes(&self) -> usize {
         self.text.len() + 8 * self.len()

@@ -24,6 +24,8 @@ pub const SPLIT_BYTES_MIN: u64 = 8 << 20;
 pub const BUCKETS_PER_TABLE_MAX: u32 = 1 << 20;
 /// Tasks that read one table back.
 pub const VERIFY_PARTS_MAX: u32 = 1_024;
+/// Of all bounds between them, where the target names these.
+pub const VERIFY_BOUNDS_BYTES_MAX: usize = 128 << 10;
 /// Partitions of one job.
 pub const PARTITIONS_MAX: u32 = 4 << 20;
 

@@ -70,12 +70,7 @@ impl Split {
     pub fn range(&self, bucket: u32) -> KeyRange {
         match self {
             Split::Whole | Split::Elsewhere => KeyRange::default(),
-            Split::Bucketed { bounds, .. } => KeyRange {
-                from: bucket
-                    .checked_sub(1)
-                    .and_then(|before| bounds.get(before as usize)),
-                until: bounds.get(bucket as usize),
-            },
+            Split::Bucketed { bounds, .. } => bounds.range(bucket as usize),
         }
     }
 

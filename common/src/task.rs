@@ -12,7 +12,7 @@ use crate::digest::Digest;
 use crate::epoch::Epoch;
 use crate::id::{JobId, JobUid, PartitionNo, TableNo};
 use crate::plan::PartitionSpec;
-use crate::schema::{Catalog, SourceMark};
+use crate::schema::{Catalog, KeyRange, KeySample, SourceMark};
 use crate::verify::{Counts, Difference, Examined, Repaired, SchemaDifference, TableRange};
 
 /// What is to be done. A task must be repeatable: a second run, by another worker, after the first
@@ -77,6 +77,9 @@ pub enum TaskKind {
         part: Option<Part>,
         /// Where they lie, filled in when the directive is made.
         spec: Option<Box<PartitionSpec>>,
+        /// Of a large table whose partitions aren't ranges of the target.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        cut: Option<Box<TargetCut>>,
     },
     /// Has the source's catalogue become another one since the plan was made, and does the target
     /// lack what came? And have its rows been written to since `mark`, by its server's own word?
@@ -155,6 +158,20 @@ pub struct Drain {
 pub struct Part {
     pub first: PartitionNo,
     pub end: PartitionNo,
+}
+
+/// How a table is read back in ranges that the target itself has named. No digest is known of one of them: their sum
+/// is compared with the table's.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum TargetCut {
+    /// The task asks the target for about so many and answers [`TaskResult::Cut`]; if it gets none it reads all.
+    Wanted(u32),
+    /// The task reads this one, which is in the target's names and words.
+    Range {
+        columns: Vec<String>,
+        range: KeyRange,
+    },
 }
 
 /// How far a follow task goes.
@@ -272,6 +289,11 @@ impl TaskKind {
         matches!(self, TaskKind::Objects | TaskKind::LargeObjects { .. })
     }
 
+    /// May be answered with [`TaskResult::Cut`].
+    pub fn wants_cut(&self) -> bool {
+        matches!(self, TaskKind::Verify { cut: Some(cut), .. } if matches!(**cut, TargetCut::Wanted(_)))
+    }
+
     /// Goes on until somebody ends it.
     pub fn is_endless(&self) -> bool {
         self.is_follow(FollowTo::Open)
@@ -333,6 +355,8 @@ pub enum TaskResult {
     Revised(Box<Mark>, Vec<crate::schema::SchemaObject>),
     /// The digest found; the state compares it.
     Digested(Digest),
+    /// Nothing was read yet: see [`TargetCut::Wanted`].
+    Cut(KeySample),
     Surveyed(Survey),
     /// What is in the way of a cutover, or not.
     Checked(Vec<Check>),

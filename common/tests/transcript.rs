@@ -6,12 +6,13 @@ mod model;
 use common::change::{DriftMode, FollowMode};
 use common::code::{Code, ErrorClass, Failure};
 use common::detect::Health;
+use common::digest::Digest;
 use common::directive::{Order, directives};
 use common::epoch::Unit;
-use common::id::{PartitionNo, WorkerId};
+use common::id::{PartitionNo, TableNo, WorkerId};
 use common::job::Purpose;
 use common::state::{Command, EventKind, Intent, Phase, Stage, State, TaskStage};
-use common::task::{TaskKind, TaskResult};
+use common::task::{TargetCut, TaskKind, TaskResult};
 use common::verify::VerifyOptions;
 use model::{JOB, Model, line};
 
@@ -64,15 +65,83 @@ fn an_archive_has_no_tasks_for_keys_and_indexes() {
     let mut model = Model::new(true);
     model.submit("backup").expect("submitted");
     model.join("a", 4);
-    for _ in 0..10 {
+    to_its_end(&mut model, |_, result| {
+        if let TaskResult::Inspected(catalog) = result {
+            catalog.target.archive = Some("2026-12-18T170000Z-7f3a9c01".to_owned());
+            let users = &mut catalog.tables[1].schema;
+            users.foreign_keys.push(model::key_to_orders());
+        }
+    });
+    let job = model.state.job(JOB).expect("submitted");
+    let tasks: Vec<&str> = job.tasks().map(|(_, task)| task.kind.name()).collect();
+    let needed = [
+        "inspect",
+        "create",
+        "settle",
+        "catalogue",
+        "verify",
+        "verify",
+        "resolve",
+    ];
+    assert_eq!((job.phase, &tasks[..]), (Phase::Completed, &needed[..]));
+    assert!(job.totals.iter().all(|table| table.indexed));
+}
+
+/// No range of the target's own has a digest to be compared with: all together have.
+#[test]
+fn ranges_of_the_target_prove_a_table_by_their_sum() {
+    for extra in [0, 1] {
+        let mut model = Model::new(true);
+        model.asked = |spec| (spec.partition_bytes, spec.bucket_bytes) = (40, 40);
+        model.submit("restore").expect("submitted");
+        model.join("a", 4);
+        let mut ranges = 0;
+        to_its_end(&mut model, |kind, result| match (kind, &mut *result) {
+            (_, TaskResult::Inspected(catalog)) => {
+                catalog.source.archive = Some("2026-12-18T170000Z-7f3a9c01".to_owned());
+            }
+            (
+                TaskKind::Verify {
+                    table: TableNo(0),
+                    cut: Some(cut),
+                    ..
+                },
+                TaskResult::Digested(found),
+            ) => {
+                let some = |rows| Digest { rows, sum: 7 };
+                match &**cut {
+                    TargetCut::Wanted(_) => {
+                        *result = TaskResult::Cut(model::catalog(true).tables.remove(0).key)
+                    }
+                    TargetCut::Range { range, .. } => {
+                        ranges += 1;
+                        *found = match (&range.from, &range.until) {
+                            (None, _) => some(1 + extra),
+                            (_, None) => *found - some(1) - some(2),
+                            _ => some(2),
+                        };
+                    }
+                }
+            }
+            _ => {}
+        });
+        let job = model.state.job(JOB).expect("submitted");
+        let failure = job.failure.as_ref().map(|failure| failure.code);
+        let expected = (extra > 0).then_some(Code::Differences);
+        assert_eq!(
+            (ranges, job.totals[0].verified, failure),
+            (3, extra == 0, expected)
+        );
+    }
+}
+
+/// Has workers do all that the job asks for, honestly but for what `change` makes of a task's result.
+fn to_its_end(model: &mut Model, mut change: impl FnMut(&TaskKind, &mut TaskResult)) {
+    for _ in 0..12 {
         while !model.turn().is_empty() {}
         for (lease, kind) in model.running_tasks() {
             let mut result = model.honest(&kind, true);
-            if let TaskResult::Inspected(catalog) = &mut result {
-                catalog.target.archive = Some("2026-12-18T170000Z-7f3a9c01".to_owned());
-                let users = &mut catalog.tables[1].schema;
-                users.foreign_keys.push(model::key_to_orders());
-            }
+            change(&kind, &mut result);
             let done = Command::RecordTask { lease, result };
             model.apply(done).expect("taken");
         }
@@ -88,19 +157,6 @@ fn an_archive_has_no_tasks_for_keys_and_indexes() {
             model.apply(said).expect("taken");
         }
     }
-    let job = model.state.job(JOB).expect("submitted");
-    let tasks: Vec<&str> = job.tasks().map(|(_, task)| task.kind.name()).collect();
-    let needed = [
-        "inspect",
-        "create",
-        "settle",
-        "catalogue",
-        "verify",
-        "verify",
-        "resolve",
-    ];
-    assert_eq!((job.phase, &tasks[..]), (Phase::Completed, &needed[..]));
-    assert!(job.totals.iter().all(|table| table.indexed));
 }
 
 /// Replays a script and returns it with its blocks' output as it is now.

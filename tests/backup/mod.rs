@@ -10,6 +10,7 @@ mod living;
 mod lost;
 mod moved;
 mod others;
+mod read_back;
 mod ruled;
 mod some;
 

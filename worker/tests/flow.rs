@@ -255,6 +255,7 @@ async fn a_database_is_moved_committed_indexed_and_equal() {
                 expected,
                 part: None,
                 spec: None,
+                cut: None,
             };
             let said = rig.task(verify).await;
             assert_eq!(said, Outcome::Task(TaskResult::Digested(expected)));

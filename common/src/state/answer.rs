@@ -4,7 +4,7 @@ use crate::code::{Code, Failure};
 use crate::digest::Digest;
 use crate::id::TableNo;
 use crate::state::{Job, Rejected, SourceProof};
-use crate::task::{Settled, TaskKind, TaskResult};
+use crate::task::{Settled, TargetCut, TaskKind, TaskResult};
 
 impl Job {
     /// Takes in what a task found. `Err(Rejected)` if the result doesn't fit the task, `Ok(Err)`
@@ -19,15 +19,12 @@ impl Job {
                 self.mark = catalog.mark.clone();
                 self.catalog = Some(catalog);
             }
-            (TaskKind::Settle { .. }, TaskResult::Settled(settled)) => match settled {
-                Settled::Unmoved => self.source_proof = SourceProof::Unmoved,
-                Settled::Unknown if self.spec.allow_changing_source => {
-                    self.source_proof = SourceProof::Waived;
-                }
-                Settled::Unknown => self.add_verify(true),
-            },
+            (TaskKind::Settle { .. }, TaskResult::Settled(settled)) => self.take_settled(settled),
             (TaskKind::Verify { .. }, TaskResult::Digested(found)) => {
                 return Ok(self.take_digested(kind, found));
+            }
+            (TaskKind::Verify { table, .. }, TaskResult::Cut(found)) if kind.wants_cut() => {
+                self.add_verify_between(*table, &found);
             }
             (TaskKind::Index { table }, TaskResult::Done) => {
                 self.totals[table.0 as usize].indexed = true;
@@ -79,6 +76,16 @@ impl Job {
         Ok(Ok(()))
     }
 
+    fn take_settled(&mut self, settled: Settled) {
+        match settled {
+            Settled::Unmoved => self.source_proof = SourceProof::Unmoved,
+            Settled::Unknown if self.spec.allow_changing_source => {
+                self.source_proof = SourceProof::Waived;
+            }
+            Settled::Unknown => self.add_verify(true),
+        }
+    }
+
     fn take_p0(&mut self, result: TaskResult) -> Result<(), Rejected> {
         match result {
             TaskResult::Secured(secured) => self.take_secured(secured, None),
@@ -101,12 +108,21 @@ impl Job {
             table,
             at_source,
             expected,
+            cut,
             ..
         } = kind
         else {
             return Ok(());
         };
-        if found != *expected {
+        let totals = &mut self.totals[table.0 as usize];
+        let (found, is_all) = match cut.as_deref() {
+            Some(TargetCut::Range { .. }) => {
+                totals.read_back += found;
+                (totals.read_back, totals.unread == 1)
+            }
+            _ => (found, true),
+        };
+        if is_all && found != *expected {
             return Err(self.difference(*table, *at_source, *expected, found));
         }
         self.take_read_back(*table, *at_source);

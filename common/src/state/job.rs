@@ -50,6 +50,9 @@ pub struct TableTotals {
     /// Parts of it that are still to be read back.
     #[serde(default)]
     pub unread: u32,
+    /// The sum of the target's own ranges that were read back so far: see [`crate::task::TargetCut`].
+    #[serde(default)]
+    pub read_back: Digest,
     pub indexed: bool,
     /// The two ends differ, and the source was written to beyond what the target stands for.
     #[serde(default)]

@@ -6,10 +6,10 @@ use crate::epoch::Epoch;
 use crate::id::{Millis, PartitionNo, TableNo, TaskNo};
 use crate::job::{TargetMode, VerifyMode};
 use crate::limits::VERIFY_PARTS_MAX;
-use crate::schema::ObjectStage;
+use crate::schema::{KeySample, ObjectStage};
 use crate::state::task::OpenTasks;
 use crate::state::{Job, Phase, Task, TaskStage};
-use crate::task::{Part, TaskKind};
+use crate::task::{Part, TargetCut, TaskKind};
 
 impl Job {
     pub(super) fn add_task(&mut self, kind: TaskKind) {
@@ -55,23 +55,54 @@ impl Job {
             self.parts_of(table, at_source)
         };
         self.totals[table.0 as usize].unread = parts.len().max(1) as u32;
-        let verify = |expected, part| TaskKind::Verify {
+        let verify = |expected, part, cut| TaskKind::Verify {
             table,
             at_source,
             expected,
             part,
             spec: None,
+            cut,
         };
         if parts.len() < 2 {
             let expected = self.totals[table.0 as usize].digest;
-            return self.add_task(verify(expected, None));
+            let wanted = self.parts_wanted(table);
+            // Of a table that others have made, the plan may not know the keys.
+            let can_be_cut = wanted > 1 && !at_source && !archived && self.spec.makes_tables();
+            let cut = can_be_cut.then(|| Box::new(TargetCut::Wanted(wanted)));
+            return self.add_task(verify(expected, None, cut));
         }
         for part in parts {
             let these = part.first.0 as usize..part.end.0 as usize;
             let digests = self.partitions[these].iter();
             let expected = digests.fold(Digest::default(), |sum, one| sum + one.digest());
-            self.add_task(verify(expected, Some(part)));
+            self.add_task(verify(expected, Some(part), None));
         }
+    }
+
+    /// A task for each range between the target's own bounds, in place of the one for the whole table.
+    pub(super) fn add_verify_between(&mut self, table: TableNo, found: &KeySample) {
+        let totals = &mut self.totals[table.0 as usize];
+        totals.unread = found.bounds.len() as u32 + 1;
+        totals.read_back = Digest::default();
+        let expected = totals.digest;
+        for at in 0..=found.bounds.len() {
+            let (columns, range) = (found.columns.clone(), found.bounds.range(at));
+            self.add_task(TaskKind::Verify {
+                table,
+                at_source: false,
+                expected,
+                part: None,
+                spec: None,
+                cut: Some(Box::new(TargetCut::Range { columns, range })),
+            });
+        }
+    }
+
+    /// In how many parts a table of this size is read again.
+    fn parts_wanted(&self, table: TableNo) -> u32 {
+        let each = (self.spec.partition_bytes / 4).max(1);
+        let wanted = self.totals[table.0 as usize].bytes.div_ceil(each);
+        wanted.min(u64::from(VERIFY_PARTS_MAX)) as u32
     }
 
     /// Some partitions each, as many as the table's size asks for; none if a partition's rows are
@@ -93,14 +124,9 @@ impl Job {
 
     /// Runs of a table's partitions, as many as its size asks for; none if one is enough.
     fn runs_of(&self, table: TableNo) -> Vec<Part> {
-        let totals = &self.totals[table.0 as usize];
         let (first, end) = self.planned_of(table);
         let partitions = end - first;
-        let wanted = totals
-            .bytes
-            .div_ceil((self.spec.partition_bytes / 4).max(1));
-        let most = partitions.min(VERIFY_PARTS_MAX);
-        let parts = wanted.min(u64::from(most)) as u32;
+        let parts = self.parts_wanted(table).min(partitions);
         let edge = |part: u32| {
             let of = u64::from(partitions) * u64::from(part) / u64::from(parts);
             PartitionNo(first + of as u32)

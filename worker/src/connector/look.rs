@@ -7,7 +7,8 @@ use common::digest::Digest;
 use common::job::{JobSpec, Purpose, TargetMode};
 use common::plan::Plan;
 use common::schema::{
-    EndpointFacts, Engine, InspectedTable, SchemaObject, SourceMark, TableRef, TableSchema,
+    EndpointFacts, Engine, InspectedTable, KeySample, SchemaObject, SourceMark, TableRef,
+    TableSchema,
 };
 
 use super::end::{Machine, Role, Waiting};
@@ -48,6 +49,13 @@ pub trait Connector: Send + Sync {
     /// becomes of its row.
     async fn sample_living(&self, table: TableSchema, buckets: u32) -> Result<InspectedTable> {
         self.sample(table, buckets).await
+    }
+
+    /// Cuts a table that a job has made and filled, and that nobody writes to, into about so many parts to read it
+    /// back; an empty sample = it can't.
+    async fn sample_target(&self, table: TableSchema, parts: u32) -> Result<KeySample> {
+        let _ = (table, parts);
+        Ok(KeySample::default())
     }
 
     /// Of a table that [`Connector::inspect`] doesn't list at the source: there is none. An error says that it may

@@ -163,13 +163,17 @@ async fn dispatch(ctx: &TaskContext, kind: TaskKind) -> Result<TaskResult> {
         TaskKind::Verify {
             table,
             at_source,
+            expected,
             part,
             spec,
-            ..
+            cut,
         } => {
-            let spec = spec.map(|spec| *spec);
-            let part = part.filter(|_| !at_source && ctx.job.spec.target.is_archive());
-            let part = part.map_or(verify::Part::Ranges(spec), verify::Part::Written);
+            let written = part.filter(|_| !at_source && ctx.job.spec.target.is_archive());
+            let part = match (written, cut) {
+                (Some(part), _) => verify::Part::Written(part),
+                (None, Some(cut)) => verify::Part::Cut(*cut, expected.rows),
+                (None, None) => verify::Part::Ranges(spec.map(|spec| *spec)),
+            };
             verify::run(ctx, table, at_source, part).boxed().await
         }
         TaskKind::Catalogue { mark } => catalogue::run(ctx, mark).boxed().await,

@@ -7,13 +7,14 @@ use common::digest::Digest;
 use common::engine::archive::PARTITIONS;
 use common::fault::Fault;
 use common::id::{PartitionNo, TableNo};
+use common::limits;
 use common::plan::{PartitionSpec, TablePlan};
-use common::schema::{KeyBound, KeyRange};
-use common::task::{self, TaskResult};
+use common::schema::{KeyBound, KeyRange, KeySample, TableSchema};
+use common::task::{self, TargetCut, TaskResult};
 use common::throttle::End;
 use tokio::time::Instant;
 
-use crate::connector::{ReadRequest, Result, Room};
+use crate::connector::{Error, ReadRequest, Result, Room};
 use crate::faults;
 use crate::meter::Wait;
 use crate::metrics::Side;
@@ -28,6 +29,8 @@ pub enum Part {
     Ranges(Option<PartitionSpec>),
     /// What some partitions have written: at an archive, whose rows have no order.
     Written(task::Part),
+    /// Ranges of the target's own, of a table of so many rows.
+    Cut(TargetCut, u64),
 }
 
 pub async fn run(
@@ -37,27 +40,66 @@ pub async fn run(
     part: Part,
 ) -> Result<TaskResult> {
     let table = ctx.table(table)?;
-    let number = |no: PartitionNo| Some(KeyBound(vec![no.0.to_string()]));
-    let (columns, ranges) = match part {
-        Part::Ranges(Some(spec)) => (spec.columns, spec.ranges),
-        Part::Ranges(None) => (Vec::new(), Vec::new()),
-        Part::Written(part) => {
-            let (from, until) = (number(part.first), number(part.end));
-            (vec![PARTITIONS.to_owned()], vec![KeyRange { from, until }])
+    let in_ranges = |columns: Vec<String>, ranges: Vec<KeyRange>| {
+        if at_source {
+            ReadRequest::source(&table, columns, ranges)
+        } else {
+            at_target(ctx, &table, &columns, &ranges)
         }
     };
-    let digest = digest_of(ctx, &table, at_source, columns, ranges).await;
+    let request = match part {
+        Part::Ranges(Some(spec)) => in_ranges(spec.columns, spec.ranges),
+        Part::Ranges(None) => in_ranges(Vec::new(), Vec::new()),
+        Part::Written(part) => {
+            let number = |no: PartitionNo| Some(KeyBound(vec![no.0.to_string()]));
+            let (from, until) = (number(part.first), number(part.end));
+            in_ranges(vec![PARTITIONS.to_owned()], vec![KeyRange { from, until }])
+        }
+        Part::Cut(TargetCut::Wanted(parts), rows) => {
+            let found = cut(ctx, &table, rows, parts)
+                .await
+                .map_err(Error::of_target)?;
+            if !found.bounds.is_empty() {
+                return Ok(TaskResult::Cut(found));
+            }
+            ReadRequest::target(&table)
+        }
+        Part::Cut(TargetCut::Range { columns, range }, _) => ReadRequest {
+            key: columns,
+            ranges: vec![range],
+            ..ReadRequest::target(&table)
+        },
+    };
+    let digest = digest_of(ctx, &table, at_source, request).await;
     let digest = digest.map_err(|error| if at_source { error } else { error.of_target() })?;
     Ok(TaskResult::Digested(digest))
 }
 
-/// The digest of the rows in ranges of the source's key columns; no range = all rows.
+/// Bounds of about so many parts of the target's table, and no more than are worth their place in the log.
+async fn cut(ctx: &TaskContext, table: &TablePlan, rows: u64, parts: u32) -> Result<KeySample> {
+    let made = TableSchema {
+        rows_estimate: rows,
+        ..table.target.clone()
+    };
+    let target = ctx.target()?;
+    let mut found = ctx
+        .meter
+        .timed(Wait::Target, target.sample_target(made, parts))
+        .await?;
+    while found.bounds.len() >= limits::VERIFY_PARTS_MAX as usize
+        || found.bounds.bytes() > limits::VERIFY_BOUNDS_BYTES_MAX
+    {
+        found.bounds.halve();
+    }
+    Ok(found)
+}
+
+/// The digest of the rows of `request`.
 async fn digest_of(
     ctx: &TaskContext,
     table: &TablePlan,
     at_source: bool,
-    columns: Vec<String>,
-    ranges: Vec<KeyRange>,
+    mut request: ReadRequest,
 ) -> Result<Digest> {
     let mut fingerprint = Fingerprint::new(table);
     let wait = if at_source {
@@ -65,14 +107,12 @@ async fn digest_of(
     } else {
         Wait::Target
     };
-    let room = Room::for_rows_of(&table.source);
+    request.binary = table.binary;
+    request.portion = ctx.pace.portion.clone();
+    request.room = Room::for_rows_of(&table.source);
     let mut reader = if at_source {
         let transform = shaped::transform(ctx, table)?;
         let source = ctx.source()?;
-        let mut request = ReadRequest::source(table, columns, ranges);
-        request.binary = table.binary;
-        request.portion = ctx.pace.portion.clone();
-        request.room = room.clone();
         // How many are left out was told when they were copied.
         let pace = Arc::clone(&ctx.pace);
         let left_out = move |(rows, bytes)| pace.left_out(rows, bytes);
@@ -80,10 +120,6 @@ async fn digest_of(
         ctx.meter.timed(wait, opening).await?
     } else {
         let target = ctx.target()?;
-        let mut request = at_target(ctx, table, &columns, &ranges);
-        request.binary = table.binary;
-        request.portion = ctx.pace.portion.clone();
-        request.room = room.clone();
         let opening = target.read(request);
         ctx.meter.timed(wait, opening).await?
     };

@@ -71,7 +71,7 @@ use common::id::JobUid;
 use common::job::{Endpoint, JobSpec};
 use common::plan::{Plan, TablePlan};
 use common::schema::SchemaObject;
-use common::schema::{Engine, InspectedTable, SourceMark, TableRef, TableSchema};
+use common::schema::{Engine, InspectedTable, KeySample, SourceMark, TableRef, TableSchema};
 use common::value::RowBatch;
 
 use self::session::{Duty, Host};
@@ -122,6 +122,11 @@ impl Connector for Mysql {
         let mut session = self.host.open(Role::Source, Duty::Read).await?;
         let key = sample::sample(&mut session, &self.host.database, &table, buckets).await?;
         Ok(InspectedTable { schema: table, key })
+    }
+
+    async fn sample_target(&self, table: TableSchema, parts: u32) -> Result<KeySample> {
+        let mut session = self.host.open(Role::Target, Duty::Read).await?;
+        sample::sample(&mut session, &self.host.database, &table, parts).await
     }
 
     async fn confirm_gone(&self, table: &TableRef) -> Result<()> {

@@ -60,11 +60,11 @@ pub async fn sample(
 }
 
 /// The primary key, else a unique key over columns that can't be NULL; cut off before the first
-/// column whose order isn't that of its literals, or of which only a prefix is indexed.
+/// column whose order isn't that of its literals, or of which only a prefix is indexed. An index of hashes has no order.
 async fn key(session: &mut Session, database: &str, table: &TableSchema) -> Result<Option<Key>> {
     let sql = format!(
         "SELECT index_name, column_name, sub_part, nullable FROM information_schema.statistics \
-         WHERE table_schema = {} AND table_name = {} AND non_unique = 0 \
+         WHERE table_schema = {} AND table_name = {} AND non_unique = 0 AND index_type <> 'HASH' \
          ORDER BY index_name <> 'PRIMARY', index_name, seq_in_index",
         text(database_of(database, table)),
         text(&table.name)
@@ -104,15 +104,21 @@ fn is_integer(column: &Column) -> bool {
 
 /// An ENUM is ordered by number and compared as text; a FLOAT's literal is not its value.
 fn is_ordered(column: &Column) -> bool {
-    !matches!(
-        column.canonical,
-        CanonicalType::Enum { .. }
-            | CanonicalType::Set { .. }
-            | CanonicalType::Float32
-            | CanonicalType::Float64
-            | CanonicalType::Json
-            | CanonicalType::Any
-    )
+    // A job may have given a target's column another type than its cells have.
+    let is_so = matches!(
+        kind(&column.native_type),
+        Kind::Member | Kind::Float | Kind::Json
+    );
+    !is_so
+        && !matches!(
+            column.canonical,
+            CanonicalType::Enum { .. }
+                | CanonicalType::Set { .. }
+                | CanonicalType::Float32
+                | CanonicalType::Float64
+                | CanonicalType::Json
+                | CanonicalType::Any
+        )
 }
 
 /// A stretch of an integer key that is to become `buckets` buckets.

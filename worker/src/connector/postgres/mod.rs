@@ -80,7 +80,7 @@ use common::id::JobUid;
 use common::job::{Endpoint, JobSpec};
 use common::plan::{Plan, TablePlan};
 use common::schema::SchemaObject;
-use common::schema::{Engine, InspectedTable, SourceMark, TableRef, TableSchema};
+use common::schema::{Engine, InspectedTable, KeySample, SourceMark, TableRef, TableSchema};
 
 use self::session::{Duty, Host};
 use super::pieces::{Piece, Read};
@@ -127,6 +127,11 @@ impl Connector for Postgres {
         let mut session = self.host.open(Role::Source, Duty::Read).await?;
         let key = sample::sample(&mut session, &self.host, &table, buckets).await?;
         Ok(InspectedTable { schema: table, key })
+    }
+
+    async fn sample_target(&self, table: TableSchema, parts: u32) -> Result<KeySample> {
+        let mut session = self.host.open(Role::Target, Duty::Read).await?;
+        sample::pages(&mut session, &self.host, &table, parts).await
     }
 
     async fn mark(&self) -> Result<Option<SourceMark>> {

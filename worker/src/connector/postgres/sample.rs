@@ -53,6 +53,34 @@ pub async fn sample(
     }
 }
 
+/// Bounds between equal runs of pages, of a table whose rows stay where they are: it takes no key, and reading one is a
+/// part of a plain scan. None before PostgreSQL 14, which would read all pages for each.
+pub async fn pages(
+    session: &mut Session,
+    host: &Host,
+    table: &TableSchema,
+    parts: u32,
+) -> Result<KeySample> {
+    if session.facts.version_num < 140_000 {
+        return Ok(KeySample::default());
+    }
+    let relation = text(&qualified(
+        host.schema_of(table.schema.as_deref()),
+        &table.name,
+    ));
+    let sql = format!(
+        "SELECT (pg_relation_size({relation}::regclass) / current_setting('block_size')::int8)::text"
+    );
+    let pages = session.cell(&sql).await?;
+    let pages: u64 = pages.and_then(|pages| pages.parse().ok()).unwrap_or(0);
+    let parts = pages.min(u64::from(parts));
+    let bound = |part: u64| KeyBound(vec![format!("'({},0)'", pages * part / parts)]);
+    Ok(KeySample {
+        columns: vec!["ctid".to_owned()],
+        bounds: (1..parts).map(bound).collect(),
+    })
+}
+
 /// Every n-th key of a sample, as literals: quoted by the server, so that nothing in them is read
 /// here, and untyped, so that they take the column's type where they are compared.
 fn statement(

@@ -48,7 +48,9 @@ use common::id::{JobUid, TableNo};
 use common::job::{Endpoint, JobSpec};
 use common::plan::{Plan, TablePlan};
 use common::schema::SchemaObject;
-use common::schema::{EndpointFacts, Engine, InspectedTable, SourceMark, TableRef, TableSchema};
+use common::schema::{
+    EndpointFacts, Engine, InspectedTable, KeySample, SourceMark, TableRef, TableSchema,
+};
 use common::task::TaskKind;
 
 use self::session::{Access, Session, args, cell, quote};
@@ -264,6 +266,14 @@ impl Connector for Sqlite {
     async fn sample_living(&self, table: TableSchema, buckets: u32) -> Result<InspectedTable> {
         let rowid = rowid::lasting_rowid(&table);
         sample::sample(self.open_source().await?, table, rowid, buckets).await
+    }
+
+    async fn sample_target(&self, table: TableSchema, parts: u32) -> Result<KeySample> {
+        let (session, rowid) = (
+            self.open(Role::Target, Access::Read).await?,
+            rowid::rowid_name(&table),
+        );
+        Ok(sample::sample(session, table, rowid, parts).await?.key)
     }
 
     async fn mark(&self) -> Result<Option<SourceMark>> {

@@ -1,0 +1,72 @@
+//! An archive's files are no ranges of the target. A large table is read back by many slots all the same, in ranges
+//! that the target names, and a row that is wrong in any of them is found.
+
+use crate::archived::archive;
+use crate::harness::hold::Hold;
+use crate::harness::lab::{Kind, Lab};
+use crate::harness::wait::secs;
+
+/// With a key of numbers, of texts, and none.
+const TABLES: [&str; 3] = [
+    "CREATE TABLE numbered (id INTEGER PRIMARY KEY, v VARCHAR(40));
+     WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 4000)
+     INSERT INTO numbered SELECT i, hex(randomblob(16)) FROM n",
+    "CREATE TABLE named (v VARCHAR(40) NOT NULL, id INT NOT NULL, PRIMARY KEY (v, id)) WITHOUT ROWID;
+     INSERT INTO named SELECT v, id FROM numbered",
+    "CREATE TABLE heap (id INT, v VARCHAR(40)); INSERT INTO heap SELECT * FROM numbered",
+];
+const SMALL: [&str; 2] = ["--partition-size", "64KiB"];
+
+async fn in_ranges(kind: Kind) {
+    let Some(lab) = Lab::new(&[kind]).await else {
+        return;
+    };
+    let source = lab.database(Kind::Sqlite, "src").await;
+    source.exec(&TABLES).await;
+    let archive = archive(&lab, Kind::Sqlite);
+    lab.clone(&source, &archive, &[]).ok().await;
+    for table in ["numbered", "named", "heap"] {
+        let target = lab.database(kind, table).await;
+        let restore = lab.clone(&archive, &target, &SMALL);
+        let restored = restore.args(&["-t", table, "-vv"]).ok().await;
+        let is_one = |line: &&str| line.contains("begins") && line.contains("verify");
+        let tasks = restored.stderr.lines().filter(is_one).count();
+        // InnoDB shows nobody the order of a table without a key.
+        let is_whole = kind.is_mysql() && table == "heap";
+        assert_eq!(tasks < 4, is_whole, "{tasks} for {table}: {restored}");
+    }
+
+    let (target, hold) = (lab.database(kind, "changed").await, Hold::new());
+    let restore = lab.clone(&archive, &target, &SMALL).args(&["--slots", "1"]);
+    let restore = restore.env("STERNA_FAULT", &hold.at_each("verify-midway"));
+    let mut restore = restore.env("STERNA_LOG", "warn").spawn();
+    restore.says("fault point stalls", secs(60)).await;
+    // In the last range, which isn't read yet.
+    target
+        .exec(&["INSERT INTO numbered VALUES (4001, 'too long for a gap in an earlier page')"])
+        .await;
+    hold.let_go();
+    let failed = restore.finish(secs(60)).await;
+    let told = "table numbered: 4000 rows were copied, 4001 rows are at the target";
+    assert!(failed.code != 0 && failed.stderr.contains(told), "{failed}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn at_mariadb() {
+    in_ranges(Kind::Mariadb).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn at_mysql9() {
+    in_ranges(Kind::Mysql9).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn at_postgres() {
+    in_ranges(Kind::Postgres).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn at_sqlite() {
+    in_ranges(Kind::Sqlite).await;
+}
