@@ -60,64 +60,96 @@ impl fmt::Display for Digest {
     }
 }
 
-/// Cells longer than this are hashed as they come instead of being copied together first.
-const INLINE_BYTES_MAX: usize = 64 << 10;
+/// What is gathered of a row before it is hashed; longer cells are hashed where they lie.
+const GATHERED_BYTES: usize = 4 << 10;
+/// A cell's tag and length.
+const HEAD_BYTES: usize = 9;
+/// See [`RowHasher::first_of`].
+const SHORT_BYTES: usize = 32;
 
 /// Hashes one row at a time, reusing one buffer.
-#[derive(Default)]
 pub struct RowHasher {
-    buffer: Vec<u8>,
+    gathered: Box<[u8; GATHERED_BYTES]>,
+    used: usize,
+    /// Of a long row: what came before the gathered bytes.
     streaming: Option<Box<Xxh3>>,
+}
+
+impl Default for RowHasher {
+    fn default() -> RowHasher {
+        RowHasher {
+            gathered: Box::new([0; GATHERED_BYTES]),
+            used: 0,
+            streaming: None,
+        }
+    }
+}
+
+#[inline(always)]
+fn head(tag: u8, length: usize) -> [u8; HEAD_BYTES] {
+    debug_assert_ne!(tag, 0, "0 is the tag of NULL");
+    let mut head = [tag; HEAD_BYTES];
+    head[1..].copy_from_slice(&(length as u64).to_le_bytes());
+    head
 }
 
 impl RowHasher {
     /// Appends a NULL cell to the current row.
+    #[inline]
     pub fn null(&mut self) {
-        self.write(&[0], &[]);
+        self.write(&[0]);
     }
 
     /// Appends a cell: the canonical type's tag (never 0) and the canonical bytes.
     #[inline]
     pub fn cell(&mut self, tag: u8, bytes: &[u8]) {
-        debug_assert_ne!(tag, 0, "0 is the tag of NULL");
-        let mut head = [tag; 9];
-        head[1..].copy_from_slice(&(bytes.len() as u64).to_le_bytes());
-        self.write(&head, bytes);
+        self.write(&head(tag, bytes.len()));
+        self.write(bytes);
     }
 
-    #[inline]
-    fn write(&mut self, head: &[u8], bytes: &[u8]) {
-        let length = self.buffer.len() + head.len() + bytes.len();
-        if self.streaming.is_none() && length <= INLINE_BYTES_MAX {
-            self.buffer.extend_from_slice(head);
-            self.buffer.extend_from_slice(bytes);
-        } else {
-            self.stream(head, bytes);
+    /// Appends the cell that is the first `length` of `bytes`. A short one is copied with what follows it: a copy of
+    /// fixed size is a few instructions, and takes narrow rows a third less time (measured).
+    #[inline(always)]
+    pub(crate) fn first_of(&mut self, tag: u8, bytes: &[u8], length: usize) {
+        let room = self.gathered[self.used..].first_chunk_mut::<{ HEAD_BYTES + SHORT_BYTES }>();
+        match (room, bytes.first_chunk::<SHORT_BYTES>()) {
+            (Some(room), Some(short)) if length <= SHORT_BYTES => {
+                room[..HEAD_BYTES].copy_from_slice(&head(tag, length));
+                room[HEAD_BYTES..].copy_from_slice(short);
+                self.used += HEAD_BYTES + length;
+            }
+            _ => self.cell(tag, &bytes[..length]),
+        }
+    }
+
+    #[inline(always)]
+    fn write(&mut self, bytes: &[u8]) {
+        match self.gathered[self.used..].get_mut(..bytes.len()) {
+            Some(room) => {
+                room.copy_from_slice(bytes);
+                self.used += bytes.len();
+            }
+            None => self.stream(bytes),
         }
     }
 
     #[cold]
-    fn stream(&mut self, head: &[u8], bytes: &[u8]) {
-        let hasher = self.streaming.get_or_insert_with(|| {
-            let mut hasher = Box::new(Xxh3::new());
-            hasher.update(&self.buffer);
-            self.buffer.clear();
-            hasher
-        });
-        hasher.update(head);
+    fn stream(&mut self, bytes: &[u8]) {
+        let hasher = self.streaming.get_or_insert_default();
+        hasher.update(&self.gathered[..std::mem::take(&mut self.used)]);
         hasher.update(bytes);
     }
 
     /// Ends the row and returns its hash; the next cell starts a new row.
     #[inline]
     pub fn finish(&mut self) -> u128 {
+        let gathered = &self.gathered[..std::mem::take(&mut self.used)];
         match self.streaming.take() {
-            Some(hasher) => hasher.digest128(),
-            None => {
-                let hash = xxh3_128(&self.buffer);
-                self.buffer.clear();
-                hash
+            Some(mut hasher) => {
+                hasher.update(gathered);
+                hasher.digest128()
             }
+            None => xxh3_128(gathered),
         }
     }
 }
@@ -198,8 +230,26 @@ mod tests {
     }
 
     #[test]
+    fn a_row_s_hash_is_that_of_its_bytes_however_they_are_gathered() {
+        let bytes: Vec<u8> = (0..3 * GATHERED_BYTES).map(|at| (at % 251) as u8).collect();
+        let mut hasher = RowHasher::default();
+        for first in (0..70).chain(GATHERED_BYTES - 130..GATHERED_BYTES + 10) {
+            let mut whole = Vec::new();
+            for length in [first, 0, SHORT_BYTES, 5, SHORT_BYTES + 1, first] {
+                hasher.first_of(7, &bytes[first..], length);
+                hasher.null();
+                whole.push(7);
+                whole.extend_from_slice(&(length as u64).to_le_bytes());
+                whole.extend_from_slice(&bytes[first..first + length]);
+                whole.push(0);
+            }
+            assert_eq!(hasher.finish(), xxh3_128(&whole), "{first}");
+        }
+    }
+
+    #[test]
     fn long_cells_hash_the_same_whole_or_in_pieces() {
-        let long = vec![7u8; INLINE_BYTES_MAX * 2];
+        let long = vec![7u8; GATHERED_BYTES * 2];
         let mut whole = vec![1u8];
         whole.extend_from_slice(&(long.len() as u64).to_le_bytes());
         whole.extend_from_slice(&long);

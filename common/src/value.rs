@@ -157,9 +157,12 @@ impl RowBatch {
         let mut cells = self.cells();
         for _ in 0..self.rows() {
             for column in columns {
+                let ahead = cells.data;
                 match cells.next().expect("a batch holds whole rows") {
                     // Most columns of two ends of one engine.
-                    Some(cell) if column.rule == Rule::AsIs => hasher.cell(column.tag, cell),
+                    Some(cell) if column.rule == Rule::AsIs => {
+                        hasher.first_of(column.tag, ahead, cell.len())
+                    }
                     Some(cell) => hasher.cell(column.tag, &column.canonical(cell)),
                     None => hasher.null(),
                 }
@@ -177,6 +180,7 @@ pub struct CellCursor {
 }
 
 /// See [`RowBatch::cells`].
+#[derive(Clone)]
 pub struct Cells<'a> {
     data: &'a [u8],
     lengths: std::slice::Iter<'a, u32>,

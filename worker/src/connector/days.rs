@@ -6,7 +6,11 @@ const DAYS: std::ops::RangeInclusive<i64> = -719_162..=2_932_896;
 /// Days from 0000-03-01 to the one that is counted from.
 const MARCH_FIRST: i64 = 719_468;
 
+/// Days of each month by its number, in a year that is no leap year.
+const MONTHS: [u8; 13] = [0, 31, 28, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
+
 /// Two digits.
+#[inline(always)]
 fn pair(tens: u8, ones: u8) -> Option<i64> {
     let (tens, ones) = (tens.wrapping_sub(b'0'), ones.wrapping_sub(b'0'));
     (tens < 10 && ones < 10).then(|| i64::from(tens) * 10 + i64::from(ones))
@@ -26,24 +30,26 @@ pub fn paired(number: i64) -> [u8; 2] {
     PAIRS[number as usize % PAIRS.len()]
 }
 
-/// `YYYY-MM-DD`, from year 1 to 9999, as days since 1970.
-#[inline]
-pub fn day(cell: &[u8]) -> Option<i64> {
+/// Year, month and day of `YYYY-MM-DD`, from year 1 to 9999, if the calendar has it.
+#[inline(always)]
+pub fn calendar_day(cell: &[u8]) -> Option<(u16, u8, u8)> {
     let [y1, y2, y3, y4, b'-', m1, m2, b'-', d1, d2] = cell else {
         return None;
     };
     let year = pair(*y1, *y2)? * 100 + pair(*y3, *y4)?;
     let (month, of_month) = (pair(*m1, *m2)?, pair(*d1, *d2)?);
-    let is_leap = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
-    let days = match month {
-        2 => 28 + i64::from(is_leap),
-        4 | 6 | 9 | 11 => 30,
-        1..=12 => 31,
-        _ => return None,
-    };
-    if year == 0 || of_month == 0 || of_month > days {
-        return None;
-    }
+    let is_leap = || year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
+    // Which month it is can't be foreseen, so nothing branches by it.
+    let days = *MONTHS.get(month as usize)?;
+    let is_there = of_month <= i64::from(days) || ((month, of_month) == (2, 29) && is_leap());
+    (year > 0 && of_month > 0 && is_there).then_some((year as u16, month as u8, of_month as u8))
+}
+
+/// A [`calendar_day`] as days since 1970.
+#[inline(always)]
+pub fn day(cell: &[u8]) -> Option<i64> {
+    let (year, month, of_month) = calendar_day(cell)?;
+    let (year, month) = (u32::from(year), u32::from(month));
     // A year begins with March here: the day that only some have is its last.
     let (year, month) = if month > 2 {
         (year, month - 3)
@@ -51,7 +57,7 @@ pub fn day(cell: &[u8]) -> Option<i64> {
         (year - 1, month + 9)
     };
     let before = year * 365 + year / 4 - year / 100 + year / 400;
-    Some(before + (153 * month + 2) / 5 + of_month - 1 - MARCH_FIRST)
+    Some(i64::from(before + (153 * month + 2) / 5 + u32::from(of_month)) - 1 - MARCH_FIRST)
 }
 
 /// `HH:MM:SS[.ffffff]` below 24:00 as microseconds, and how many digits of a second's part there are.
@@ -80,7 +86,7 @@ pub fn time(cell: &[u8]) -> Option<(i64, usize)> {
 }
 
 /// As [`day`] reads it.
-#[inline]
+#[inline(always)]
 pub fn print_day(out: &mut Vec<u8>, day: i64) -> Result<(), String> {
     if !DAYS.contains(&day) {
         return Err("has a day that no database has".to_owned());
@@ -96,8 +102,8 @@ pub fn print_day(out: &mut Vec<u8>, day: i64) -> Result<(), String> {
     } else {
         (year + 1, month - 9)
     };
-    let [[y1, y2], [y3, y4], [m1, m2], [d1, d2]] =
-        [year / 100, year % 100, month, of_month].map(|part| paired(part.into()));
+    let ([y1, y2], [y3, y4]) = (paired((year / 100).into()), paired((year % 100).into()));
+    let ([m1, m2], [d1, d2]) = (paired(month.into()), paired(of_month.into()));
     out.extend_from_slice(&[y1, y2, y3, y4, b'-', m1, m2, b'-', d1, d2]);
     Ok(())
 }

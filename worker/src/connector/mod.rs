@@ -34,6 +34,7 @@ mod read;
 mod recovery;
 mod replaced;
 mod room;
+mod scan;
 pub mod search;
 mod spelling;
 pub mod sqlite;

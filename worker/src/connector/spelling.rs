@@ -22,8 +22,8 @@ pub trait Spelling: Send + Sync {
     /// Appends the canonical cell; an error says why there is none.
     fn canonical(&self, native: &[u8], out: &mut Vec<u8>) -> Result<(), String>;
 
-    /// Appends the bytes that this cell spells just as `native` would, with no other copy of what may be huge.
-    /// False, and nothing is appended, where it doesn't, or where that takes the way there and back to tell.
+    /// Appends the bytes, or the text in UTF-8, of which `native` makes just this cell, with no other copy of what may
+    /// be huge. False, and nothing is appended, where there is none, or where that takes the way there and back to tell.
     fn unpack(&self, _native: &[u8], _out: &mut Vec<u8>) -> bool {
         false
     }

@@ -261,7 +261,8 @@ impl Buffer {
                 None => false,
             };
         }
-        if let (Shape::Bytes, Values::Bytes(bytes, ends)) = (&column.shape, &mut self.values)
+        if let (Shape::Bytes | Shape::Text, Values::Bytes(bytes, ends)) =
+            (&column.shape, &mut self.values)
             && spelling.unpack(cell, bytes)
         {
             ends.push(bytes.len());

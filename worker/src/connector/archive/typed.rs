@@ -159,6 +159,7 @@ impl Shape {
             }
             Shape::Float32 => Value::Float(parse(cell)?),
             Shape::Float64 => Value::Double(parse(cell)?),
+            Shape::Text | Shape::Json if cell.is_ascii() => Value::Bytes(cell),
             Shape::Text | Shape::Json => Value::Bytes(std::str::from_utf8(cell).ok()?.as_bytes()),
             Shape::Bytes => Value::Bytes(cell),
             Shape::Date => Value::Int32(i32::try_from(day(cell)?).ok()?),
@@ -277,6 +278,7 @@ fn digits(text: &[u8]) -> Option<i64> {
 }
 
 /// A number of a type of so many bits; one without sign has its bits.
+#[inline(always)]
 fn int(cell: &[u8], bits: u8, unsigned: bool) -> Option<i64> {
     let (text, is_negative) = match cell {
         [b'-', text @ ..] => (text, true),

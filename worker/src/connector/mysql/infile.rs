@@ -11,6 +11,8 @@ use common::value::{CellCursor, RowBatch};
 use futures::StreamExt;
 use mysql_async::InfileData;
 
+use crate::connector::scan;
+
 /// Size of one piece: also the driver's packet, which it copies twice.
 const SLICE_BYTES: usize = 256 << 10;
 
@@ -85,10 +87,9 @@ fn escape(cell: &[u8], until: usize, out: &mut Vec<u8>) -> usize {
     while taken < cell.len() && out.len() < until {
         let room = until - out.len();
         let span = &cell[taken..cell.len().min(taken + room)];
-        let clean = span
-            .iter()
-            .position(|byte| matches!(byte, 0 | b'\t' | b'\n' | b'\\'))
-            .unwrap_or(span.len());
+        let is_special =
+            |byte: u8| (byte == 0) | (byte == b'\t') | (byte == b'\n') | (byte == b'\\');
+        let clean = scan::position(span, is_special).unwrap_or(span.len());
         out.extend_from_slice(&span[..clean]);
         taken += clean;
         if let Some(special) = span.get(clean) {

@@ -159,12 +159,20 @@ impl<'a> Encoder<'a> {
                 // PostgreSQL has 1,600 columns at most.
                 out.extend_from_slice(&(self.batch.columns() as i16).to_be_bytes());
             }
-            self.column = (self.column + 1) % self.batch.columns();
+            self.column += 1;
+            if self.column == self.batch.columns() {
+                self.column = 0;
+            }
             match cell {
                 None => out.extend_from_slice(&NULL.to_be_bytes()),
                 Some(cell) => {
                     out.extend_from_slice(&(cell.len() as i32).to_be_bytes());
-                    self.rest = cell;
+                    // Numbers and times, copied without a call.
+                    match (<&[u8; 4]>::try_from(cell), <&[u8; 8]>::try_from(cell)) {
+                        (Ok(four), _) => out.extend_from_slice(four),
+                        (_, Ok(eight)) => out.extend_from_slice(eight),
+                        _ => self.rest = cell,
+                    }
                 }
             }
         }
@@ -177,7 +185,14 @@ mod tests {
 
     fn batch() -> RowBatch {
         let mut batch = RowBatch::new(2);
-        for cell in [Some(&b"a\0b"[..]), None, Some(b""), Some(&[7; 300])] {
+        for cell in [
+            Some(&b"a\0b"[..]),
+            None,
+            Some(b""),
+            Some(&[7; 300]),
+            Some(&[4; 4]),
+            Some(&[8; 8]),
+        ] {
             match cell {
                 Some(cell) => batch.push(cell),
                 None => batch.push_null(),

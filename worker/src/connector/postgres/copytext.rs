@@ -8,7 +8,7 @@ use common::limits;
 use common::value::{CellCursor, RowBatch};
 
 use super::types::Shape;
-use crate::connector::{Error, Result};
+use crate::connector::{Error, Result, scan};
 
 /// The longest cell the server takes: its buffers end there (MaxAllocSize).
 const SERVER_CELL_MAX: usize = 0x3fff_ffff - 64;
@@ -28,15 +28,14 @@ pub fn decode_row(table: &str, fields: &[Field], line: &[u8], batch: &mut RowBat
         batch.push_bare_row();
         return Ok(());
     }
-    let mut tabs = memchr::memchr_iter(b'\t', line).chain([line.len()]);
-    let mut start = 0;
+    let mut rest = Some(line);
     for field in fields {
-        let Some(end) = tabs.next() else {
+        let Some(cells) = rest else {
             let what = format!("table {table}: a row of COPY has too few cells");
             return Err(Error::permanent(Code::Internal, what));
         };
-        let cell = &line[start..end];
-        start = end + 1;
+        let (cell, after) = cells.split_at(cell_length(cells));
+        rest = after.get(1..);
         if cell == b"\\N" {
             batch.push_null();
             continue;
@@ -60,6 +59,27 @@ pub fn decode_row(table: &str, fields: &[Field], line: &[u8], batch: &mut RowBat
         })?;
     }
     Ok(())
+}
+
+/// Bytes before the first tab, or all. Most cells are too short for `memchr` to be worth its call: their first words
+/// are looked at eight bytes at a time.
+#[inline(always)]
+fn cell_length(cells: &[u8]) -> usize {
+    const ONES: u64 = u64::MAX / 255;
+    let mut at = 0;
+    for word in cells.as_chunks::<8>().0.iter().take(3) {
+        let tabs_as_zeros = u64::from_le_bytes(*word) ^ (ONES * u64::from(b'\t'));
+        let zeros = tabs_as_zeros.wrapping_sub(ONES) & !tabs_as_zeros & (ONES << 7);
+        if zeros != 0 {
+            return at + zeros.trailing_zeros() as usize / 8;
+        }
+        at += 8;
+    }
+    let tab = match &cells[at..] {
+        short if short.len() < 8 => short.iter().position(|byte| *byte == b'\t'),
+        long => memchr::memchr(b'\t', long),
+    };
+    tab.map_or(cells.len(), |tab| at + tab)
 }
 
 /// [`decode_row`] of a line that may be huge: where cells stay as COPY writes them, the batch keeps its buffer.
@@ -264,15 +284,24 @@ impl<'a> Encoder<'a> {
     }
 }
 
-fn escape(mut rest: &[u8], out: &mut Vec<u8>) {
-    let special = |byte: &u8| matches!(byte, b'\\' | b'\n' | b'\r' | b'\t');
-    while let Some(at) = rest.iter().position(special) {
+/// Whether COPY prints this byte with a backslash.
+#[inline(always)]
+pub fn is_escaped(byte: u8) -> bool {
+    (byte == b'\\') | (byte.wrapping_sub(8) < 6)
+}
+
+/// Appends a text as COPY prints it.
+pub fn escape(mut rest: &[u8], out: &mut Vec<u8>) {
+    while let Some(at) = scan::position(rest, is_escaped) {
         out.extend_from_slice(&rest[..at]);
         out.push(b'\\');
         out.push(match rest[at] {
-            b'\n' => b'n',
-            b'\r' => b'r',
+            8 => b'b',
             b'\t' => b't',
+            b'\n' => b'n',
+            11 => b'v',
+            12 => b'f',
+            b'\r' => b'r',
             other => other,
         });
         rest = &rest[at + 1..];
@@ -287,6 +316,20 @@ mod tests {
     fn field(shape: Shape) -> Field {
         let name = "c".to_owned();
         Field { name, shape }
+    }
+
+    #[test]
+    fn a_cell_ends_at_the_first_tab() {
+        for filler in [0, 8, b'\n', b'a', 0x89, 0xff] {
+            for length in 0..50 {
+                let mut cells = vec![filler; length];
+                assert_eq!(cell_length(&cells), length);
+                for tab in (0..length).rev() {
+                    cells[tab] = b'\t';
+                    assert_eq!(cell_length(&cells), tab);
+                }
+            }
+        }
     }
 
     #[test]
@@ -341,9 +384,7 @@ mod tests {
         batch.push_null();
         batch.push(b"1");
         let (text, read) = there_and_back(&fields, &batch);
-        assert!(
-            text.starts_with("a\\tb\\nc\\\\d\\r\u{8}\t\\\\x00ff5c\t0101\n\\\\N\t\\\\x\t0000\n")
-        );
+        assert!(text.starts_with("a\\tb\\nc\\\\d\\r\\b\t\\\\x00ff5c\t0101\n\\\\N\t\\\\x\t0000\n"));
         let cells: Vec<_> = read.cells().collect();
         assert_eq!(cells, batch.cells().collect::<Vec<_>>());
     }

@@ -67,6 +67,7 @@ impl Type {
     }
 
     /// Appends the value; None = the server is to read the text.
+    #[inline(always)]
     fn write(self, cell: &[u8], out: &mut Vec<u8>) -> Option<()> {
         match self {
             Type::Bool => out.push(match cell {
@@ -74,9 +75,9 @@ impl Type {
                 b"1" | b"t" => 1,
                 _ => return None,
             }),
-            Type::Int2 => out.extend_from_slice(&number::<i16>(cell)?.to_be_bytes()),
-            Type::Int4 => out.extend_from_slice(&number::<i32>(cell)?.to_be_bytes()),
-            Type::Int8 => out.extend_from_slice(&number::<i64>(cell)?.to_be_bytes()),
+            Type::Int2 => out.extend_from_slice(&btoi::btoi::<i16>(cell).ok()?.to_be_bytes()),
+            Type::Int4 => out.extend_from_slice(&btoi::btoi::<i32>(cell).ok()?.to_be_bytes()),
+            Type::Int8 => out.extend_from_slice(&btoi::btoi::<i64>(cell).ok()?.to_be_bytes()),
             Type::Float4 => {
                 let float: f32 = number(cell)?;
                 is_held(cell, f64::from(float)).then_some(())?;
@@ -226,7 +227,9 @@ impl Packing {
                     packed.push_null();
                     continue;
                 };
-                if *shape == Shape::Escaped && memchr::memchr(b'\\', cell).is_some() {
+                // With a backslash no other is plain.
+                let is_free = matches!(r#type, Type::Text | Type::Jsonb | Type::Bytes);
+                if is_free && *shape == Shape::Escaped && memchr::memchr(b'\\', cell).is_some() {
                     spare.clear();
                     unescape(cell, &mut spare);
                     cell = &spare;

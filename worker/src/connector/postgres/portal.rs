@@ -3,16 +3,30 @@
 //! to be spared the server mustn't do more at once than is wanted, nor hide from us how long it is at work.
 
 use super::copybinary;
-use super::stream::cell::escape;
+use super::copytext::escape;
 
 /// Ends the statement, if there is one; the server answers in any case.
 pub const SYNC: [u8; 5] = [b'S', 0, 0, 0, 4];
+
+/// The longest number in a row: so many bytes are always enough to go on with.
+pub const NUMBER_BYTES: usize = 4;
 
 /// One that is open.
 pub struct Portal {
     binary: bool,
     /// The binary format's header was given.
     begun: bool,
+    /// Of a row as text that has begun and isn't whole yet.
+    row: Option<Row>,
+}
+
+/// How far a row is: a number of cells, then each cell's length, -1 for NULL, and its bytes.
+struct Row {
+    cells: u16,
+    /// Those whose length was read.
+    begun: u16,
+    /// Still to come of the last of them.
+    bytes: usize,
 }
 
 impl Portal {
@@ -20,21 +34,70 @@ impl Portal {
         Portal {
             binary,
             begun: false,
+            row: None,
         }
     }
 
-    /// Puts what COPY would say of a row in place of `out`; false = it isn't whole.
-    pub fn copied(&mut self, row: &[u8], out: &mut Vec<u8>) -> bool {
+    /// Puts what COPY would say of a row, or of its next piece, in place of `out`. Returns how many bytes that was
+    /// made of: a number that isn't whole is left, as is what follows the row.
+    pub fn copied(&mut self, piece: &[u8], out: &mut Vec<u8>) -> usize {
         out.clear();
         if !self.binary {
-            return copied_text(row, out).is_some();
+            let mut rest = piece;
+            while self.step(&mut rest, out).is_some() {}
+            return piece.len() - rest.len();
         }
         if !self.begun {
             copybinary::begin(out);
             self.begun = true;
         }
-        out.extend_from_slice(row);
-        true
+        out.extend_from_slice(piece);
+        piece.len()
+    }
+
+    pub fn is_between_rows(&self) -> bool {
+        self.row.is_none()
+    }
+
+    /// Takes a number, or bytes of a cell; None = the row has ended, or `rest`.
+    fn step(&mut self, rest: &mut &[u8], out: &mut Vec<u8>) -> Option<()> {
+        match &mut self.row {
+            None => {
+                let (cells, after) = rest.split_first_chunk()?;
+                let cells = u16::from_be_bytes(*cells);
+                (self.row, *rest) = (
+                    Some(Row {
+                        cells,
+                        begun: 0,
+                        bytes: 0,
+                    }),
+                    after,
+                );
+            }
+            Some(row) if row.bytes > 0 => {
+                let (bytes, after) = rest.split_at(row.bytes.min(rest.len()));
+                escape(bytes, out);
+                (row.bytes, *rest) = (row.bytes - bytes.len(), after);
+                return (row.bytes == 0).then_some(());
+            }
+            Some(row) if row.begun < row.cells => {
+                let (length, after) = rest.split_first_chunk()?;
+                if row.begun > 0 {
+                    out.push(b'\t');
+                }
+                (row.begun, *rest) = (row.begun + 1, after);
+                match usize::try_from(i32::from_be_bytes(*length)) {
+                    Ok(bytes) => row.bytes = bytes,
+                    Err(_) => out.extend_from_slice(b"\\N"),
+                }
+            }
+            Some(_) => {
+                out.push(b'\n');
+                self.row = None;
+                return None;
+            }
+        }
+        Some(())
     }
 
     /// What COPY says at the end.
@@ -45,28 +108,6 @@ impl Portal {
         }
         out
     }
-}
-
-/// A number of cells, then each cell's length, -1 for NULL, and its bytes.
-fn copied_text(row: &[u8], out: &mut Vec<u8>) -> Option<()> {
-    let (cells, mut rest) = row.split_first_chunk::<2>()?;
-    for at in 0..i16::from_be_bytes(*cells) {
-        if at > 0 {
-            out.push(b'\t');
-        }
-        let (length, after) = rest.split_first_chunk::<4>()?;
-        rest = after;
-        match usize::try_from(i32::from_be_bytes(*length)) {
-            Ok(length) => {
-                let (cell, after) = rest.split_at_checked(length)?;
-                escape(cell, out);
-                rest = after;
-            }
-            Err(_) => out.extend_from_slice(b"\\N"),
-        }
-    }
-    out.push(b'\n');
-    rest.is_empty().then_some(())
 }
 
 /// Parse and Bind, of no name.
@@ -102,13 +143,26 @@ mod tests {
     #[test]
     fn a_row_is_told_as_copy_does() {
         let row = b"\0\x03\0\0\0\x04a\tb\\\xff\xff\xff\xff\0\0\0\0";
+        let is_whole = |row: &[u8], out: &mut Vec<u8>| {
+            let mut portal = Portal::new(false);
+            portal.copied(row, out) == row.len() && portal.is_between_rows()
+        };
         let mut out = b"before".to_vec();
-        assert!(Portal::new(false).copied(row, &mut out));
+        assert!(is_whole(row, &mut out));
         assert_eq!(out, b"a\\tb\\\\\t\\N\t\n");
-        assert!(Portal::new(false).copied(&[0, 0], &mut out));
+        for size in NUMBER_BYTES..row.len() {
+            let (mut portal, mut at, mut all, mut told) =
+                (Portal::new(false), 0, Vec::new(), Vec::new());
+            while at < row.len() {
+                at += portal.copied(&row[at..row.len().min(at + size)], &mut told);
+                all.extend_from_slice(&told);
+            }
+            assert_eq!(all, out, "in pieces of {size}");
+        }
+        assert!(is_whole(&[0, 0], &mut out));
         assert_eq!(out, b"\n", "a table without columns");
         for broken in [&row[..row.len() - 1], &row[..9], &[0], &[0, 0, 1]] {
-            assert!(!Portal::new(false).copied(broken, &mut out), "{broken:?}");
+            assert!(!is_whole(broken, &mut out), "{broken:?}");
         }
     }
 

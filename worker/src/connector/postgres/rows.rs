@@ -168,7 +168,9 @@ impl Rows {
                 match (kind, &mut self.portal) {
                     (b'd', _) => enough = take(body)?,
                     (b'D', Some(portal)) => {
-                        if portal.copied(body, &mut copied) {
+                        if portal.copied(body, &mut copied) == body.len()
+                            && portal.is_between_rows()
+                        {
                             enough = take(&copied)?;
                         } else {
                             came = Some(Err(self.broken(&out_of_turn())));
@@ -211,7 +213,8 @@ impl Rows {
         let waited = self.wire.wait_for(HEADER).await;
         waited.map_err(|error| self.broken(&error))?;
         let header = self.wire.arrived();
-        let is_long_row = |length: &usize| header[0] == b'd' && *length > limits::LONG_ROW_BYTES;
+        let is_long_row =
+            |length: &usize| matches!(header[0], b'd' | b'D') && *length > limits::LONG_ROW_BYTES;
         let Some(mut left) = length_of(header).filter(is_long_row) else {
             let waited = wait_for_message(&mut self.wire).await;
             waited.map_err(|error| self.broken(&error))?;
@@ -219,15 +222,22 @@ impl Rows {
         };
         self.wire.room.make(HEADER + left).await;
         self.wire.took(HEADER);
+        let mut copied = Vec::new();
         loop {
-            let waited = self.wire.wait_for(1).await;
+            let waited = self.wire.wait_for(left.min(portal::NUMBER_BYTES)).await;
             waited.map_err(|error| self.broken(&error))?;
-            let piece = left.min(self.wire.arrived().len());
-            let enough = take(&self.wire.arrived()[..piece])?;
-            self.wire.took(piece);
-            left -= piece;
-            if left == 0 {
+            let piece = &self.wire.arrived()[..left.min(self.wire.arrived().len())];
+            let (taken, enough) = match &mut self.portal {
+                Some(portal) => (portal.copied(piece, &mut copied), take(&copied)?),
+                None => (piece.len(), take(piece)?),
+            };
+            self.wire.took(taken);
+            left -= taken;
+            if left == 0 && self.portal.as_ref().is_none_or(Portal::is_between_rows) {
                 return Ok(enough);
+            }
+            if left == 0 || taken == 0 {
+                return Err(self.broken(&out_of_turn()).into());
             }
         }
     }

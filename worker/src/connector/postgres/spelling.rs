@@ -3,10 +3,11 @@
 
 use common::schema::{CanonicalType, CellForm, Column, SchemaObject};
 
-use super::copytext::unescape;
+use super::copytext::{escape, is_escaped, unescape};
 use super::inspect_types::MONEY_DIGITS;
-use super::stream::cell::{Render, escape, money, render, trimmed, unzoned};
+use super::stream::cell::{Render, money, render, trimmed, unzoned};
 use super::types::{Kind, bit_width, kind};
+use crate::connector::scan;
 use crate::connector::spelling::{Spelling, Style};
 
 /// Digits of a money as it is printed where `lc_monetary` is C, which every reader sets.
@@ -88,7 +89,7 @@ impl Spelling for Cells {
 
     fn is_same(&self, native: &[u8]) -> bool {
         // Not even a single character that is escaped stands there as it is.
-        self.render == Render::Plain && !native.contains(&b'\\')
+        self.render == Render::Plain && scan::position(native, |byte| byte == b'\\').is_none()
     }
 
     fn canonical(&self, native: &[u8], out: &mut Vec<u8>) -> Result<(), String> {
@@ -125,6 +126,15 @@ impl Spelling for Cells {
     }
 
     fn unpack(&self, native: &[u8], out: &mut Vec<u8>) -> bool {
+        if self.render == Render::Unpadded {
+            let is_odd = |byte: u8| is_escaped(byte) | !byte.is_ascii();
+            let is_plain =
+                self.width == Some(native.len()) && scan::position(native, is_odd).is_none();
+            if is_plain {
+                out.extend_from_slice(trimmed(native));
+            }
+            return is_plain;
+        }
         let is_printed = |digits: &[u8]| {
             let is_digit = |byte: &u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
             digits.len().is_multiple_of(2) && digits.iter().all(is_digit)
@@ -144,10 +154,12 @@ impl Spelling for Cells {
             Render::Bool => out.push(if canonical == b"1" { b't' } else { b'f' }),
             Render::Unpadded => {
                 escape(canonical, out);
-                let missing = self
-                    .width
-                    .unwrap_or(0)
-                    .saturating_sub(text().chars().count());
+                let chars = if canonical.is_ascii() {
+                    canonical.len()
+                } else {
+                    text().chars().count()
+                };
+                let missing = self.width.unwrap_or(0).saturating_sub(chars);
                 out.resize(out.len() + missing, b' ');
             }
             Render::Hex => {
@@ -259,6 +271,19 @@ mod tests {
             let mut out = Vec::new();
             assert_eq!(cells.unpack(native.as_bytes(), &mut out), bytes.is_some());
             assert_eq!(out, bytes.unwrap_or_default(), "{native}");
+        }
+        let padded = column("character(3)", CanonicalType::Text { max_chars: Some(3) });
+        let cells = spelling(&padded, &[]);
+        for (native, text) in [
+            (" a ", Some(" a")),
+            ("   ", Some("")),
+            ("a ", None),
+            ("ä ", None),
+            (r"\t ", None),
+        ] {
+            let mut out = Vec::new();
+            assert_eq!(cells.unpack(native.as_bytes(), &mut out), text.is_some());
+            assert_eq!(out, text.unwrap_or_default().as_bytes(), "{native}");
         }
     }
 

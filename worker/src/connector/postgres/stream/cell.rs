@@ -7,7 +7,7 @@ use common::limits;
 use common::schema::{CanonicalType, CellForm, Column};
 use common::value::RowBatch;
 
-use super::super::copytext::{Field, decode_cell};
+use super::super::copytext::{Field, decode_cell, escape};
 use super::super::types::{self, Kind, Shape};
 use crate::connector::{Error, Result};
 
@@ -133,26 +133,6 @@ pub fn push(
         }),
     }
     Ok(())
-}
-
-/// As COPY prints it.
-pub fn escape(mut rest: &[u8], out: &mut Vec<u8>) {
-    let special = |byte: &u8| matches!(byte, b'\\' | 8..=13);
-    while let Some(at) = rest.iter().position(special) {
-        out.extend_from_slice(&rest[..at]);
-        out.push(b'\\');
-        out.push(match rest[at] {
-            8 => b'b',
-            b'\t' => b't',
-            b'\n' => b'n',
-            11 => b'v',
-            12 => b'f',
-            b'\r' => b'r',
-            other => other,
-        });
-        rest = &rest[at + 1..];
-    }
-    out.extend_from_slice(rest);
 }
 
 pub fn trimmed(text: &[u8]) -> &[u8] {
