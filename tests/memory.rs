@@ -8,6 +8,9 @@ use crate::harness::wait::{secs, until};
 use crate::harness::{dataset, leftovers, oracle, server};
 
 const PEAK_MAX: u64 = 256 << 20;
+/// 64 MiB that nothing makes smaller, in PostgreSQL's words.
+const NOISE: &str =
+    "(SELECT string_agg(sha512(int4send(i)), '' ORDER BY i) FROM generate_series(1, 1 << 20) i)";
 
 /// Runs jobs on a cluster with one worker, from each place to the next; the worker's peak memory in bytes.
 async fn peak_of_jobs(places: &[&str], more: &str) -> u64 {
@@ -119,7 +122,6 @@ async fn a_row_of_64_mib_goes_through_an_archive_in_256_mib() {
 /// Bytes that nothing makes smaller, which PostgreSQL sends and takes as twice as many digits.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bytea_of_64_mib_goes_through_an_archive_in_256_mib() {
-    const NOISE: &str = "(SELECT string_agg(sha512(int4send(i)), '' ORDER BY i) FROM generate_series(1, 1 << 20) i)";
     let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
     let source = lab.database(Kind::Postgres, "src").await;
     let archive = archive(&lab, Kind::Postgres);
@@ -134,6 +136,27 @@ async fn a_bytea_of_64_mib_goes_through_an_archive_in_256_mib() {
     assert!(peak < PEAK_MAX, "{} MiB", peak >> 20);
     let whole =
         format!("SELECT array_agg(v ORDER BY id) = ARRAY['', {NOISE}, NULL]::bytea[] FROM huge");
+    assert_eq!(target.says(&whole).await, Ok(true));
+}
+
+/// A table without a key is read in a snapshot, and under a limit its rows come in portions.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_bytea_of_64_mib_is_read_in_portions_of_a_snapshot_in_256_mib() {
+    const LIMIT: &str = "[throttle]\nmax_rate = { rows = \"100/s\" }";
+    let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
+    let source = lab.database(Kind::Postgres, "src").await;
+    let archive = archive(&lab, Kind::Postgres);
+    source
+        .exec(&[
+            "CREATE TABLE huge (id int, v bytea, note text); ALTER TABLE huge REPLICA IDENTITY FULL",
+            &format!("INSERT INTO huge VALUES (1, '', ''), (2, {NOISE}, E'a\\tb'), (3, NULL, NULL)"),
+        ])
+        .await;
+    let peak = peak_of_jobs(&[&source.url, &archive.url], LIMIT).await;
+    assert!(peak < PEAK_MAX, "{} MiB", peak >> 20);
+    let target = lab.database(Kind::Postgres, "tgt").await;
+    lab.copy(&archive, &target, &["--verify", "none"]).await;
+    let whole = format!("SELECT v = {NOISE} AND note = E'a\\tb' FROM huge WHERE id = 2");
     assert_eq!(target.says(&whole).await, Ok(true));
 }
 

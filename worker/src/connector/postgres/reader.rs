@@ -24,6 +24,9 @@ use crate::connector::{Error, Portion, ReadRequest, Result, Role, SourceReader};
 
 /// How many digits of a `money` are behind the point is the database's own matter.
 pub const OWN_LOCALE: &str = "RESET lc_monetary";
+const BEGIN_PINNED: &str = "BEGIN TRANSACTION ISOLATION LEVEL REPEATABLE READ READ ONLY";
+/// As the first statement it takes the snapshot of all.
+const SNAPSHOT: &str = "SELECT pg_catalog.pg_current_snapshot()::text";
 /// Of a row, until the first has come.
 const ROW_BYTES: usize = 1 << 10;
 /// Where answers are under way for longer, more is asked for at once.
@@ -39,7 +42,7 @@ pub struct Reader {
 /// What reads.
 enum Link {
     Rows(Box<Copies>),
-    /// In a snapshot, or where [`Rows`] can't sign in.
+    /// Where [`Rows`] can't sign in.
     Driver(Pump),
 }
 
@@ -105,13 +108,15 @@ impl Reader {
         let (lines, selects) = prepared(host, request, conditions);
         let own_locale = request.form == CellForm::Canonical;
         let snapshot = Arc::new(OnceLock::new());
-        if !request.pinned
-            && let Some(rows) = Rows::open(host, Role::Source).await
-        {
+        if let Some(rows) = Rows::open(host, Role::Source).await {
             tracing::debug!(table = %request.table.name, "reads in bulk");
             let rows = rows.within(request.room.clone());
             let mut copies = Copies::new(rows, lines, selects, own_locale).await?;
             copies.portion = request.portion.clone();
+            if request.pinned {
+                // Nobody else sets it.
+                let _ = snapshot.set(copies.pin().await?);
+            }
             return Ok(Reader {
                 link: Some(Link::Rows(Box::new(copies))),
                 snapshot,
@@ -169,7 +174,9 @@ impl SourceReader for Reader {
             Some(Link::Driver(pump)) => pump.next().await?,
         };
         if batch.is_none()
-            && let Some(Link::Rows(copies)) = self.link.take()
+            && let Some(Link::Rows(mut copies)) = self.link.take()
+            // All rows are there, whatever becomes of the session.
+            && (self.snapshot.get().is_none() || copies.rows.run("COMMIT").await.is_ok())
         {
             copies.rows.rest();
         }
@@ -200,6 +207,19 @@ impl Copies {
             portion: Portion::default(),
             row_bytes: ROW_BYTES,
         })
+    }
+
+    /// Takes the snapshot in which all is read from now on; which that is.
+    async fn pin(&mut self) -> Result<String> {
+        let sql = format!("{BEGIN_PINNED}; COPY ({SNAPSHOT}) TO STDOUT");
+        self.rows.ask(&sql).await?;
+        let mut line = Vec::new();
+        let reading = self.rows.fill(|piece| {
+            line.extend_from_slice(piece);
+            Ok(false)
+        });
+        reading.await?;
+        Ok(String::from_utf8_lossy(line.trim_ascii_end()).into_owned())
     }
 
     async fn next(&mut self) -> Result<Option<RowBatch>> {
@@ -314,11 +334,8 @@ async fn pump(mut session: Session, mut work: Work, full: mpsc::Sender<RowBatch>
         session.run(OWN_LOCALE).await?;
     }
     if let Some(pinned) = &work.pinned {
-        let begin = "BEGIN TRANSACTION ISOLATION LEVEL REPEATABLE READ READ ONLY";
-        session.run(begin).await?;
-        // The first statement takes the snapshot of all.
-        let sql = "SELECT pg_catalog.pg_current_snapshot()::text";
-        let taken = session.cell(sql).await?.unwrap_or_default();
+        session.run(BEGIN_PINNED).await?;
+        let taken = session.cell(SNAPSHOT).await?.unwrap_or_default();
         // Nobody else sets it.
         let _ = pinned.set(taken);
     }
@@ -417,9 +434,16 @@ fn side(key: &[String], bound: &KeyBound, operator: &str) -> String {
     match (key, bound.0.as_slice()) {
         (_, []) | ([], _) => "TRUE".to_owned(),
         ([column, ..], [value]) => format!("{} {operator} {value}", ident(column)),
-        (columns, values) => {
+        (columns @ [column, ..], values @ [value, ..]) => {
+            // The planner sees no range in two comparisons of rows: it takes one in the middle for a quarter of the
+            // table, and may read all of it for each. What they say of the first column is therefore said again.
+            let first = format!("{} {}= {value}", ident(column), &operator[..1]);
             let columns = columns.iter().take(values.len()).map(String::as_str);
-            format!("({}) {operator} ({})", idents(columns), values.join(", "))
+            format!(
+                "{first} AND ({}) {operator} ({})",
+                idents(columns),
+                values.join(", ")
+            )
         }
     }
 }
@@ -441,7 +465,7 @@ mod tests {
         };
         assert_eq!(
             condition(&key, &range).expect("bounded"),
-            "(\"a\", \"b\") >= ('1', '2') AND \"a\" < '3'"
+            "\"a\" >= '1' AND (\"a\", \"b\") >= ('1', '2') AND \"a\" < '3'"
         );
         assert_eq!(condition(&key, &KeyRange::default()), None);
     }
