@@ -90,6 +90,8 @@ impl Server for Session {
             "SELECT pg_terminate_backend(pid)::text FROM pg_catalog.pg_stat_activity WHERE \
              pid = {number} AND (extract(epoch FROM backend_start) * 1000000)::int8 = {started}"
         );
+        // One that rests is gone in a moment, and a job's end has one for each slot.
+        let mut wait = LOOK_AGAIN / 16;
         loop {
             match self.cell(&sql).await {
                 Ok(None) => return Ok(()),
@@ -103,7 +105,8 @@ impl Server for Session {
                 let refusal = None;
                 return Err(recovery::Failed { refusal, error });
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(wait).await;
+            wait = LOOK_AGAIN.min(wait * 2);
         }
     }
 
