@@ -16,6 +16,8 @@ pub const LOCK_WAIT_TIMEOUT: u16 = 1205;
 pub const DUPLICATE_KEY: u16 = 1062;
 /// A value was cut or isn't one of an ENUM's members.
 pub const DATA_TRUNCATED: u16 = 1265;
+/// A statement that can't be prepared, or not be run in bulk.
+pub const NOT_FOR_PREPARED: u16 = 1295;
 pub const NO_SUCH_THREAD: u16 = 1094;
 pub const NO_SUCH_VARIABLE: u16 = 1193;
 /// Among others: a list of sessions or transactions, see `Session::rows_within`.

@@ -1,10 +1,14 @@
-//! How rows get into a table: LOAD DATA LOCAL from memory, or INSERT of many rows where rows are
-//! long (there it needs two thirds of the server's CPU, measured) or the server has local_infile off. Either way the server must have taken every row and changed none: what it
-//! changes silently is looked for before ([`Guard`]), what it warns of stops the load after.
+//! How rows get into a table: in [`bulk`] where the server can, else by LOAD DATA LOCAL from memory, or by INSERT of
+//! many rows where rows are long (there it needs two thirds of the server's CPU, measured) or the server has
+//! local_infile off. Each way the server must have taken every row and changed none: what it changes silently is
+//! looked for before ([`Guard`]), what it warns of stops the load after.
 //!
 //! One warning is expected: an ENUM value that is no member (number 0, which mending a table in
 //! lax mode leaves behind) is stored as it is and warned of. They are counted, and any warning more
 //! or less than that is an error.
+
+mod bulk;
+mod literal;
 
 use std::sync::Arc;
 
@@ -13,10 +17,13 @@ use common::limits;
 use common::schema::{CellForm, Column, TableSchema};
 use common::value::RowBatch;
 
+pub use self::bulk::Bulk;
+use self::bulk::Sent;
+use self::literal::{literal, literal_bytes};
 use super::error::{DATA_TRUNCATED, DUPLICATE_KEY, Failed};
 use super::guard::{self, Guard};
 use super::infile;
-use super::quote::{binary, hex, ident, plain, table_name};
+use super::quote::{database_of, hex, ident, table_name, text};
 use super::session::{Done, SQL_MODE, SQL_MODE_LAX, Session};
 use super::types::{self, Kind, Store};
 use crate::connector::{Error, Result};
@@ -33,10 +40,11 @@ const SHOWN_CHARS: usize = 60;
 const WARNINGS_MAX: u64 = u16::MAX as u64;
 
 /// A column that is loaded.
-struct Field {
+pub struct Field {
     name: String,
     kind: Kind,
     store: Store,
+    sent: Sent,
     guard: Guard,
     /// An ENUM loaded by its numbers.
     numbered_enum: bool,
@@ -48,6 +56,8 @@ pub struct Load {
     table: String,
     infile: String,
     insert: String,
+    /// Gives a row for each trigger of the table.
+    triggers: String,
     fields: Vec<Field>,
     /// The server computes columns, and says so where it rounds: its values are the source's all the
     /// same, and those that travel are of their columns' own types.
@@ -56,10 +66,12 @@ pub struct Load {
 
 fn field(column: &Column, table: &TableSchema, form: CellForm) -> Field {
     let native = column.native_type.trim().to_ascii_lowercase();
+    let kind = types::kind(&column.native_type);
     Field {
         name: column.name.clone(),
-        kind: types::kind(&column.native_type),
+        kind,
         store: types::store(column, form),
+        sent: Sent::of(&native, kind),
         guard: match form {
             CellForm::Canonical => guard::of(column),
             CellForm::Native => Guard::None,
@@ -113,6 +125,11 @@ impl Load {
                 into.join(", ")
             ),
             insert: format!("INSERT INTO {target} ({}) VALUES ", names.join(", ")),
+            triggers: format!(
+                "SELECT 1 FROM information_schema.triggers WHERE event_object_schema = {} AND event_object_table = {}",
+                text(database_of(database, table)),
+                text(&table.name)
+            ),
             fields,
             computes: form == CellForm::Native && table.columns.len() > columns.len(),
         }
@@ -424,56 +441,12 @@ fn located(message: &str) -> (Option<&str>, Option<usize>) {
     (column, row)
 }
 
-/// Appends a cell as SQL.
-fn literal(cell: Option<&[u8]>, field: &Field, sql: &mut String) {
-    let Some(cell) = cell else {
-        sql.push_str("NULL");
-        return;
-    };
-    let (before, after) = match field.store {
-        Store::Direct => ("", ""),
-        Store::Through(before, after) => (before, after),
-    };
-    sql.push_str(before);
-    match field.kind {
-        Kind::Integer | Kind::Number | Kind::Float | Kind::Bit | Kind::Moment => {
-            sql.push_str(&plain(cell));
-        }
-        Kind::Text | Kind::Member | Kind::Json | Kind::Binary | Kind::Address => {
-            sql.push_str("_binary X'");
-            hex(cell, sql);
-            sql.push('\'');
-        }
-    }
-    sql.push_str(after);
-}
-
 /// Whether INSERT is the faster way, and even a single row of the batch fits into a packet.
 fn is_for_insert(batch: &RowBatch, packet: usize) -> bool {
     let average = batch.bytes() / batch.rows().max(1);
     average >= INSERT_ROW_BYTES
         && batch.bytes() < INSERT_BATCH_BYTES_MAX
         && 2 * batch.bytes() + 4_096 < packet
-}
-
-/// Appends a cell as SQL of bytes: a text or bytes as they are, the rest as [`literal`].
-fn literal_bytes(cell: Option<&[u8]>, field: &Field, sql: &mut Vec<u8>) {
-    let (before, after) = match field.store {
-        Store::Direct => ("", ""),
-        Store::Through(before, after) => (before, after),
-    };
-    match (cell, field.kind) {
-        (Some(cell), Kind::Text | Kind::Member | Kind::Json | Kind::Binary | Kind::Address) => {
-            sql.extend_from_slice(before.as_bytes());
-            binary(cell, sql);
-            sql.extend_from_slice(after.as_bytes());
-        }
-        _ => {
-            let mut text = String::new();
-            literal(cell, field, &mut text);
-            sql.extend_from_slice(text.as_bytes());
-        }
-    }
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 
 mod address;
 pub mod member;
+mod prepared;
 mod tls;
 mod tried;
 
@@ -50,8 +51,8 @@ pub struct Host {
     pub database: String,
     /// `user@host:port/database`, for messages.
     pub name: String,
-    /// `local-infile=off` in the URL: load by INSERT.
-    no_infile: bool,
+    /// `local-infile=off` in the URL: load by INSERT statements that hold their values.
+    pub no_infile: bool,
     /// The other way to connect, see [`tls::Mode`].
     otherwise: Option<Opts>,
     /// For connections that aren't the driver's.
@@ -75,6 +76,16 @@ pub struct Done {
     /// Rows matched or inserted.
     pub affected: u64,
     pub warnings: u16,
+}
+
+impl Done {
+    /// Of the last statement.
+    fn on(conn: &Conn) -> Done {
+        Done {
+            affected: conn.affected_rows(),
+            warnings: conn.get_warnings(),
+        }
+    }
 }
 
 /// What the server says about itself.
@@ -208,10 +219,7 @@ impl Session {
         own::count(&self.name);
         let conn = self.conn()?;
         let ran = timeout(Duration::from_millis(deadline_ms), conn.query_drop(sql)).await;
-        let done = Done {
-            affected: conn.affected_rows(),
-            warnings: conn.get_warnings(),
-        };
+        let done = Done::on(conn);
         self.answered(ran, named)?;
         Ok(done)
     }

@@ -1,5 +1,5 @@
-//! One partition's transaction T in the target: an XA branch, loaded by LOAD DATA LOCAL from
-//! memory. The order of its steps, and recovery: `recovery`. A cluster ([`galera`]) has no XA: there T is
+//! One partition's transaction T in the target: an XA branch; how its rows are loaded: [`super::load`].
+//! The order of its steps, and recovery: `recovery`. A cluster ([`galera`]) has no XA: there T is
 //! held open until the decision, and lost with its session.
 //!
 //! LOAD DATA LOCAL reports what it changed or skipped as warnings only, even in strict mode, and
@@ -14,7 +14,7 @@ use common::plan::TablePlan;
 use common::state::Decision;
 use common::value::RowBatch;
 
-use super::load::Load;
+use super::load::{Bulk, Load};
 use super::session::{Duty, Host, Session};
 use super::{fence, galera, xa};
 use crate::connector::recovery::Server;
@@ -26,12 +26,17 @@ use crate::connector::{Error, Result, Role};
 pub struct Branch {
     host: Host,
     load: Load,
+    /// Prepared on the session that loads.
+    bulk: Option<Bulk>,
 }
 
 pub fn open(host: &Host, txn: TxnId, table: &TablePlan) -> Writer<Branch> {
-    let load = Load::new(&host.database, &table.target, table.form);
-    let host = host.clone();
-    Writer::new(Branch { host, load }, txn)
+    let branch = Branch {
+        host: host.clone(),
+        load: Load::new(&host.database, &table.target, table.form),
+        bulk: None,
+    };
+    Writer::new(branch, txn)
 }
 
 /// A session for recovery, and the bookkeeping if it is there.
@@ -52,6 +57,9 @@ impl Loader for Branch {
     async fn open(&mut self, session: &mut Session, txn: &TxnId) -> Result<()> {
         self.load.settle(session).await?;
         galera::settle(session).await?;
+        if !self.host.no_infile {
+            self.bulk = self.load.prepare(session).await?;
+        }
         let begin = if session.facts.galera {
             "START TRANSACTION".to_owned()
         } else {
@@ -62,7 +70,10 @@ impl Loader for Branch {
     }
 
     async fn load(&mut self, session: &mut Session, batch: RowBatch) -> Result<()> {
-        self.load.run(session, batch).await
+        match &mut self.bulk {
+            Some(bulk) => self.load.run_by(bulk, session, batch).await,
+            None => self.load.run(session, batch).await,
+        }
     }
 
     async fn check(&mut self, _session: &mut Session) -> Result<()> {

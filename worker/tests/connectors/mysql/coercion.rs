@@ -1,5 +1,5 @@
 //! Values a server would cut, clamp, round or zero are errors that name them, on both servers and
-//! both ways of loading.
+//! by every way of loading.
 
 use common::code::Code;
 use common::schema::CellForm;
@@ -71,7 +71,7 @@ const PLANTED: &[(&str, &[u8])] = &[
 ];
 
 async fn nothing_is_coerced(port: u16, own: &[(&str, &[u8])]) {
-    for (options, tag) in [("", "file"), ("?local-infile=off", "insert")] {
+    for (options, tag) in [("", "bulk"), ("", "file"), ("?local-infile=off", "insert")] {
         let database = format!("coerced_{tag}");
         run_at(
             port,
@@ -85,6 +85,13 @@ async fn nothing_is_coerced(port: u16, own: &[(&str, &[u8])]) {
         for (at, (kind, _)) in PLANTED.iter().chain(own).enumerate() {
             let create = format!("CREATE TABLE t{at} (id INT PRIMARY KEY, c {kind})");
             run_at(port, &database, &[&create]).await;
+            if tag == "file" {
+                // No rows go in bulk into a table with a trigger.
+                let trigger = format!(
+                    "CREATE TRIGGER g{at} AFTER DELETE ON t{at} FOR EACH ROW SET @gone = 1"
+                );
+                run_at(port, &database, &[&trigger]).await;
+            }
         }
         let endpoint = endpoint_at(port, &format!("{database}{options}"));
         let target = Mysql::new(&endpoint, &Secrets::default()).expect("valid");
@@ -130,6 +137,49 @@ async fn nothing_is_coerced(port: u16, own: &[(&str, &[u8])]) {
 async fn mariadb_coerces_nothing() {
     let own: [(&str, &[u8]); 2] = [("UUID", b"no uuid"), ("INET6", b"1.2.3.4.5")];
     nothing_is_coerced(port(), &own).await;
+}
+
+/// A batch is several statements in bulk. The words tell which way it went: LOAD DATA refuses nothing, it warns.
+#[tokio::test]
+async fn mariadb_names_a_row_far_into_a_batch_in_bulk_and_beside_a_trigger() {
+    let (port, database) = (port(), "coerced_far");
+    run_at(
+        port,
+        "",
+        &[&format!("CREATE OR REPLACE DATABASE {database}")],
+    )
+    .await;
+    let tables = [
+        "CREATE TABLE plain (id INT PRIMARY KEY, c TINYINT)",
+        "CREATE TABLE triggered LIKE plain",
+        "CREATE TRIGGER g AFTER INSERT ON triggered FOR EACH ROW SET @seen = 1",
+    ];
+    run_at(port, database, &tables).await;
+    let target = Mysql::new(&endpoint_at(port, database), &Secrets::default()).expect("valid");
+    let inspected = target.inspect(Role::Source, &spec()).await.expect("read");
+    let job = job();
+    let create = work(
+        &job,
+        0,
+        1,
+        TaskKind::Create,
+        &[plan_of(&inspected, "plain")],
+    );
+    define(&target, create).await;
+    for (no, table) in (0..).zip(["plain", "triggered"]) {
+        let opened = target.writer(txn(&job, no, 1), plan_of(&inspected, table));
+        let mut writer = opened.await.expect("opened");
+        writer.begin(None).await.expect("begun");
+        let mut batch = RowBatch::new(2);
+        for id in 0..40_000 {
+            batch.push(id.to_string().as_bytes());
+            batch.push(if id == 34_567 { b"999" } else { b"100" });
+        }
+        let what = writer.load(batch).await.expect_err("refused").failure.what;
+        assert!(what.contains("c = \"999\" (row id = \"34567\")"), "{what}");
+        assert_eq!(what.contains("warnings"), table == "triggered", "{what}");
+        writer.rollback().await.expect("rolled back");
+    }
 }
 
 #[tokio::test]

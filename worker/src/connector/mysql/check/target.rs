@@ -219,7 +219,7 @@ async fn local_infile(ask: &mut Asker<'_>) -> Result<Check> {
     }
     Ok(ask
         .warning(name, Code::CheckFound, "local_infile is OFF")
-        .means("rows go in by INSERT, at about half the speed")
+        .means("rows that don't go in bulk, as most do into MariaDB, go in by INSERT, at about half the speed")
         .fix("SET GLOBAL local_infile = 1"))
 }
 
