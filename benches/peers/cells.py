@@ -115,10 +115,10 @@ def select(server, database, query):
     return words(server.client(database, "-c", f"COPY ({query}) TO STDOUT"))
 
 
-def read_all(bench):
+def read_all(bench, then="> /dev/null"):
     """Limit: every row read once and thrown away."""
     queries = [f"SELECT * FROM {table.name}{where}" for table in bench.tables for where in chunks(table)]
-    spread([lambda q=query: shell(f"{select(bench.source, bench.database, q)} > /dev/null") for query in queries])
+    spread([lambda q=query: shell(f"{select(bench.source, bench.database, q)} {then}") for query in queries])
 
 
 def load(bench, table, where, number):

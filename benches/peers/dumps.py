@@ -84,6 +84,8 @@ def reads(name, act, files, write, needs=""):
 
 
 WRITE = [Cell("limit: read", read_all, prepare=lambda bench: None, whole=False),
+         Cell("limit: read | zstd -1", lambda bench: read_all(bench, "| zstd -q -1 > /dev/null"), "zstd",
+              prepare=lambda bench: None, whole=False),
          writes("sterna backup create", sterna("backup create"), "sterna"),
          writes("sterna backup create --verify none", sterna("backup create", "--verify", "none"), "sterna")]
 READ = [reads("sterna restore", sterna("restore"), "sterna", sterna("backup create")),
