@@ -42,14 +42,14 @@ impl Sterna {
     /// `sterna ARGS…` with its output under `dir`, and nothing of the caller's environment that
     /// could change what it does.
     pub fn new(dir: &Path, args: &[&str]) -> Sterna {
-        let command = Command::new(env!("CARGO_BIN_EXE_sterna"));
+        let command = Command::new(binary());
         Sterna::of(command, dir, args)
     }
 
     /// The same in a network namespace.
     pub fn within(netns: &str, dir: &Path, args: &[&str]) -> Sterna {
         let mut command = Command::new("ip");
-        command.args(["netns", "exec", netns, env!("CARGO_BIN_EXE_sterna")]);
+        command.args(["netns", "exec", netns, &binary()]);
         Sterna::of(command, dir, args)
     }
 
@@ -57,7 +57,7 @@ impl Sterna {
     /// has started ends with it.
     pub fn unshared(dir: &Path, script: &str) -> Sterna {
         let mut command = Command::new("env");
-        command.arg(concat!("BINARY=", env!("CARGO_BIN_EXE_sterna")));
+        command.arg(format!("BINARY={}", binary()));
         command.args(["unshare", "--mount", "--net", "--pid", "--kill-child"]);
         Sterna::of(command, dir, &["sh", "-euc", script])
     }
@@ -292,4 +292,9 @@ pub fn clone(dir: &Dir, source: &str, target: &str) -> Sterna {
 /// The deadline of things that take a second on an idle machine.
 pub fn soon() -> Duration {
     secs(30)
+}
+
+/// The program under test: `STERNA_TEST_BINARY`, or the one that Cargo built with the tests.
+fn binary() -> String {
+    std::env::var("STERNA_TEST_BINARY").unwrap_or_else(|_| env!("CARGO_BIN_EXE_sterna").to_owned())
 }
