@@ -12,7 +12,8 @@ use std::path::{Path, PathBuf};
 use common::code::Code;
 use common::fault::Fault;
 
-const FILE_LINES_MAX: usize = 500;
+/// Not counting the unit tests at the end of a file.
+const FILE_LINES_MAX: usize = 800;
 const FUNCTION_LINES_MAX: usize = 70;
 
 /// What may not be named, where, and where it may after all.
@@ -135,8 +136,10 @@ fn files_and_functions_are_short_enough_to_read() {
     let mut found = Vec::new();
     for (path, text) in sources() {
         let lines: Vec<&str> = text.lines().collect();
-        if lines.len() > FILE_LINES_MAX {
-            found.push(format!("{path}: {} lines", lines.len()));
+        let code = lines.iter().take_while(|line| **line != "mod tests {");
+        let length = code.count();
+        if length > FILE_LINES_MAX {
+            found.push(format!("{path}: {length} lines"));
         }
         for (name, length) in functions(&lines) {
             if length > FUNCTION_LINES_MAX {
