@@ -160,8 +160,9 @@ impl Host {
 
 impl Session {
     async fn pin(&mut self, purpose: Duty) -> Result<(), Failed> {
+        // LIMIT overrides sql_select_limit, which is not pinned yet.
         let asked = "SELECT @@version, @@local_infile, @@max_allowed_packet, CONNECTION_ID(), \
-                     @@log_bin";
+                     @@log_bin LIMIT 1";
         let row = self.row(asked).await?.unwrap_or_default();
         let cell = |at: usize| row.get(at).cloned().flatten().unwrap_or_default();
         self.facts = ServerFacts {
@@ -191,7 +192,7 @@ impl Session {
 
     async fn logs_statements(&mut self) -> Result<bool, Failed> {
         // Not by SHOW VARIABLES, for which the server prints them all.
-        let format = match self.cell("SELECT @@SESSION.binlog_format").await {
+        let format = match self.cell("SELECT @@SESSION.binlog_format LIMIT 1").await {
             Err(failed) if failed.number == NO_SUCH_VARIABLE => None,
             format => format?,
         };
@@ -430,9 +431,17 @@ impl Drop for Session {
 }
 
 /// The statements that pin every setting which could change what another statement means.
+/// Values are spelled out, because `SET SESSION x = DEFAULT` restores the global value.
 pub fn pinned(mariadb: bool, version: &str, purpose: Duty, isolation: &str) -> [String; 3] {
     let settings = match (mariadb, version) {
-        (true, _) => "max_statement_time = 0",
+        // For system_versioning_asof alone, DEFAULT means "now" and not the global value.
+        (true, _) => {
+            "max_statement_time = 0, max_error_count = 64 \
+             /*M!100202 , check_constraint_checks = 1, max_recursive_iterations = 1000 */ \
+             /*M!100304 , system_versioning_asof = DEFAULT, idle_transaction_timeout = 0, \
+             idle_readonly_transaction_timeout = 0, idle_write_transaction_timeout = 0 */ \
+             /*M!100502 , sql_if_exists = 0 */"
+        }
         (false, version) if version.starts_with("5.") => "max_execution_time = 0",
         // The dictionary's row estimates may be a day old otherwise.
         (false, _) => "max_execution_time = 0, information_schema_stats_expiry = 0",
@@ -454,7 +463,9 @@ pub fn pinned(mariadb: bool, version: &str, purpose: Duty, isolation: &str) -> [
          sql_mode = '{SQL_MODE}', \
          lock_wait_timeout = {lock_wait}, innodb_lock_wait_timeout = {lock_wait}, \
          net_read_timeout = 600, net_write_timeout = 600, wait_timeout = 3600, \
-         sql_auto_is_null = 0, sql_select_limit = DEFAULT, sql_safe_updates = 0, sql_big_selects = 1, \
+         sql_auto_is_null = 0, sql_select_limit = 18446744073709551615, sql_safe_updates = 0, \
+         sql_big_selects = 1, sql_notes = 1, completion_type = 'NO_CHAIN', lc_messages = 'en_US', \
+         max_sort_length = CAST(GREATEST(@@max_sort_length, 1024) AS UNSIGNED), \
          sql_quote_show_create = 1, unique_checks = 1, \
          foreign_key_checks = {foreign_keys}, {settings}{pass}"
     );

@@ -57,7 +57,9 @@ pub fn pinned(purpose: Duty, role: Role) -> String {
          SET lock_timeout = {lock_wait_ms}; SET idle_in_transaction_session_timeout = 0; \
          SET default_transaction_isolation = 'read committed'; \
          SET default_transaction_read_only = {read_only}; \
-         SET default_transaction_deferrable = off; SET jit = off{pass}"
+         SET default_transaction_deferrable = off; SET jit = off; SET exit_on_error = off; \
+         SET transform_null_equals = off; SET gin_fuzzy_search_limit = 0; \
+         SET constraint_exclusion = partition; SET backslash_quote = safe_encoding{pass}"
     )
 }
 

@@ -11,7 +11,8 @@ use super::quote::ident;
 pub const VALUES_PINNED: &str = "SET standard_conforming_strings = on; SET search_path = \
      pg_catalog; SET client_encoding = 'UTF8'; SET TimeZone = 'UTC'; SET DateStyle = 'ISO, YMD'; \
      SET IntervalStyle = 'postgres'; SET extra_float_digits = 3; SET bytea_output = 'hex'; \
-     SET xmloption = content; SET lc_monetary = 'C'; SET array_nulls = on; SET row_security = off";
+     SET xmloption = content; SET lc_monetary = 'C'; SET array_nulls = on; SET row_security = off; \
+     SET quote_all_identifiers = off; SET xmlbinary = base64; SET client_min_messages = notice";
 
 /// What a column is on this server, by its type as DDL spells it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

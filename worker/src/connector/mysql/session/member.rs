@@ -5,7 +5,7 @@ use super::super::error::Failed;
 use super::Session;
 
 /// Reads, updates and deletes wait until what the others had committed by then is here.
-pub const IN_TIME: &str = "SET SESSION wsrep_sync_wait = 3";
+pub const IN_TIME: &str = "SET SESSION wsrep_sync_wait = 3, wsrep_dirty_reads = 0";
 
 /// Whether a server of this version may be a member: MySQL's own versions are three numbers.
 pub fn may_be(version: &str) -> bool {

@@ -6,16 +6,40 @@ use crate::connector::mysql::error::Failed;
 impl Session {
     /// Sets those that are of use for a `purpose`. Fails only if the server doesn't answer.
     pub async fn try_settings(&mut self, purpose: Duty) -> Result<(), Failed> {
-        if self.facts.mariadb {
+        let settings = if self.facts.mariadb {
+            tried_mariadb(purpose)
+        } else {
+            tried(purpose)
+        };
+        // One round trip is enough unless the server rejects one of them.
+        if settings.len() > 1 && self.try_set(&settings.join(", ")).await? {
             return Ok(());
         }
-        for setting in tried(purpose) {
-            match self.run(&format!("SET SESSION {setting}")).await {
-                Err(failed) if failed.number == 0 => return Err(failed),
-                _ => {}
-            }
+        for setting in settings {
+            self.try_set(setting).await?;
         }
         Ok(())
+    }
+
+    /// Returns whether the server accepted the assignments.
+    async fn try_set(&mut self, assignments: &str) -> Result<bool, Failed> {
+        match self.run(&format!("SET SESSION {assignments}")).await {
+            Err(failed) if failed.number == 0 => Err(failed),
+            result => Ok(result.is_ok()),
+        }
+    }
+}
+
+/// MariaDB variables that were added in minor releases or are deprecated.
+fn tried_mariadb(purpose: Duty) -> &'static [&'static str] {
+    match purpose {
+        Duty::Read => &[],
+        // A rounded value is only reported as a note.
+        Duty::Load => &["note_verbosity = 'basic'"],
+        Duty::Define => &[
+            "alter_algorithm = 'DEFAULT'",
+            "old_mode = 'UTF8_IS_UTF8MB3'",
+        ],
     }
 }
 
@@ -25,7 +49,7 @@ fn tried(purpose: Duty) -> &'static [&'static str] {
     match purpose {
         // A key that the log has and the catalogue hides would look like an altered table.
         Duty::Read => &["show_gipk_in_create_table_and_information_schema = 1"],
-        Duty::Load => &[],
+        Duty::Load => &["max_error_count = 1024"],
         Duty::Define => &[
             "show_gipk_in_create_table_and_information_schema = 1",
             "sql_generate_invisible_primary_key = 0",
