@@ -85,6 +85,7 @@ codes! {
     TargetDiffers = "ST3006", 8, "a table of the target has other columns than planned", "nothing was changed", "choose --target-mode recreate, or mend the table";
     TargetMissing = "ST3007", 8, "a table that is to be followed is not at the target", "nothing was changed", "copy it first with `sterna clone`, or leave it out with -x";
     TargetIsSource = "ST3008", 8, "the target is the source, or tied to it by replication", "nothing was changed", "name another database as the target";
+    TargetOther = "ST3011", 1, "the target is not the server that the job wrote to, or has lost committed transactions", "the target may lack rows that were copied; the source is untouched", "point the URL at the server that the job wrote to and resume, or copy again with --target-mode recreate";
     ValueChanged = "ST4001", 1, "the target would have changed a value", "the partition was rolled back; what was committed stays", "see the warning above; exclude the table or mend the value at the source";
     NotRepresentable = "ST4002", 1, "a value can't be written in the target's type", "the partition was rolled back; what was committed stays", "mend the value at the source, or exclude the table";
     RuleFailed = "ST4003", 1, "a rule of the job can't be applied to a row", "the partition was rolled back; what was committed stays", "mend the expression so that it has an answer for that row, or mend the row at the source";
@@ -99,6 +100,7 @@ codes! {
     SchemaDiffers = "ST6004", 10, "the target's schema differs from what the source's calls for", "comparing has changed nothing", "see the differences above; mend the target, or run `sterna clone` with --target-mode recreate";
     RepairPlan = "ST6005", 2, "the repair plan is not valid", "nothing was changed", "make a new one: `sterna verify SOURCE TARGET --plan FILE`";
     RepairFailed = "ST6006", 10, "rows still differ after they were repaired", "what was repaired stays; the source is untouched", "find out who else writes to the target, then verify and repair again";
+    RowCountMismatch = "ST6007", 1, "the number of rows read differs from the server's COUNT(*)", "the table is not verified and its copy may be incomplete; the source is untouched", "look for a proxy or setting that limits results and for a corrupt index on the table, correct the cause, then run the command again; a copy must start over with --target-mode recreate";
     CheckFailed = "ST1009", 8, "a check failed", "nothing was changed", "run the statements above, then the same command";
     CheckFound = "ST1010", 8, "a setting or right is not as a migration needs it", "nothing was changed", "run the statement beside it";
     InDoubt = "ST7001", 14, "a transaction's outcome is unknown", "it is prepared in the target and holds its locks", "see `sterna operator txn list`; run the same command to resolve it";

@@ -19,6 +19,7 @@ use super::guard::Guardable;
 use super::identity::{Sign, Signs};
 use super::pieces::{Piece, Read};
 use super::read::{ReadRequest, SourceReader};
+use super::row_count::Coverage;
 use super::write::Writable;
 
 /// What `inspect` found at one end.
@@ -70,6 +71,18 @@ pub trait Connector: Send + Sync {
 
     /// How many rows a table of the target holds; it counts no further than `most`.
     async fn count(&self, table: &TableRef, most: u64) -> Result<u64>;
+
+    /// `COUNT(*)` over the ranges of `request`, computed by the server. None for an archive.
+    async fn count_rows(&self, request: ReadRequest) -> Result<Option<u64>> {
+        let _ = request;
+        Ok(None)
+    }
+
+    /// Counts the whole table and the ranges of `request` in one statement. None for an archive.
+    async fn count_coverage(&self, request: ReadRequest) -> Result<Option<Coverage>> {
+        let _ = request;
+        Ok(None)
+    }
 
     /// A stream over the rows of `request`, one pass, in no particular order.
     async fn read(&self, request: ReadRequest) -> Result<Box<dyn SourceReader>>;

@@ -86,6 +86,8 @@ pub struct ReadRequest {
     pub portion: Portion,
     /// Asked before a long row is read. The caller keeps it while it has rows.
     pub room: Room,
+    /// The server counts the rows in the transaction that reads them: see [`SourceReader::server_count`].
+    pub counted: bool,
 }
 
 impl ReadRequest {
@@ -102,6 +104,7 @@ impl ReadRequest {
             binary: false,
             portion: Portion::default(),
             room: Room::default(),
+            counted: false,
         }
     }
 
@@ -118,6 +121,7 @@ impl ReadRequest {
             binary: false,
             portion: Portion::default(),
             room: Room::default(),
+            counted: false,
         }
     }
 }
@@ -152,6 +156,11 @@ pub trait SourceReader: Send {
     /// The next batch; None = the end, after which it isn't called again. One is empty only where the job's rules
     /// have left out all that was read for it.
     async fn next(&mut self) -> Result<Option<RowBatch>>;
+
+    /// The server's count of the rows of a [`ReadRequest::counted`] read, before the job's rules. None for an archive.
+    fn server_count(&self) -> Option<u64> {
+        None
+    }
 
     /// Of a [`ReadRequest::pinned`] read, once it has begun: the place of its snapshot among the
     /// source's transactions, see [`super::Followable::is_in`].

@@ -32,6 +32,8 @@ pub struct Wire {
     arrived: BytesMut,
     /// For a message that is a long row.
     pub room: Room,
+    /// How long the server may be silent.
+    pub read_deadline_ms: u64,
 }
 
 impl Wire {
@@ -66,6 +68,7 @@ impl Wire {
             socket,
             arrived,
             room,
+            read_deadline_ms: limits::TRANSFER_DEADLINE_MS,
         }
     }
 
@@ -83,9 +86,9 @@ impl Wire {
         }
     }
 
-    /// Waits until at least `bytes` are there, each time for [`limits::TRANSFER_DEADLINE_MS`].
+    /// Waits until at least `bytes` are there, each time for [`Wire::read_deadline_ms`].
     pub async fn wait_for(&mut self, bytes: usize) -> Result<()> {
-        let deadline = Duration::from_millis(limits::TRANSFER_DEADLINE_MS);
+        let deadline = Duration::from_millis(self.read_deadline_ms);
         self.room.make(bytes).await;
         while self.arrived.len() < bytes {
             let missing = bytes - self.arrived.len();

@@ -80,6 +80,10 @@ struct Shaped {
 
 #[async_trait]
 impl SourceReader for Shaped {
+    fn server_count(&self) -> Option<u64> {
+        self.reader.server_count()
+    }
+
     fn snapshot(&self) -> Option<String> {
         self.reader.snapshot()
     }

@@ -58,5 +58,6 @@ pub fn whole(table: &TableSchema, form: CellForm) -> ReadRequest {
         binary: false,
         portion: Portion::default(),
         room: Room::default(),
+        counted: false,
     }
 }

@@ -1,6 +1,8 @@
 //! Reads rows: plain SELECTs over key ranges, one after another on one connection, streamed in the
 //! text protocol. No transaction is held: a long snapshot would keep the source from purging. But one
-//! for a table without a key, see `pinned`.
+//! for a table without a key, see `pinned`, and one for a read whose rows the server counts.
+
+pub mod count;
 
 use async_trait::async_trait;
 use common::code::Code;
@@ -18,9 +20,15 @@ use crate::connector::{Error, Portion, ReadRequest, Result, Role, SourceReader};
 
 /// Bytes of a value that an error shows.
 const SHOWN_BYTES: usize = 40;
+/// The first read takes the snapshot, after it has the table's metadata lock.
+const BEGIN_COUNTED: [&str; 2] = [
+    "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ",
+    "START TRANSACTION READ ONLY",
+];
 
 /// See [`SourceReader`].
 pub struct Reader {
+    server_count: Option<u64>,
     /// None once everything is read.
     link: Option<Link>,
     /// Statements that are not started yet, last first.
@@ -57,6 +65,7 @@ impl Reader {
         let mut waiting = statements(database, request);
         waiting.reverse();
         Ok(Reader {
+            server_count: None,
             link: Some(link),
             waiting,
             running: false,
@@ -79,8 +88,30 @@ impl Reader {
         })
     }
 
-    /// Connects, and takes the snapshot of a pinned read.
+    /// Connects, and counts the rows of a counted read in the transaction that reads them.
     pub async fn open(host: &Host, request: &ReadRequest) -> Result<Reader> {
+        let mut reader = Reader::connect(host, request).await?;
+        let begin: &[&str] = if request.pinned { &[] } else { &BEGIN_COUNTED };
+        reader.server_count = match &mut reader.link {
+            Some(Link::Rows(rows)) if request.counted => {
+                for sql in begin {
+                    rows.start(sql).await?;
+                }
+                Some(count::on_bulk(rows, host, request).await?)
+            }
+            Some(Link::Driver(session)) if request.counted => {
+                for sql in begin {
+                    session.run(sql).await?;
+                }
+                Some(count::on_session(session, host, request).await?)
+            }
+            _ => None,
+        };
+        Ok(reader)
+    }
+
+    /// Connects, and takes the snapshot of a pinned read.
+    async fn connect(host: &Host, request: &ReadRequest) -> Result<Reader> {
         if !request.pinned
             && let Some(rows) = Rows::open(host, Role::Source).await
         {
@@ -219,6 +250,10 @@ impl SourceReader for Reader {
             };
         }
         Ok((!batch.is_empty()).then_some(batch))
+    }
+
+    fn server_count(&self) -> Option<u64> {
+        self.server_count
     }
 
     fn snapshot(&self) -> Option<String> {

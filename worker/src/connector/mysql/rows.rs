@@ -100,6 +100,22 @@ impl Rows {
         started.await.map_err(|error| self.failed(&error))
     }
 
+    /// Runs a SELECT of one row with so many columns.
+    pub async fn row_within(
+        &mut self,
+        select: &str,
+        columns: usize,
+        deadline_ms: u64,
+    ) -> Result<Vec<Option<String>>> {
+        let usual_ms = std::mem::replace(&mut self.wire.read_deadline_ms, deadline_ms);
+        self.start(select).await?;
+        let mut row = RowBatch::new(columns);
+        self.fill(&mut row, |_, _| Ok(())).await?;
+        self.wire.read_deadline_ms = usual_ms;
+        let text = |cell: &[u8]| String::from_utf8_lossy(cell).into_owned();
+        Ok(row.cells().map(|cell| cell.map(text)).collect())
+    }
+
     /// Appends rows to `batch` until it is full; true = the statement has no more. `look` sees each
     /// cell's column and bytes before.
     pub async fn fill(

@@ -149,6 +149,19 @@ impl Connector for Postgres {
         Ok(rows.and_then(|rows| rows.parse().ok()).unwrap_or(0))
     }
 
+    async fn count_rows(&self, request: ReadRequest) -> Result<Option<u64>> {
+        let mut session = self.host.open(Role::Source, Duty::Read).await?;
+        reader::count::on_session(&mut session, &self.host, &request)
+            .await
+            .map(Some)
+    }
+
+    async fn count_coverage(&self, request: ReadRequest) -> Result<Option<super::Coverage>> {
+        reader::count::coverage(&self.host, &request)
+            .await
+            .map(Some)
+    }
+
     async fn read(&self, request: ReadRequest) -> Result<Box<dyn SourceReader>> {
         Ok(Box::new(reader::Reader::open(&self.host, &request).await?))
     }

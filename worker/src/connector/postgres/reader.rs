@@ -4,6 +4,8 @@
 //! may take minutes) unless the read is pinned: then everything is read in one snapshot, whose place among the
 //! transactions is known.
 
+pub mod count;
+
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -34,6 +36,7 @@ pub const WAY: Duration = Duration::from_millis(2);
 
 /// See [`SourceReader`].
 pub struct Reader {
+    server_count: Option<u64>,
     /// None once everything is read.
     link: Option<Link>,
     snapshot: Arc<OnceLock<String>>,
@@ -108,6 +111,7 @@ impl Reader {
         let (lines, selects) = prepared(host, request, conditions);
         let own_locale = request.form == CellForm::Canonical;
         let snapshot = Arc::new(OnceLock::new());
+        let mut server_count = None;
         if let Some(rows) = Rows::open(host, Role::Source).await {
             tracing::debug!(table = %request.table.name, "reads in bulk");
             let rows = rows.within(request.room.clone());
@@ -117,14 +121,25 @@ impl Reader {
                 // Nobody else sets it.
                 let _ = snapshot.set(copies.pin().await?);
             }
+            if request.counted {
+                // In an open transaction of the same kind this only raises a warning.
+                copies.rows.run(BEGIN_PINNED).await?;
+                let counted = count::on_bulk(&mut copies.rows, host, request).await;
+                server_count = Some(counted.map_err(|error| about(&copies.lines.table, error))?);
+            }
             return Ok(Reader {
+                server_count,
                 link: Some(Link::Rows(Box::new(copies))),
                 snapshot,
             });
         }
         tracing::debug!(table = %request.table.name, "reads through the driver");
         request.room.make_as_estimated().await;
-        let session = host.open(Role::Source, Duty::Read).await?;
+        let mut session = host.open(Role::Source, Duty::Read).await?;
+        if request.counted {
+            session.run(BEGIN_PINNED).await?;
+            server_count = Some(count::on_session(&mut session, host, request).await?);
+        }
         let work = Work {
             lines,
             selects,
@@ -138,6 +153,7 @@ impl Reader {
             batches,
         };
         Ok(Reader {
+            server_count,
             link: Some(Link::Driver(pump)),
             snapshot,
         })
@@ -173,14 +189,19 @@ impl SourceReader for Reader {
             Some(Link::Rows(copies)) => copies.next().await?,
             Some(Link::Driver(pump)) => pump.next().await?,
         };
+        let in_transaction = self.snapshot.get().is_some() || self.server_count.is_some();
         if batch.is_none()
             && let Some(Link::Rows(mut copies)) = self.link.take()
             // All rows are there, whatever becomes of the session.
-            && (self.snapshot.get().is_none() || copies.rows.run("COMMIT").await.is_ok())
+            && (!in_transaction || copies.rows.run("COMMIT").await.is_ok())
         {
             copies.rows.rest();
         }
         Ok(batch)
+    }
+
+    fn server_count(&self) -> Option<u64> {
+        self.server_count
     }
 
     fn snapshot(&self) -> Option<String> {

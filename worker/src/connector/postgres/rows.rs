@@ -110,6 +110,28 @@ impl Rows {
         self.end().await
     }
 
+    /// Runs a SELECT of one row whose values need no escaping in COPY's text format.
+    pub async fn row_within(
+        &mut self,
+        select: &str,
+        deadline_ms: u64,
+    ) -> Result<Vec<Option<String>>> {
+        let usual_ms = std::mem::replace(&mut self.wire.read_deadline_ms, deadline_ms);
+        self.ask(&format!("COPY ({select}) TO STDOUT")).await?;
+        let mut line = Vec::new();
+        let reading = self.fill(|piece| {
+            line.extend_from_slice(piece);
+            Ok(false)
+        });
+        reading.await?;
+        self.wire.read_deadline_ms = usual_ms;
+        let line = String::from_utf8_lossy(line.trim_ascii_end());
+        Ok(line
+            .split('\t')
+            .map(|cell| (cell != "\\N").then(|| cell.to_owned()))
+            .collect())
+    }
+
     async fn end(&mut self) -> Result<()> {
         while self.fill(|_| Ok(false)).await? != Filled::Ended {}
         Ok(())

@@ -289,6 +289,18 @@ impl Connector for Sqlite {
         Ok(rows.map_or(0, i64::unsigned_abs))
     }
 
+    async fn count_rows(&self, request: ReadRequest) -> Result<Option<u64>> {
+        let mut session = self.open(Role::Source, Access::Read).await?;
+        let count = reader::count::on_session(&mut session, &request).await?;
+        session.close().await;
+        Ok(Some(count))
+    }
+
+    async fn count_coverage(&self, request: ReadRequest) -> Result<Option<super::Coverage>> {
+        let session = self.open(Role::Source, Access::Read).await?;
+        reader::count::coverage(session, &request).await.map(Some)
+    }
+
     async fn read(&self, request: ReadRequest) -> Result<Box<dyn SourceReader>> {
         if !self.exists().await? {
             return Err(self.refuse(Code::NoSuchDatabase, "does not exist"));

@@ -1,6 +1,8 @@
 //! Rows out of SQLite, range by range, on SQLite's own thread. How a row becomes cells is in
 //! `layout`.
 
+pub mod count;
+
 use common::code::Code;
 use common::schema::{KeyBound, KeyRange, TableSchema};
 use common::value::RowBatch;
@@ -17,6 +19,7 @@ use crate::connector::{Error, Portion, ReadRequest, Result, SourceReader, ahead}
 
 /// See [`SourceReader`]. The task dies with it.
 pub struct Reader {
+    server_count: Option<u64>,
     batches: ahead::Receiver,
     snapshot: Option<String>,
     task: Option<AbortOnDropHandle<Result<()>>>,
@@ -33,15 +36,20 @@ impl Reader {
         let plan = Plan::new(&request, wide_text)?;
         request.room.make_as_estimated().await;
         let mut snapshot = None;
-        if request.pinned || session.has_log().await? {
+        if request.pinned || request.counted || session.has_log().await? {
             session.begin_read().await?;
         }
         if request.pinned {
             snapshot = Some(super::follow::snapshot(&mut session).await?);
         }
+        let mut server_count = None;
+        if request.counted {
+            server_count = Some(count::on_session(&mut session, &request).await?);
+        }
         let (sender, batches) = ahead::channel();
         let task = tokio::spawn(read(session, plan, sender));
         Ok(Reader {
+            server_count,
             batches,
             snapshot,
             task: Some(AbortOnDropHandle::new(task)),
@@ -65,6 +73,10 @@ impl SourceReader for Reader {
                 )),
             },
         }
+    }
+
+    fn server_count(&self) -> Option<u64> {
+        self.server_count
     }
 
     fn snapshot(&self) -> Option<String> {

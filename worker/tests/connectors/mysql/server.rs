@@ -224,6 +224,7 @@ pub fn whole(table: &TableSchema, canonical: &TableSchema, form: CellForm) -> Re
         binary: false,
         portion: Default::default(),
         room: Default::default(),
+        counted: false,
     }
 }
 

@@ -151,6 +151,7 @@ pub fn whole(table: &TableSchema, form: CellForm) -> ReadRequest {
         pinned: false,
         portion: Default::default(),
         room: Default::default(),
+        counted: false,
     }
 }
 
