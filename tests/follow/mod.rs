@@ -32,6 +32,7 @@ mod redefined;
 mod refused;
 mod reload;
 mod rest;
+mod row_matching;
 mod seen;
 mod unseen;
 mod unsent;

@@ -64,6 +64,14 @@ struct Part {
     is_indexed: bool,
 }
 
+impl Part {
+    /// Column `at` of the VALUES list `v`, as the table would store it. Such a list takes its types from its first
+    /// row but not their modifiers: without the cast, 7.5 stays 7.5 where `numeric(12,2)` holds 7.50.
+    fn given(&self, at: usize) -> String {
+        format!("CAST(v.k{at} AS {})", self.r#type)
+    }
+}
+
 /// The columns that say which row it is.
 pub struct Rows {
     table: String,
@@ -141,7 +149,8 @@ impl Rows {
     /// The rows of `t` that [`Rows::values`] names.
     pub fn joined(&self) -> String {
         let parts = self.parts.iter().enumerate();
-        let parts = parts.map(|(at, part)| format!("t.{} = v.k{at}", ident(&part.field.name)));
+        let parts =
+            parts.map(|(at, part)| format!("t.{} = {}", ident(&part.field.name), part.given(at)));
         parts.collect::<Vec<_>>().join(" AND ")
     }
 
@@ -187,10 +196,10 @@ impl Rows {
                 continue;
             }
             if part.is_indexed {
-                all.push(format!("t.{name} = v.k{at}"));
+                all.push(format!("t.{name} = {}", part.given(at)));
             }
             let text = |value: &str| format!("{value}::text COLLATE \"C\"");
-            let (there, given) = (text(&format!("t.{name}")), text(&format!("v.k{at}")));
+            let (there, given) = (text(&format!("t.{name}")), text(&part.given(at)));
             all.push(format!("{there} = {given}"));
         }
         all.join(" AND ")
