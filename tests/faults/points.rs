@@ -141,9 +141,11 @@ fn scenario(fault: Fault) -> (Way, &'static [Engine]) {
         | Fault::FollowAfterApply
         | Fault::FollowBeforeCommit
         | Fault::FollowAfterCommit => (Way::Living { nth: 3 }, every),
-        Fault::JoinBeforeExchange | Fault::JoinMidway | Fault::JoinAfterExchange => {
-            (Way::Reloads, every)
-        }
+        Fault::JoinBeforeReplay
+        | Fault::JoinAfterReplay
+        | Fault::JoinBeforeExchange
+        | Fault::JoinMidway
+        | Fault::JoinAfterExchange => (Way::Reloads, every),
         Fault::LeaderBeforeBegin
         | Fault::LeaderBeforePropose
         | Fault::LeaderAfterPropose

@@ -31,6 +31,7 @@ mod pairs;
 mod redefined;
 mod refused;
 mod reload;
+mod reload_handover;
 mod rest;
 mod row_matching;
 mod seen;

@@ -41,7 +41,9 @@ pub async fn run(ctx: &TaskContext, join: Join) -> Result<TaskResult> {
                 .followable()?
                 .watch(&ctx.job.uid, &watched, &copied)
                 .await?;
+            faults::point(Fault::JoinBeforeReplay).await?;
             let at = replay(ctx, &join, &job).await?;
+            faults::point(Fault::JoinAfterReplay).await?;
             drop(set);
             meet(ctx, &join, at.clone()).await;
             set = Set::open(ctx, true, &join.from, &join.apart).await?;
