@@ -54,6 +54,7 @@ async fn views_and_functions_of_others_are_made_without_super() {
         .exec(
             "shop",
             &[
+                "SET GLOBAL log_bin_trust_function_creators = 0",
                 "CREATE USER app, master",
                 master,
                 "CREATE TABLE orders (id INT PRIMARY KEY)",
@@ -85,6 +86,4 @@ async fn views_and_functions_of_others_are_made_without_super() {
         .await
         .expect("both are there");
     assert_eq!(four, Some(4));
-    let after = "SET GLOBAL log_bin_trust_function_creators = 0";
-    server.exec("", &[after]).await;
 }

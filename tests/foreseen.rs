@@ -2,6 +2,7 @@
 //! refusal advises leads to no second one.
 
 use crate::faults::hands::texts;
+use crate::harness::accounts::use_superuser;
 use crate::harness::lab::{Database, Kind, Lab};
 use crate::harness::oracle::values::{self, View};
 use crate::harness::process::Sterna;
@@ -412,6 +413,7 @@ async fn tables_that_another_engine_refuses_are_named_before_any_is_made() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_definer_without_rights_at_the_target_is_named_with_the_grant() {
     let (lab, source, target) = ends(Kind::Mariadb, Kind::Mariadb).await.expect("never off");
+    use_superuser(lab.dir.path(), "reads the grants of another account");
     let made = [
         "CREATE OR REPLACE USER definer_of_views",
         &format!("GRANT ALL ON `{}`.* TO definer_of_views", source.name),

@@ -27,7 +27,11 @@ async fn users_of_mariadb_go_along() {
             format!("GRANT SELECT, INSERT ON `{name}`.t TO app@'%'"),
         ])
         .await;
-    let copied = one.clone(&source, &target, &["--grants"]).run().await;
+    let copied = one
+        .clone(&source, &target, &["--grants"])
+        .superuser("--grants reads and creates accounts")
+        .run()
+        .await;
     assert_eq!(copied.code, 0, "{copied}");
     let url = target.url.replace("root@", "app:s3cret@");
     let mut app = mysql(&url).await;
@@ -76,7 +80,10 @@ async fn roles_of_postgres_go_along() {
     ];
     let state = dir.path().join("state").display().to_string();
     let copied = Sterna::new(dir.path(), &args).args(&["--state-dir", &state]);
-    let copied = copied.run().await;
+    let copied = copied
+        .superuser("--grants reads password hashes")
+        .run()
+        .await;
     assert_eq!(copied.code, 0, "{copied}");
     let hash = "SELECT rolpassword, rolcanlogin FROM pg_authid WHERE rolname = 'app'";
     assert_eq!(one.sql("shop", hash), two.sql("shop", hash));

@@ -36,6 +36,7 @@ mod operate;
 mod pairs;
 mod partitioned;
 mod plan;
+mod privileges;
 mod prove;
 mod quoting;
 mod random;

@@ -80,7 +80,10 @@ async fn a_mariadb_that_folds_names_and_changes_timestamps() {
         url: server.create("copy").await,
         ..target.clone()
     };
-    lab.clone(&typed, &copy, &[]).ok().await;
+    lab.clone(&typed, &copy, &[])
+        .superuser("a view reads another database")
+        .ok()
+        .await;
     target.exec(&["DROP DATABASE shop"]).await;
     let one = copy.says("SELECT COUNT(*) = 1 FROM bills").await;
     assert_eq!(one, Ok(true));

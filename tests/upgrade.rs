@@ -1,5 +1,6 @@
 //! From the tests' PostgreSQL to one of 18, which `scripts/test` installs where it can.
 
+use crate::harness::accounts::use_superuser;
 use crate::harness::postgres::Server;
 use crate::harness::process::{Dir, Finished, Sterna};
 use crate::harness::skip::skipped;
@@ -35,6 +36,7 @@ async fn what_it_refuses_is_known_first_and_the_rest_means_the_same() {
     new.create("shop");
     old.sql("shop", SHOP);
     let (dir, ends) = (Dir::new(), [old.url("shop"), new.url("shop")]);
+    use_superuser(dir.path(), "--grants creates roles");
     let run = async |verb: &str, more: &[&str]| -> Finished {
         let command = Sterna::new(dir.path(), &[verb, &ends[0], &ends[1]]);
         let command = command.env("XDG_STATE_HOME", &dir.file(verb));

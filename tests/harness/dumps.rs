@@ -146,7 +146,8 @@ pub fn without_charset(text: &str) -> String {
 async fn of_postgres(database: &Database) -> Dump {
     let mut command = Command::new(postgres::bin().join("pg_dump"));
     let output = command
-        .arg("-s")
+        // Owners are not copied: the account of the job owns the target's objects.
+        .args(["-s", "--no-owner"])
         .arg(&database.url)
         .output()
         .expect("pg_dump runs");

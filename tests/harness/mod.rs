@@ -1,5 +1,6 @@
 //! What the scenarios stand on: servers, processes, clusters, data, and an independent judge.
 
+pub mod accounts;
 pub mod asks;
 pub mod cluster;
 pub mod dataset;

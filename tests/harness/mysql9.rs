@@ -11,7 +11,7 @@ use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 use std::sync::OnceLock;
 
-use super::ports::free_port;
+use super::ports::database_port;
 use super::skip::skipped;
 
 /// Starts the server, says its URL, and removes it once this process is gone.
@@ -23,6 +23,7 @@ bash "$SCRIPT" wipe "$NAME"
 
 /// The second half: with its usual caches an idle server takes half a gigabyte.
 const OPTIONS: &str = "--max-allowed-packet=256M --innodb-flush-log-at-trx-commit=2 \
+    --log-bin-trust-function-creators=1 \
     --innodb-log-buffer-size=8M --table-open-cache=256 --table-definition-cache=400 \
     --performance-schema-error-size=0 --performance-schema-digests-size=100";
 
@@ -55,7 +56,7 @@ impl Mysql9 {
         if !Mysql9::is_wanted() {
             return None;
         }
-        let port = free_port();
+        let port = database_port();
         let script = script();
         let name = format!("sterna-{}-{port}", std::process::id());
         let options = format!("{OPTIONS} {}", extra.join(" "));

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::OnceLock;
 
-use super::ports::free_port;
+use super::ports::{database_port, free_port};
 use super::template::{self, Template};
 
 /// Settings of every server. Nothing here survives a crash of the machine, all of a `kill -9`. They
@@ -32,11 +32,36 @@ const SETTINGS: &[&str] = &[
     "log_min_messages=warning",
 ];
 
+/// The password of the accounts that Sterna uses (`harness::accounts`).
+pub const ACCOUNT_PASSWORD: &str = "account-pw-7Qx";
+
+/// Creates a cluster with the accounts of `harness::accounts`.
+///
+/// `postgres` owns what tests create, so membership in it stands for "owns the database and its tables". It is not the
+/// bootstrap superuser: its members get no access to the system catalogs, and attributes are never inherited.
+/// `job_source` is a member of `job_target` because one job's target can be the next job's source.
+/// The verifier is that of [`ACCOUNT_PASSWORD`] with 16 iterations, which keeps connections cheap.
 const INIT: &str = r#"
 set -e
 mkdir -p "$DIR"
 if [ "$(id -u)" = 0 ]; then chown postgres "$DIR"; fi
-$AS "$BIN/initdb" -D "$DIR/data" -U postgres --auth=trust --encoding=UTF8 --locale=C.UTF-8 --no-sync
+$AS "$BIN/initdb" -D "$DIR/data" -U bootstrap --auth=trust --encoding=UTF8 --locale=C.UTF-8 --no-sync
+verifier='SCRAM-SHA-256$16:c3Rlcm5hLXRlc3Qtc2FsdA==$lrLW3xnFxE1S+ymswKO6pZvJ93cNEviPXFCUdzAKzSg=:/kT845s66o/WVK+BVm1bU2Lg6yFLc+c8QfXAHrvJBKw='
+if [ "$(cat "$DIR/data/PG_VERSION")" -ge 15 ]; then
+  disable_triggers='GRANT SET ON PARAMETER session_replication_role, deadlock_timeout TO job_target'
+else
+  disable_triggers='ALTER ROLE job_target SUPERUSER; ALTER ROLE job_cutover SUPERUSER'
+fi
+$AS "$BIN/postgres" --single -F -D "$DIR/data" -c exit_on_error=on postgres <<END
+CREATE ROLE postgres LOGIN SUPERUSER CREATEDB CREATEROLE REPLICATION BYPASSRLS
+ALTER DATABASE postgres OWNER TO postgres
+CREATE ROLE job_reader LOGIN PASSWORD '$verifier' IN ROLE pg_read_all_data
+CREATE ROLE job_target LOGIN BYPASSRLS PASSWORD '$verifier' IN ROLE postgres
+CREATE ROLE job_source LOGIN REPLICATION BYPASSRLS PASSWORD '$verifier' IN ROLE job_target
+CREATE ROLE job_cutover LOGIN REPLICATION BYPASSRLS PASSWORD '$verifier' IN ROLE job_target, pg_signal_backend, pg_read_all_stats
+$disable_triggers
+END
+$AS sed -i '1i host all job_reader,job_source,job_target,job_cutover 127.0.0.1/32 scram-sha-256' "$DIR/data/pg_hba.conf"
 "#;
 
 /// A new log, with the number that `pg_control` has now.
@@ -169,7 +194,7 @@ impl Server {
     }
 
     fn with_data(dir: PathBuf, settings: &[&str]) -> Server {
-        let port = free_port();
+        let port = database_port();
         let watchdog = command(WATCH, &dir)
             .stdin(Stdio::piped())
             .stdout(Stdio::null())

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tokio::process::{Child, Command};
 
+use super::accounts::{self, Profile};
 use super::wait::{LEAST, secs, until};
 
 /// How long a command that should end by itself may take: a whole copy beside three other tests, too.
@@ -17,6 +18,9 @@ const COMMAND_DEADLINE: Duration = Duration::from_secs(900);
 /// A `sterna` command line that is being put together.
 pub struct Sterna {
     command: Command,
+    args: Vec<String>,
+    /// Overrides the profile of the directory.
+    profile: Option<Profile>,
     name: String,
     dir: PathBuf,
 }
@@ -77,16 +81,24 @@ impl Sterna {
         command.env("AWS_EC2_METADATA_DISABLED", "true");
         // Tests share their servers: they would hold each other back.
         command.env("STERNA_NO_GOVERNOR", "true");
-        command.args(args).current_dir(dir).kill_on_drop(true);
+        command.current_dir(dir).kill_on_drop(true);
         Sterna {
             command,
+            args: args.iter().map(|arg| (*arg).to_owned()).collect(),
+            profile: None,
             name,
             dir: dir.to_owned(),
         }
     }
 
     pub fn args(mut self, args: &[&str]) -> Sterna {
-        self.command.args(args);
+        self.args.extend(args.iter().map(|arg| (*arg).to_owned()));
+        self
+    }
+
+    /// Lets this command connect as the superuser of its URLs; see [`accounts`].
+    pub fn superuser(mut self, reason: &'static str) -> Sterna {
+        self.profile = Some(Profile::Superuser(reason));
         self
     }
 
@@ -102,6 +114,17 @@ impl Sterna {
 
     /// Starts it.
     pub fn spawn(mut self) -> Running {
+        for (name, password) in accounts::substitute(&self.dir, &mut self.args, self.profile) {
+            let is_set = self
+                .command
+                .as_std()
+                .get_envs()
+                .any(|(key, value)| key == name && value.is_some());
+            if !is_set {
+                self.command.env(name, password);
+            }
+        }
+        self.command.args(&self.args);
         let (stdout, stderr) = (
             self.dir.join(format!("{}.out", self.name)),
             self.dir.join(format!("{}.err", self.name)),

@@ -15,6 +15,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use super::ports;
+
 /// Which way bytes go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Way {
@@ -110,6 +112,7 @@ impl Proxy {
             .await
             .expect("a free port");
         let own = listener.local_addr().expect("bound").port();
+        ports::set_database_server(own, ports::database_server(port));
         let line = Arc::new(Line::default());
         let (cut, cuts) = watch::channel(0);
         let (held, holds) = watch::channel(Held::default());
@@ -193,6 +196,12 @@ impl Proxy {
     /// Connections and the listener that are still served.
     pub fn is_serving(&self) -> bool {
         !self.tasks.is_empty()
+    }
+}
+
+impl Drop for Proxy {
+    fn drop(&mut self) {
+        ports::set_database_server(self.port, None);
     }
 }
 

@@ -11,7 +11,7 @@ use std::sync::{Mutex, OnceLock};
 
 use mysql_async::prelude::Queryable;
 
-use super::ports::free_port;
+use super::ports::database_port;
 use super::template::{self, Template};
 use super::wait::{secs, until};
 
@@ -90,7 +90,7 @@ impl Server {
         static INSTALLED: OnceLock<Template> = OnceLock::new();
         template::copy(&INSTALLED, install, &dir);
         let mut server = Server {
-            port: free_port(),
+            port: database_port(),
             dir,
             extra: extra.iter().map(|arg| (*arg).to_owned()).collect(),
             process: None,
@@ -111,6 +111,7 @@ impl Server {
             "--local-infile=1",
             "--log-bin=bin",
             "--binlog-format=ROW",
+            "--log-bin-trust-function-creators=1",
             "--server-id=1",
             "--sync-binlog=0",
             "--innodb-flush-log-at-trx-commit=2",
