@@ -1,6 +1,7 @@
 //! From one number a whole run: engines, way, schema, rows, and everything that happens to them.
 
 use super::ddl::{World, alter, say};
+use super::environment::Environment;
 use super::known::Bars;
 use super::script::{KINDS, Script, Step, Way, When};
 use super::types;
@@ -68,6 +69,7 @@ pub fn script(seed: u64, known: &[(String, Script)]) -> Script {
         to,
         way,
         known: None,
+        environment: Environment::default(),
         point: points[random.below(points.len() as u64) as usize].to_owned(),
         steps,
     }

@@ -6,11 +6,13 @@
 //!     SCRIPT=…    a run that was kept         SHRINK=1                        and make it shorter
 //!     JOBS=4      so many at once             KEEP=…                          where failed runs are kept
 //!     RESTORE=1   every run goes through an archive, when all has happened
+//!     PLAIN=1     draws no environment        PAIR=+standby               only runs in such an environment
 //!     KNOWN=1     meets known faults too (`known/*.storm`)
 
 mod advice;
 mod ddl;
 mod dump;
+mod environment;
 mod generate;
 mod known;
 mod model;
@@ -36,6 +38,7 @@ use std::time::Instant;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
+use environment::Environment;
 use run::Verdict;
 use script::{Script, Way};
 use servers::Servers;
@@ -67,6 +70,13 @@ fn number(name: &str) -> Option<u64> {
         Ok(number) => Some(number),
         Err(_) => panic!("{name}={text} is no number"),
     }
+}
+
+fn with_environment(mut script: Script) -> Script {
+    if std::env::var_os("PLAIN").is_none() {
+        script.environment = Environment::draw(&script);
+    }
+    script
 }
 
 /// Runs at once.
@@ -155,13 +165,15 @@ async fn storm() {
         Some(_) => Vec::new(),
         None => known::all(),
     };
-    let restored = |seed| Script {
-        way: Way::Restore,
-        ..generate::script(seed, &known)
+    let restored = |seed| {
+        with_environment(Script {
+            way: Way::Restore,
+            ..generate::script(seed, &known)
+        })
     };
     let script = |seed| match std::env::var_os("RESTORE") {
         Some(_) => restored(seed),
-        None => generate::script(seed, &known),
+        None => with_environment(generate::script(seed, &known)),
     };
     if let Some(seed) = number("SEED") {
         return Box::pin(again(script(seed))).await;

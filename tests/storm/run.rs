@@ -1,17 +1,22 @@
 //! One run: a source is filled, a job started, the source changed before, during and after the copy, and the
 //! result judged. A job that stops by name is gone on with as its message says.
 
+mod backup;
+mod snapshot;
+
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use super::advice::{Way as Out, ways_out};
 use super::dump;
+use super::environment::{Route, Source};
 use super::notes::{names, told_by_now};
 use super::place;
 use super::play::Player;
 use super::script::{Script, Way, When};
 use super::servers::{self, Servers};
 use super::tally::timed;
+use crate::harness::accounts::{self, Profile};
 use crate::harness::lab::{Database, Kind};
 use crate::harness::oracle::values::{self, View};
 use crate::harness::process::{Running, Sterna};
@@ -46,6 +51,8 @@ struct Run<'a> {
     /// What the job reads: the source, or its archive.
     url: String,
     target: Database,
+    source_route: Route,
+    target_route: Route,
     dir: PathBuf,
     /// Options that the job's advice has added.
     more: Vec<String>,
@@ -63,15 +70,43 @@ struct Run<'a> {
 pub async fn run(script: &Script, servers: &Servers, dir: &Path, name: &str) -> Option<Verdict> {
     std::fs::create_dir_all(dir).expect("writable");
     script.write(&dir.join("script"));
-    let lending = async { tokio::join!(servers.lend(script.from), servers.lend(script.to)) };
+    let environment = script.environment;
+    let (stock_source, stock_target) = (
+        environment.source == Source::Stock,
+        environment.stock_target,
+    );
+    let has_log = environment.source == Source::Configured;
+    if !has_log {
+        accounts::use_profile(dir, Profile::ReadOnlySource);
+    } else if script
+        .steps
+        .iter()
+        .any(|step| step.when != When::Before && step.sql.contains("binlog_format"))
+    {
+        accounts::use_superuser(
+            dir,
+            "statements in the binlog need TRIGGER on all databases",
+        );
+    }
+    let lending = async {
+        tokio::join!(
+            servers.lend(script.from, stock_source),
+            servers.lend(script.to, stock_target)
+        )
+    };
     let (from, to) = timed("servers", lending).await;
     let (from, to) = (from?, to?);
     let source = servers::create(&from, name, dir).await;
+    let target = servers::create(&to, &format!("{name}_copy"), dir).await;
+    let standby_of = (environment.source == Source::Standby).then_some(&from);
+    let source_route = Route::open(&source, standby_of, environment.latency_ms).await;
     let mut run = Run {
         script,
-        url: source.url.clone(),
+        url: source_route.url.clone(),
+        source_route,
+        target_route: Route::open(&target, None, environment.latency_ms).await,
         source,
-        target: servers::create(&to, &format!("{name}_copy"), dir).await,
+        target,
         dir: dir.to_owned(),
         more: Vec::new(),
         once: Vec::new(),
@@ -83,26 +118,32 @@ pub async fn run(script: &Script, servers: &Servers, dir: &Path, name: &str) -> 
     let mut player = Player::new(&run.source);
     timed("before", player.all(&script.steps, When::Before)).await;
     let verdict = match script.way {
-        Way::Restore => run.restored(&mut player).await,
-        _ => run.judged(&mut player).await,
+        Way::Restore => Box::pin(run.restored(&mut player)).await,
+        _ if has_log => Ok(run.judged(&mut player).await),
+        _ => {
+            let initial = servers::create(&from, &format!("{name}_initial"), dir).await;
+            let verdict = Box::pin(run.snapshot_copied(&mut player, &initial)).await;
+            servers::remove(&initial).await;
+            verdict
+        }
     };
     player.end().await;
     std::fs::write(dir.join("log"), player.told()).expect("writable");
     let giving_back = async {
         tokio::join!(
-            servers.give_back(from, &run.source),
-            servers.give_back(to, &run.target)
+            servers.give_back(from, &run.source, stock_source),
+            servers.give_back(to, &run.target, stock_target)
         )
     };
     timed("cleaning", Box::pin(giving_back)).await;
-    Some(verdict)
+    Some(verdict.unwrap_or_else(|wrong| wrong))
 }
 
 impl Run<'_> {
     fn command(&mut self, complete: bool) -> Sterna {
         self.count += 1;
         let state = self.dir.join("state").display().to_string();
-        let urls = [self.url.as_str(), self.target.url.as_str()];
+        let urls = [self.url.as_str(), self.target_route.url.as_str()];
         let mut command = Sterna::new(&self.dir, &["clone", urls[0], urls[1]])
             .args(&["--state-dir", &state, "--progress", "plain"])
             .args(&["--partition-size", "16KiB"])
@@ -166,31 +207,6 @@ impl Run<'_> {
             return Verdict::Unsure;
         }
         timed("judging", self.compared(&said)).await
-    }
-
-    async fn restored(&mut self, player: &mut Player) -> Verdict {
-        for when in [When::Copying, When::Following] {
-            timed("live", player.all(&self.script.steps, when)).await;
-        }
-        player.end().await;
-        let archive = format!("file://{}", self.dir.join("archive").display());
-        let state = self.dir.join("backup").display().to_string();
-        let backup = Sterna::new(&self.dir, &["clone", &self.url, &archive]).args(&[
-            "--state-dir",
-            &state,
-            "--partition-size",
-            "16KiB",
-        ]);
-        let made = timed("copying", backup.named("backup").run()).await;
-        if made.code != 0 {
-            return Verdict::Wrong("backup".to_owned(), made.stderr);
-        }
-        self.url = archive;
-        let job = self.command(false).spawn();
-        match self.see_through(job).await {
-            Ok(said) => timed("judging", self.compared(&said)).await,
-            Err(verdict) => verdict,
-        }
     }
 
     /// What it says when it has ended well, after whatever it advised on the way.

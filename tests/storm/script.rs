@@ -5,6 +5,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
+use super::environment::Environment;
 use crate::harness::lab::Kind;
 
 /// While what is a statement run?
@@ -82,6 +83,7 @@ pub struct Script {
     pub way: Way,
     /// A fault point that holds the job up a little, so that the copy lasts.
     pub point: String,
+    pub environment: Environment,
     pub known: Option<Known>,
     pub steps: Vec<Step>,
 }
@@ -93,6 +95,8 @@ struct Head {
     to: String,
     way: Way,
     point: String,
+    #[serde(default)]
+    environment: Environment,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     known: Option<Known>,
 }
@@ -114,10 +118,14 @@ fn kind(text: &str) -> Kind {
 }
 
 impl Script {
-    /// `mariadb-postgres-follow`.
+    /// `mariadb-postgres-follow+latency`.
     pub fn pair(&self) -> String {
         let (from, to) = (name(self.from), name(self.to));
-        format!("{from}-{to}-{}", self.way.name())
+        format!(
+            "{from}-{to}-{}{}",
+            self.way.name(),
+            self.environment.label()
+        )
     }
 
     /// Whether a statement of that kind is in it.
@@ -132,6 +140,7 @@ impl Script {
             to: name(self.to).to_owned(),
             way: self.way,
             point: self.point.clone(),
+            environment: self.environment,
             known: self.known.clone(),
         };
         let mut text = serde_json::to_string(&head).expect("plain data") + "\n";
@@ -158,6 +167,7 @@ impl Script {
             to: kind(&head.to),
             way: head.way,
             point: head.point,
+            environment: head.environment,
             known: head.known,
             steps: steps.collect(),
         }

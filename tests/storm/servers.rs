@@ -15,8 +15,34 @@ use crate::harness::oracle::hex;
 use crate::harness::wait::{secs, until};
 use crate::harness::{mysql9, postgres, server};
 
+/// Settings that undo what the harness configures for Sterna.
+fn stock_settings(kind: Kind) -> &'static [&'static str] {
+    match kind {
+        Kind::Sqlite => &[],
+        Kind::Mariadb => &[
+            "--skip-log-bin",
+            "--binlog-format=MIXED",
+            "--max-allowed-packet=16M",
+        ],
+        Kind::Mysql9 => &[
+            "--gtid-mode=OFF",
+            "--enforce-gtid-consistency=OFF",
+            "--local-infile=0",
+            "--max-allowed-packet=64M",
+        ],
+        Kind::Postgres => &[
+            "wal_level=replica",
+            "max_prepared_transactions=0",
+            "max_connections=100",
+            "max_replication_slots=10",
+            "max_wal_senders=10",
+        ],
+    }
+}
+
+/// Idle servers, by kind and by whether they have default settings.
 #[derive(Default)]
-pub struct Servers(Mutex<Vec<(Kind, Server)>>);
+pub struct Servers(Mutex<Vec<((Kind, bool), Server)>>);
 
 /// One that belongs to a run; a SQLite file needs none.
 pub enum Server {
@@ -28,19 +54,20 @@ pub enum Server {
 
 impl Servers {
     /// Takes an idle one, or starts one; None when MySQL 9 is off.
-    pub async fn lend(&self, kind: Kind) -> Option<Server> {
+    pub async fn lend(&self, kind: Kind, is_stock: bool) -> Option<Server> {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         if kind == Kind::Sqlite {
             return Some(Server::File);
         }
         {
             let mut idle = self.0.lock().expect("never held across a panic");
-            if let Some(at) = idle.iter().position(|(of, _)| *of == kind) {
+            if let Some(at) = idle.iter().position(|(of, _)| *of == (kind, is_stock)) {
                 return Some(idle.swap_remove(at).1);
             }
         }
         // Other tests have left some that are as good. MariaDB's there have one number, all of them.
         let left = match kind {
+            _ if is_stock => None,
             Kind::Mysql9 => ends::idle(Engine::Mysql9),
             Kind::Postgres => ends::idle(Engine::PostgresPrepared),
             _ => None,
@@ -53,23 +80,24 @@ impl Servers {
         // Two servers of one number are one and the same to a replica.
         let id = format!("--server-id={}", 10 + COUNT.fetch_add(1, Ordering::Relaxed));
         let small = "--innodb-buffer-pool-size=64M";
+        let settings = if is_stock { stock_settings(kind) } else { &[] };
         if kind == Kind::Mariadb {
-            let options = [small, "--innodb-log-file-size=32M", &id];
+            let options = [&[small, "--innodb-log-file-size=32M", &id], settings].concat();
             return Some(Server::Mariadb(server::Server::start(&options).await));
         }
         let start = move || match kind {
-            Kind::Postgres => Some(Server::Postgres(postgres::Server::start(&[]))),
-            _ => mysql9::Mysql9::with(&[small, &id]).map(Server::Mysql9),
+            Kind::Postgres => Some(Server::Postgres(postgres::Server::start(settings))),
+            _ => mysql9::Mysql9::with(&[&[small, &id], settings].concat()).map(Server::Mysql9),
         };
         let started = tokio::task::spawn_blocking(start).await;
         started.expect("it starts or panics")
     }
 
     /// Takes the run's database away, and keeps the server for another run if that went well.
-    pub async fn give_back(&self, server: Server, database: &Database) {
+    pub async fn give_back(&self, server: Server, database: &Database, is_stock: bool) {
         if !matches!(server, Server::File) && remove(database).await {
             let mut idle = self.0.lock().expect("never held across a panic");
-            idle.push((database.kind, server));
+            idle.push(((database.kind, is_stock), server));
         }
     }
 }
@@ -121,7 +149,7 @@ fn beside(database: &Database) -> Database {
 }
 
 /// Takes a database away with what a failed job left; false if that isn't possible.
-async fn remove(database: &Database) -> bool {
+pub async fn remove(database: &Database) -> bool {
     match database.kind {
         Kind::Postgres => remove_postgres(database).await,
         _ => remove_mysql(database).await,
