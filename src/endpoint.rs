@@ -13,6 +13,7 @@ pub use common::naming::as_typed as quote;
 use common::schema::Engine;
 use secrecy::SecretString;
 use url::Url;
+use worker::secret::Secrets;
 
 use crate::cli::Cli;
 use crate::error::Result;
@@ -22,6 +23,8 @@ use crate::surroundings::Surroundings;
 pub struct Taken {
     pub endpoint: Endpoint,
     pub password: Option<SecretString>,
+    /// The password was not given explicitly, so it may come from a file such as `.pgpass`.
+    pub is_looked_up: bool,
 }
 
 /// Reads the URL of `role` ("source" or "target"); the variable STERNA_<ROLE>_PASSWORD gives the
@@ -36,6 +39,14 @@ pub fn password_of(role: &str, url: &str) -> Option<SecretString> {
     let variable = std::env::var(password_variable(role)).ok();
     let found = variable.or_else(|| Surroundings::of_process().password(url));
     found.map(SecretString::from)
+}
+
+/// Makes each new connection repeat [`password_of`], which returned `initial`, so that the password can be rotated.
+pub fn track_password(secrets: &mut Secrets, role: &str, url: &str, initial: SecretString) {
+    let (name, url) = (role.to_owned(), url.to_owned());
+    secrets.insert_with(role, move || {
+        password_of(&name, &url).unwrap_or_else(|| initial.clone())
+    });
 }
 
 /// Where the password of `role` may come from.
@@ -73,13 +84,18 @@ fn take_with(
         return Ok(Taken {
             endpoint,
             password: None,
+            is_looked_up: false,
         });
     }
     let whole = around.complete(&text).map_err(usage)?;
     let (url, typed) = server_url(&whole.url).map_err(usage)?;
     let said = typed.or(variable).or(whole.password);
+    let is_looked_up = said.is_none();
     let password = said.or_else(|| around.password(&url));
-    Ok(taken(role, url, password.map(SecretString::from)))
+    Ok(Taken {
+        is_looked_up,
+        ..taken(role, url, password.map(SecretString::from))
+    })
 }
 
 /// The password is kept apart from the URL, which has a reference to it.
@@ -89,7 +105,11 @@ fn taken(role: &str, url: String, password: Option<SecretString>) -> Taken {
         url,
         password: password.as_ref().map(|_| reference),
     };
-    Taken { endpoint, password }
+    Taken {
+        endpoint,
+        password,
+        is_looked_up: false,
+    }
 }
 
 /// The URL of a file that was typed without its scheme; else what one may look like.

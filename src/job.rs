@@ -80,8 +80,12 @@ pub fn archive(url: &str) -> Result<(Endpoint, Secrets)> {
 }
 
 fn keep(role: &str, taken: Taken, secrets: &mut Secrets) -> Endpoint {
-    if let Some(password) = taken.password {
-        secrets.insert(role, password);
+    match taken.password {
+        Some(password) if taken.is_looked_up => {
+            endpoint::track_password(secrets, role, &taken.endpoint.url, password)
+        }
+        Some(password) => secrets.insert(role, password),
+        None => {}
     }
     taken.endpoint
 }
@@ -95,7 +99,7 @@ fn from_file(file: &std::path::Path, set: &[Node], secrets: &mut Secrets) -> Res
             continue;
         }
         if let Some(password) = endpoint::password_of(role, &end.url) {
-            secrets.insert(role, password);
+            endpoint::track_password(secrets, role, &end.url, password);
             end.password = Some(SecretRef::Session(role.to_owned()));
         }
     }

@@ -19,6 +19,7 @@ mod clone;
 mod cluster;
 mod coercion;
 mod compat;
+mod connections;
 mod cutover;
 mod defaults;
 mod faults;

@@ -75,7 +75,7 @@ fn secrets(spec: &JobSpec) -> Result<Secrets> {
             let fix = format!("export {variable}=… and run the same command");
             return Err(Failure::new(Code::AccessDenied, what).fix(fix));
         };
-        secrets.insert(role, password);
+        endpoint::track_password(&mut secrets, role, &end.url, password);
     }
     Ok(secrets)
 }

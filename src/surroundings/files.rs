@@ -66,6 +66,15 @@ pub fn service(text: &str, name: &str) -> Option<Settings> {
     found
 }
 
+/// The groups that the `mysql` and `mariadb` clients read.
+const CLIENT_GROUPS: [&str; 5] = [
+    "client",
+    "client-server",
+    "client-mariadb",
+    "mysql",
+    "mariadb-client",
+];
+
 /// `~/.my.cnf`: what all clients of MySQL and MariaDB go by. The last word counts.
 pub fn client(text: &str) -> Settings {
     let mut settings = Settings::new();
@@ -73,12 +82,21 @@ pub fn client(text: &str) -> Settings {
     for line in text.lines().map(str::trim) {
         if let Some(group) = line.strip_prefix('[') {
             let group = group.split(']').next().unwrap_or_default().trim();
-            is_ours = ["client", "client-server", "client-mariadb"].contains(&group);
+            is_ours = CLIENT_GROUPS.contains(&group.to_ascii_lowercase().as_str());
         } else if is_ours && !line.is_empty() && !line.starts_with(['#', ';', '!']) {
             let line = without_comment(line);
             let (key, value) = line.split_once('=').unwrap_or((line, ""));
-            let key = key.trim().replace('_', "-");
-            settings.insert(key, unquoted(value.trim()));
+            let key = key.trim().to_ascii_lowercase().replace('_', "-");
+            let key = key.strip_prefix("loose-").unwrap_or(&key);
+            let value = unquoted(value.trim());
+            let (key, value) = match key.split_once('-') {
+                Some(("skip" | "disable", name)) if name.starts_with("ssl") => {
+                    (name, (!is_true(&value)).to_string())
+                }
+                Some(("enable", name)) => (name, value),
+                _ => (key, value),
+            };
+            settings.insert(key.to_owned(), value);
         }
     }
     settings
@@ -86,22 +104,32 @@ pub fn client(text: &str) -> Settings {
 
 /// Of a setting that needs no value; None = nothing is said.
 fn is_on(client: &Settings, key: &str) -> Option<bool> {
-    let said = client.get(key)?.to_ascii_lowercase();
-    Some(["", "1", "on", "true"].contains(&said.as_str()))
+    client.get(key).map(|value| is_true(value))
+}
+
+fn is_true(value: &str) -> bool {
+    ["", "1", "on", "true"].contains(&value.to_ascii_lowercase().as_str())
 }
 
 /// Whether [`client`] takes back what it says of certificates.
 pub fn is_tls_off(client: &Settings) -> bool {
-    is_on(client, "ssl") == Some(false) || is_on(client, "skip-ssl") == Some(true)
+    is_on(client, "ssl") == Some(false)
 }
 
 /// What [`client`] says of TLS, as options of a URL. MariaDB's client has other words for it than MySQL's.
-pub fn tls(client: &Settings) -> Vec<(&'static str, String)> {
+pub fn tls(client: &Settings, url_names_ca: bool) -> Vec<(&'static str, String)> {
     let is_off = is_tls_off(client);
     let verifies = is_on(client, "ssl-verify-server-cert") == Some(true) && !is_off;
     let mode = client.get("ssl-mode").cloned();
     let mode = mode.or_else(|| verifies.then(|| "VERIFY_IDENTITY".to_owned()));
-    let roots = client.get("ssl-ca").filter(|_| !is_off).cloned();
+    let roots = client.get("ssl-ca").or_else(|| client.get("ssl-capath"));
+    let roots = roots.filter(|path| !is_off && !path.is_empty()).cloned();
+    let is_implied = ["ssl-cipher", "tls-version"]
+        .iter()
+        .any(|key| client.contains_key(*key));
+    // With a CA and no mode, the connector verifies the chain, which PREFERRED would turn off.
+    let prefers = is_on(client, "ssl").unwrap_or(is_implied) && roots.is_none() && !url_names_ca;
+    let mode = mode.or_else(|| prefers.then(|| "PREFERRED".to_owned()));
     let said = [("ssl-mode", mode), ("ssl-ca", roots)].into_iter();
     said.filter_map(|(option, value)| Some((option, value?)))
         .collect()
@@ -177,7 +205,7 @@ mod tests {
 
     #[test]
     fn options_of_all_clients_count() {
-        let text = "[mysqld]\nuser=mysql\n[client]\nuser = app # me\npassword=\"a#b\\\"c\"\n;x=1\n[mysql]\nuser=no";
+        let text = "[mysqld]\nuser=mysql\n[client]\nuser = app # me\npassword=\"a#b\\\"c\"\n;x=1\n[mysqldump]\nuser=no";
         let client = client(text);
         let of = |key: &str| client.get(key).map(String::as_str);
         assert_eq!((of("user"), of("password")), (Some("app"), Some("a#b\"c")));

@@ -3,10 +3,12 @@
 //! file. Passwords are kept apart from URLs.
 
 mod files;
+mod unsupported;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 use common::engine::url::encoded;
 use url::Url;
@@ -35,6 +37,13 @@ const VARIABLES: &[&str] = &[
     "PGSSLROOTCERT",
     "PGSSLCERT",
     "PGSSLKEY",
+    "PGCHANNELBINDING",
+    "PGREQUIRESSL",
+    "PGREQUIREAUTH",
+    "PGGSSENCMODE",
+    "PGSSLCRL",
+    "PGSSLCRLDIR",
+    "PGSSLMINPROTOCOLVERSION",
     "MYSQL_HOST",
     "MYSQL_TCP_PORT",
     "MYSQL_UNIX_PORT",
@@ -115,7 +124,7 @@ impl Surroundings {
         }
         let mut known = match scheme {
             "postgres" | "postgresql" => self.postgres(&mut typed)?,
-            "mysql" | "mariadb" => self.mysql(&typed),
+            "mysql" | "mariadb" => self.mysql(&typed)?,
             _ => return Ok(as_typed()),
         };
         let system = self.variable("USER").or_else(|| self.variable("LOGNAME"));
@@ -139,39 +148,32 @@ impl Surroundings {
         };
         let mut known = Known {
             user: find("user", "PGUSER"),
-            password: settings.get("password").cloned(),
+            password: settings
+                .get("password")
+                .filter(|password| is_intact(password, "pg_service.conf"))
+                .cloned(),
             ..Known::default()
         };
-        // TLS is demanded of every server, as libpq does. A socket has none.
-        let bound = settings
-            .get("channel_binding")
-            .filter(|said| *said == "require");
-        let mode = bound.map(|_| "verify-full".to_owned());
-        let mode = mode.or_else(|| find("sslmode", "PGSSLMODE"));
-        let roots = find("sslrootcert", "PGSSLROOTCERT");
-        for (option, value) in [("sslmode", mode), ("sslrootcert", roots)] {
-            let value = value.filter(|_| !typed.has(option) && !typed.has("host"));
-            known.options.extend(value.map(|value| (option, value)));
-        }
-        if !typed.has("host") {
-            let files = [find("sslcert", "PGSSLCERT"), find("sslkey", "PGSSLKEY")];
-            known
-                .options
-                .extend(own_certificate(typed, ["sslcert", "sslkey"], files));
-        }
         known.port = find("port", "PGPORT");
-        // Who names a server means nothing that was said of another one.
-        if !is_placeless && service.is_none() {
-            return Ok(known);
+        // A host in the URL overrides the environment, which may describe the job's other database.
+        if is_placeless || service.is_some() {
+            known.database = find("dbname", "PGDATABASE");
         }
-        // Who has an address needs no name.
-        let said = settings.get("host").or_else(|| settings.get("hostaddr"));
-        let around = || {
-            let host = self.variable("PGHOST");
-            host.or_else(|| self.variable("PGHOSTADDR"))
-        };
-        known.host = said.cloned().or_else(around);
-        known.database = find("dbname", "PGDATABASE");
+        if is_placeless {
+            let (host, address) = match (settings.get("host"), settings.get("hostaddr")) {
+                (None, None) => (self.variable("PGHOST"), self.variable("PGHOSTADDR")),
+                (host, address) => (host.cloned(), address.cloned()),
+            };
+            let address = typed.take("hostaddr").or(address);
+            let host = host.filter(|host| address.is_none() || !host.starts_with('/'));
+            // With both, the address is used to connect and the name to verify the certificate.
+            if let (Some(_), Some(address)) = (&host, &address) {
+                known.options.push(("hostaddr", address.clone()));
+            }
+            known.host = host.or(address);
+        } else if self.variable("PGHOSTADDR").is_some() {
+            warn_once("PGHOSTADDR is ignored for a URL that names a host".to_owned());
+        }
         if known.host.is_none() && is_placeless {
             let port = known.port.as_deref().unwrap_or("5432");
             let port = if typed.port.is_empty() {
@@ -184,18 +186,19 @@ impl Surroundings {
             let mut folders = POSTGRES_SOCKETS.into_iter();
             known.host = folders.find(listens).map(str::to_owned);
         }
-        if is_placeless
-            && known
+        // TLS settings apply to every server, except over a Unix socket.
+        if !typed.has("host")
+            && !known
                 .host
                 .as_ref()
                 .is_some_and(|host| host.starts_with('/'))
         {
-            known.options.clear();
+            known.options.extend(postgres_tls(typed, &find)?);
         }
         Ok(known)
     }
 
-    fn mysql(&self, typed: &Typed) -> Known {
+    fn mysql(&self, typed: &Typed) -> Result<Known, String> {
         let client = self.client();
         let find = |key: &str, variable: &str| {
             let said = client.get(key).cloned();
@@ -225,7 +228,11 @@ impl Surroundings {
             .rsplit_once(':')
             .map_or(&*typed.host, |(name, _)| name);
         if named.is_empty() || client.get("host").is_none_or(|host| host == named) {
-            let said = files::tls(&client).into_iter();
+            let is_socket = typed.has("socket") || !known.options.is_empty();
+            if !is_socket && !typed.has("ssl-mode") && !files::is_tls_off(&client) {
+                unsupported::mysql(&client)?;
+            }
+            let said = files::tls(&client, typed.has("ssl-ca")).into_iter();
             known
                 .options
                 .extend(said.filter(|(option, _)| !typed.has(option)));
@@ -238,7 +245,7 @@ impl Surroundings {
             });
             known.options.extend(own_certificate(typed, options, files));
         }
-        known
+        Ok(known)
     }
 
     /// What PostgreSQL's service files say of one: the user's own, then the system's.
@@ -253,7 +260,7 @@ impl Surroundings {
         let places = own
             .into_iter()
             .chain(system.map(|folder| folder.join("pg_service.conf")));
-        let mut texts = places.filter_map(|place| std::fs::read_to_string(place).ok());
+        let mut texts = places.filter_map(|place| read_text(&place));
         let found = texts.find_map(|text| files::service(&text, name));
         found.ok_or_else(|| format!("names the service {name:?}, which no pg_service.conf has"))
     }
@@ -282,6 +289,7 @@ impl Surroundings {
             let is_of = |key: &str, said: &str| client.get(key).is_none_or(|of| of == said);
             let own = client.get("password").cloned();
             let own = own.filter(|_| is_of("user", &user) && is_of("host", host));
+            let own = own.filter(|password| is_intact(password, "my.cnf"));
             return own.or_else(|| self.variable("MYSQL_PWD"));
         }
         // What is kept for one engine's client is sent to no server of another.
@@ -305,6 +313,7 @@ impl Surroundings {
         let port = url.port().unwrap_or(5432).to_string();
         let database = decode(url.path().trim_start_matches('/')).ok()?;
         files::password(&text, [host, &port, &database, &user])
+            .filter(|password| is_intact(password, &file.to_string_lossy()))
     }
 }
 
@@ -314,10 +323,63 @@ fn guarded(path: &Path, rights: u32, why: &str) -> Option<String> {
         .ok()
         .filter(std::fs::Metadata::is_file)?;
     if found.permissions().mode() & rights != 0 {
-        output::note(false, &format!("{} is not used: {why}", path.display()));
+        warn_once(format!("{} is not used: {why}", path.display()));
         return None;
     }
-    std::fs::read_to_string(path).ok()
+    read_text(path)
+}
+
+/// The clients read their files as bytes, so invalid UTF-8 must affect only the value that contains it.
+fn read_text(path: &Path) -> Option<String> {
+    let bytes = std::fs::read(path).ok()?;
+    Some(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// Whether [`read_text`] preserved a password from `file`. Warns if it did not.
+fn is_intact(password: &str, file: &str) -> bool {
+    let is_damaged = password.contains(char::REPLACEMENT_CHARACTER);
+    if is_damaged {
+        warn_once(format!(
+            "the password in {file} is not used: it is not valid UTF-8"
+        ));
+    }
+    !is_damaged
+}
+
+/// Password files are read for each connection, but each warning is printed once.
+fn warn_once(message: String) {
+    static PRINTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    let mut printed = PRINTED.lock().unwrap_or_else(PoisonError::into_inner);
+    if printed.insert(message.clone()) {
+        output::note(false, &message);
+    }
+}
+
+/// The TLS options that the URL lacks. `find` looks up a service key, then an environment variable.
+fn postgres_tls(
+    typed: &Typed,
+    find: &dyn Fn(&str, &str) -> Option<String>,
+) -> Result<Vec<(&'static str, String)>, String> {
+    if !typed.has("sslmode") {
+        unsupported::postgres(find)?;
+    }
+    let legacy = find("requiressl", "PGREQUIRESSL").filter(|value| value == "1");
+    let mode = find("sslmode", "PGSSLMODE").or(legacy.map(|_| "require".to_owned()));
+    let found = [
+        ("sslmode", mode),
+        ("sslrootcert", find("sslrootcert", "PGSSLROOTCERT")),
+        (
+            "channel_binding",
+            find("channel_binding", "PGCHANNELBINDING"),
+        ),
+    ];
+    let files = [find("sslcert", "PGSSLCERT"), find("sslkey", "PGSSLKEY")];
+    Ok(found
+        .into_iter()
+        .filter(|(option, _)| !typed.has(option))
+        .filter_map(|(option, value)| Some((option, value?)))
+        .chain(own_certificate(typed, ["sslcert", "sslkey"], files))
+        .collect())
 }
 
 /// An option file, with those that it includes in their places. The clients read none that everybody may write to.

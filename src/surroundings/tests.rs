@@ -138,7 +138,7 @@ fn tls_that_is_demanded_is_demanded_of_every_server() {
     }
     let service = "[s]\nhost=db\nchannel_binding=require\n";
     write(home.path(), ".pg_service.conf", service, 0o644);
-    assert!(whole("postgres://u@/d?service=s").ends_with("sslmode=verify-full"));
+    assert!(whole("postgres://u@/d?service=s").ends_with("channel_binding=require"));
     for (file, options) in [
         ("ssl-mode=REQUIRED", "?ssl-mode=REQUIRED"),
         ("ssl\nssl-verify-server-cert", "?ssl-mode=VERIFY_IDENTITY"),

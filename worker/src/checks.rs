@@ -233,8 +233,8 @@ async fn checks_of(
 }
 
 fn is_out_of_reach(error: &Error) -> bool {
-    use Code::{AccessDenied, NoSuchDatabase, Unreachable, Usage};
-    let codes = [AccessDenied, NoSuchDatabase, Unreachable, Usage];
+    use Code::{AccessDenied, NoSuchDatabase, TlsFailed, Unreachable, Usage};
+    let codes = [AccessDenied, NoSuchDatabase, TlsFailed, Unreachable, Usage];
     codes.contains(&error.failure.code)
 }
 

@@ -1,23 +1,45 @@
 //! Passwords: found by reference, kept in a type that can't be printed.
 
 use std::collections::BTreeMap;
+use std::panic::RefUnwindSafe;
+use std::sync::Arc;
 
-use common::code::Code;
+use common::code::{Code, ErrorClass};
 use common::job::{Endpoint, SecretRef};
 use secrecy::SecretString;
 
 use crate::connector::{Error, Result};
 
+type Lookup = Arc<dyn Fn() -> SecretString + Send + Sync + RefUnwindSafe>;
+
 /// What `sterna clone` hands to the worker in its own process.
 #[derive(Clone, Default)]
 pub struct Secrets {
-    session: BTreeMap<String, SecretString>,
+    session: BTreeMap<String, Lookup>,
 }
 
 impl Secrets {
     /// Keeps the password of "source" or "target" for this process.
     pub fn insert(&mut self, name: &str, password: SecretString) {
-        self.session.insert(name.to_owned(), password);
+        self.insert_with(name, move || password.clone());
+    }
+
+    /// Like [`Secrets::insert`], for a password that may change: `lookup` is called for each new connection.
+    pub fn insert_with(
+        &mut self,
+        name: &str,
+        lookup: impl Fn() -> SecretString + Send + Sync + RefUnwindSafe + 'static,
+    ) {
+        self.session.insert(name.to_owned(), Arc::new(lookup));
+    }
+
+    /// The source of the endpoint's password. Fails if the password cannot be read now.
+    pub fn password(&self, endpoint: &Endpoint) -> Result<Password> {
+        self.resolve(endpoint)?;
+        Ok(Password {
+            secrets: self.clone(),
+            reference: endpoint.password.clone(),
+        })
     }
 
     /// The endpoint's password, None if it has none.
@@ -31,7 +53,7 @@ impl Secrets {
         let missing = |what: String| Error::permanent(Code::AccessDenied, what);
         match secret {
             SecretRef::Session(name) => match self.session.get(name) {
-                Some(password) => Ok(password.clone()),
+                Some(lookup) => Ok(lookup()),
                 None => Err(missing(format!(
                     "the password of the {name} was given to another process: run the same \
                      `sterna clone` command again"
@@ -48,5 +70,27 @@ impl Secrets {
                 Err(error) => Err(missing(format!("the worker can't read {path}: {error}"))),
             },
         }
+    }
+}
+
+/// An endpoint's password. It is read again for each connection, so that a job survives its rotation.
+#[derive(Clone, Default)]
+pub struct Password {
+    secrets: Secrets,
+    reference: Option<SecretRef>,
+}
+
+impl Password {
+    /// The current value, or None if the endpoint has no password. Errors are transient, because a file may be
+    /// missing briefly while it is replaced.
+    pub fn current(&self) -> Result<Option<SecretString>> {
+        let value = self
+            .reference
+            .as_ref()
+            .map(|reference| self.secrets.find(reference));
+        value.transpose().map_err(|error| Error {
+            class: ErrorClass::Transient,
+            ..error
+        })
     }
 }

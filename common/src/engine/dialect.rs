@@ -55,6 +55,12 @@ pub trait Dialect: Sync {
         let _ = (table, mapping);
     }
 
+    /// Rewrites the options of a `jdbc:` URL whose meaning depends on the driver that `scheme` selects.
+    fn jdbc_query(&self, scheme: &str, query: &str) -> String {
+        let _ = scheme;
+        query.to_owned()
+    }
+
     /// What an option of another program's URL is in ours.
     fn url_option(&self, option: &Theirs<'_>) -> Said {
         let _ = option;

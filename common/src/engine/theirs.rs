@@ -101,6 +101,11 @@ pub fn ours(text: &str) -> String {
         None => return text.to_owned(),
     };
     let (place, query) = body.split_once('?').unwrap_or((&body, ""));
+    let query = if jdbc {
+        engine.dialect().jdbc_query(own, query)
+    } else {
+        query.to_owned()
+    };
     let (place, socket) = without_network(place);
     let mut url = Parts::of(&place);
     url.options.extend(socket);
@@ -358,7 +363,7 @@ mod tests {
             ),
             (
                 "postgresql://u@h/d?channel_binding=require&sslmode=require",
-                "postgresql://u@h/d?sslmode=verify-full",
+                "postgresql://u@h/d?channel_binding=require&sslmode=require",
             ),
             (
                 "postgres://u@h/d?sslmode=no-verify&options=endpoint%3De-1",

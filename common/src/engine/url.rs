@@ -37,7 +37,8 @@ pub fn encoded(text: &str) -> String {
 /// Whether two URLs lead to the same place, however the way there is encrypted.
 pub fn is_same_place(one: &str, two: &str) -> bool {
     fn parts(url: &str) -> impl Iterator<Item = &str> {
-        const TLS: [&str; 8] = [
+        const TLS: [&str; 9] = [
+            "channel_binding=",
             "sslmode=",
             "sslrootcert=",
             "sslcert=",

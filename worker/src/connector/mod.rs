@@ -32,6 +32,7 @@ pub mod pieces;
 pub mod postgres;
 mod read;
 mod recovery;
+mod relay;
 mod replaced;
 mod room;
 mod row_count;

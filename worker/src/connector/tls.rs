@@ -1,149 +1,145 @@
-//! TLS on a socket of ours, where a driver speaks none or isn't asked: whose certificate will do, and
-//! which is ours. Knows no protocol: how a server is asked for TLS is its connector's business.
+//! TLS for every database connection; the drivers' own TLS is never used. Each connector negotiates TLS in its
+//! protocol and then calls [`TlsConfig::encrypt`].
+//!
+//! A named CA replaces the public roots. Public roots always imply host name verification, because anybody can obtain
+//! a publicly issued certificate for some name.
 
-use std::io::{self, ErrorKind};
-use std::path::PathBuf;
-use std::sync::Arc;
+mod certificate;
+mod failure;
+mod verifier;
+mod x509;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, LazyLock};
 
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
-use tokio_rustls::rustls::client::WebPkiServerVerifier;
-use tokio_rustls::rustls::client::danger::{
-    HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
-};
-use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
+use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::sign::SingleCertAndKey;
-use tokio_rustls::rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, Error as TlsError, RootCertStore,
-    SignatureScheme,
-};
+use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
-mod certificate;
+pub use self::certificate::ClientCertificate;
+pub use self::failure::{failed, not_offered, refusal};
+use self::verifier::Verifier;
+pub use self::x509::channel_binding_hash;
 
-pub use self::certificate::{ClientCertificate, refusal};
+/// The operating system's trust store, or what `SSL_CERT_FILE` and `SSL_CERT_DIR` name.
+static SYSTEM_ROOTS: LazyLock<Vec<CertificateDer<'static>>> =
+    LazyLock::new(|| rustls_native_certs::load_native_certs().certs);
 
-/// Whose certificate will do.
+/// What is verified of the server's certificate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Trust {
+pub enum Verify {
     #[default]
-    Anybody,
-    /// One that somebody trusted has signed.
+    Nothing,
     Chain,
-    /// That, and it is for this host.
-    Name,
+    ChainAndName,
 }
 
-/// The same, with the certificates that are trusted beside the well-known ones.
+/// The trusted certificate authorities.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Roots {
+    /// Mozilla's roots, which are compiled in, and the system's.
+    #[default]
+    Public,
+    System,
+    /// Only those in these files or directories, which are read for each connection.
+    Named(Vec<PathBuf>),
+}
+
+/// The resolved TLS settings of an endpoint.
 #[derive(Clone, Debug, Default)]
-pub struct Trusted {
-    pub trust: Trust,
-    pub roots: Vec<PathBuf>,
-    /// What is shown to a server that asks who we are.
-    pub own: Option<ClientCertificate>,
+pub struct TlsConfig {
+    pub verify: Verify,
+    pub roots: Roots,
+    pub client: Option<ClientCertificate>,
 }
 
-impl Trusted {
-    /// Encrypts what follows on a connection to `host`, whose server is ready for it.
+impl TlsConfig {
+    /// Performs the TLS handshake with `host`. [`refusal`] classifies the error.
     pub async fn encrypt(&self, socket: TcpStream, host: &str) -> io::Result<TlsStream<TcpStream>> {
-        let invalid = |error: &dyn std::fmt::Display| {
-            io::Error::new(ErrorKind::InvalidInput, error.to_string())
-        };
-        let name = ServerName::try_from(host.to_owned()).map_err(|error| invalid(&error))?;
-        let settings = self.settings().map_err(|error| invalid(&error))?;
-        let connector = TlsConnector::from(Arc::new(settings));
-        connector.connect(name, socket).await
+        let name = ServerName::try_from(host.to_owned()).map_err(|_| {
+            failed(
+                format!("{host:?} is not a valid TLS server name"),
+                "use a DNS name or an IP address in the URL",
+            )
+        })?;
+        let connector = TlsConnector::from(Arc::new(self.client_config()?));
+        let handshake = Box::pin(connector.connect(name, socket));
+        handshake
+            .await
+            .map_err(|error| failure::explain(error, host))
     }
 
-    fn settings(&self) -> Result<ClientConfig, Box<dyn std::error::Error>> {
-        let provider = Arc::new(ring::default_provider());
-        let builder = ClientConfig::builder_with_provider(Arc::clone(&provider));
-        let builder = builder.with_safe_default_protocol_versions()?;
-        let mut roots = RootCertStore::from_iter(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
-        for path in &self.roots {
-            for certificate in CertificateDer::pem_file_iter(path)? {
-                roots.add(certificate?)?;
+    fn client_config(&self) -> io::Result<ClientConfig> {
+        let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+            .with_safe_default_protocol_versions()
+            .map_err(io::Error::other)?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(self.verifier()?));
+        let Some(client) = &self.client else {
+            return Ok(builder.with_no_client_auth());
+        };
+        // The files were valid when the endpoint was opened, so they may be in the middle of a renewal: retry.
+        let key = client.read().map_err(io::Error::other)?;
+        Ok(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key))))
+    }
+
+    fn verifier(&self) -> io::Result<Verifier> {
+        let mut store = RootCertStore::empty();
+        let mut authorities = Vec::new();
+        let mut verify = self.verify;
+        match &self.roots {
+            _ if verify == Verify::Nothing => {}
+            Roots::Named(paths) => {
+                for path in paths {
+                    authorities.extend(read_authorities(path)?);
+                }
+            }
+            Roots::Public | Roots::System => {
+                verify = Verify::ChainAndName;
+                authorities.clone_from(&SYSTEM_ROOTS);
+                if self.roots == Roots::Public {
+                    store.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
+                }
             }
         }
-        let builder = match self.trust {
-            Trust::Name => builder.with_root_certificates(roots),
-            lenient => {
-                let chain = (lenient == Trust::Chain).then(|| {
-                    let (roots, provider) = (Arc::new(roots), Arc::clone(&provider));
-                    WebPkiServerVerifier::builder_with_provider(roots, provider).build()
-                });
-                let chain = chain.transpose()?;
-                let lenient = Arc::new(Lenient { chain, provider });
-                builder
-                    .dangerous()
-                    .with_custom_certificate_verifier(lenient)
-            }
-        };
-        Ok(match &self.own {
-            Some(own) => {
-                let own = SingleCertAndKey::from(own.read()?);
-                builder.with_client_cert_resolver(Arc::new(own))
-            }
-            None => builder.with_no_client_auth(),
+        store.add_parsable_certificates(authorities.iter().cloned());
+        let algorithms = ring::default_provider().signature_verification_algorithms;
+        Ok(Verifier {
+            verify,
+            store,
+            authorities,
+            algorithms,
         })
     }
 }
 
-/// No certificate is looked at, or its name isn't.
-#[derive(Debug)]
-struct Lenient {
-    chain: Option<Arc<WebPkiServerVerifier>>,
-    provider: Arc<CryptoProvider>,
-}
-
-impl ServerCertVerifier for Lenient {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> std::result::Result<ServerCertVerified, TlsError> {
-        use CertificateError::{NotValidForName, NotValidForNameContext};
-        let Some(chain) = &self.chain else {
-            return Ok(ServerCertVerified::assertion());
-        };
-        let verified =
-            chain.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
-        match verified {
-            Err(TlsError::InvalidCertificate(NotValidForName | NotValidForNameContext { .. })) => {
-                Ok(ServerCertVerified::assertion())
-            }
-            verified => verified,
+/// Reads a PEM file, a DER file or a directory of PEM files.
+fn read_authorities(path: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
+    let unusable = |cause: String| {
+        let fix = "set sslrootcert or ssl-ca to a PEM file that every worker can read";
+        failed(
+            format!("cannot use the CA file {}: {cause}", path.display()),
+            fix,
+        )
+    };
+    let certificates = if path.is_dir() {
+        rustls_native_certs::load_certs_from_paths(None, Some(path)).certs
+    } else {
+        let bytes = std::fs::read(path).map_err(|error| unusable(error.to_string()))?;
+        if x509::Certificate::parse(&bytes).is_some() {
+            return Ok(vec![bytes.into()]);
         }
+        let parsed: Result<_, _> = CertificateDer::pem_slice_iter(&bytes).collect();
+        parsed.map_err(|_| unusable("it is not valid PEM".to_owned()))?
+    };
+    if certificates.is_empty() {
+        return Err(unusable("it contains no certificate".to_owned()));
     }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> std::result::Result<HandshakeSignatureValid, TlsError> {
-        let known = &self.provider.signature_verification_algorithms;
-        tokio_rustls::rustls::crypto::verify_tls12_signature(message, cert, dss, known)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> std::result::Result<HandshakeSignatureValid, TlsError> {
-        let known = &self.provider.signature_verification_algorithms;
-        tokio_rustls::rustls::crypto::verify_tls13_signature(message, cert, dss, known)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider
-            .signature_verification_algorithms
-            .supported_schemes()
-    }
+    Ok(certificates)
 }

@@ -9,22 +9,25 @@ use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use common::limits;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
 
 use super::room::Room;
-use super::tls::Trusted;
+use super::tls::TlsConfig;
 use super::within::within;
 
+/// Idle time before a TCP keepalive probe. NAT gateways and firewalls drop connections that are idle for minutes.
+pub const KEEPALIVE: Duration = Duration::from_secs(30);
 /// Room for what arrives next.
 const READ_BYTES: usize = 256 << 10;
 /// A buffer that a long row left behind is given back beyond this.
 const KEPT_BYTES: usize = 4 << 20;
 
 /// Over the network, as a file, or encrypted.
-type Socket = Either<Either<TcpStream, UnixStream>, Box<TlsStream<TcpStream>>>;
+pub type Socket = Either<Either<TcpStream, UnixStream>, Box<TlsStream<TcpStream>>>;
 
 /// See the module.
 pub struct Wire {
@@ -40,16 +43,33 @@ impl Wire {
     pub async fn tcp(host: &str, port: u16) -> Result<Wire> {
         let socket = TcpStream::connect((host, port)).await?;
         socket.set_nodelay(true)?;
+        SockRef::from(&socket).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE))?;
         Ok(Wire::of(Either::Left(Either::Left(socket))))
     }
 
     pub async fn unix(path: &str) -> Result<Wire> {
-        let socket = UnixStream::connect(path).await?;
-        Ok(Wire::of(Either::Left(Either::Right(socket))))
+        Ok(Wire::from_unix(UnixStream::connect(path).await?))
+    }
+
+    pub fn from_unix(socket: UnixStream) -> Wire {
+        Wire::of(Either::Left(Either::Right(socket)))
+    }
+
+    /// The server's certificate in DER, if the connection is encrypted.
+    pub fn server_certificate(&self) -> Option<&[u8]> {
+        let Either::Right(stream) = &self.socket else {
+            return None;
+        };
+        Some(stream.get_ref().1.peer_certificates()?.first()?.as_ref())
+    }
+
+    /// The socket, and the read buffer with the bytes that were not consumed.
+    pub fn into_parts(self) -> (Socket, BytesMut) {
+        (self.socket, self.arrived)
     }
 
     /// Encrypts what follows; the server at `host` has said that it is ready.
-    pub async fn encrypted(self, host: &str, trusted: &Trusted) -> Result<Wire> {
+    pub async fn encrypted(self, host: &str, tls: &TlsConfig) -> Result<Wire> {
         let Either::Left(Either::Left(socket)) = self.socket else {
             return Err(ErrorKind::InvalidInput.into());
         };
@@ -57,7 +77,7 @@ impl Wire {
         if !self.arrived.is_empty() {
             return Err(ErrorKind::InvalidData.into());
         }
-        let socket = trusted.encrypt(socket, host).await?;
+        let socket = tls.encrypt(socket, host).await?;
         Ok(Wire::of(Either::Right(Box::new(socket))))
     }
 
@@ -95,7 +115,10 @@ impl Wire {
             self.arrived.reserve(missing.max(READ_BYTES));
             let read = within(deadline, self.socket.read_buf(&mut self.arrived)).await;
             if read.map_err(|_| Error::from(ErrorKind::TimedOut))?? == 0 {
-                return Err(ErrorKind::UnexpectedEof.into());
+                return Err(Error::new(
+                    ErrorKind::UnexpectedEof,
+                    "the server closed the connection",
+                ));
             }
         }
         Ok(())

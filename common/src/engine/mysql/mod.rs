@@ -184,6 +184,10 @@ impl Dialect for Mysql {
         }
     }
 
+    fn jdbc_query(&self, scheme: &str, query: &str) -> String {
+        url::jdbc_query(scheme, query)
+    }
+
     fn url_option(&self, option: &Theirs<'_>) -> Said {
         url::option(option)
     }

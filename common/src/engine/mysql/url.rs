@@ -2,6 +2,39 @@
 
 use crate::engine::theirs::{Said, Theirs};
 
+/// To MariaDB Connector/J, `useSsl=true` means verified TLS, unless other options relax it.
+pub fn jdbc_query(scheme: &str, query: &str) -> String {
+    const SWITCHES: [&str; 3] = [
+        "usessl",
+        "trustservercertificate",
+        "disablesslhostnameverification",
+    ];
+    let key = |pair: &str| pair.split('=').next().unwrap_or(pair).to_ascii_lowercase();
+    let is_on = |pair: &str| {
+        pair.split_once('=').is_none_or(|(_, value)| {
+            ["", "1", "true"].contains(&value.to_ascii_lowercase().as_str())
+        })
+    };
+    let mut pairs: Vec<&str> = query.split('&').collect();
+    let [use_tls, skip_chain, skip_name] =
+        SWITCHES.map(|name| pairs.iter().any(|pair| key(pair) == name && is_on(pair)));
+    if scheme != "mariadb" || !use_tls {
+        return query.to_owned();
+    }
+    pairs.retain(|pair| !SWITCHES.contains(&key(pair).as_str()));
+    if !pairs
+        .iter()
+        .any(|pair| ["sslmode", "ssl-mode"].contains(&key(pair).as_str()))
+    {
+        pairs.push(match (skip_chain, skip_name) {
+            (true, _) => "ssl-mode=REQUIRED",
+            (false, true) => "ssl-mode=VERIFY_CA",
+            (false, false) => "ssl-mode=VERIFY_IDENTITY",
+        });
+    }
+    pairs.join("&")
+}
+
 pub fn option(option: &Theirs<'_>) -> Said {
     let value = option.value;
     if ["socket", "ssl-mode", "ssl-ca", "local-infile"].contains(&option.typed) {
@@ -14,7 +47,7 @@ pub fn option(option: &Theirs<'_>) -> Said {
     );
     match option.key.as_str() {
         "unixsocket" | "socketpath" | "socket" => Said::As(format!("socket={value}")),
-        "sslca" => Said::As(format!("ssl-ca={value}")),
+        "sslca" | "serversslcert" => Said::As(format!("ssl-ca={value}")),
         "sslcert" => Said::As(format!("ssl-cert={value}")),
         "sslkey" => Said::As(format!("ssl-key={value}")),
         "sslmode" => {
@@ -22,11 +55,14 @@ pub fn option(option: &Theirs<'_>) -> Said {
                 "disable" => "DISABLED".to_owned(),
                 "prefer" => "PREFERRED".to_owned(),
                 "require" | "trust" => "REQUIRED".to_owned(),
-                _ => lower.to_ascii_uppercase(),
+                "verify-full" => "VERIFY_IDENTITY".to_owned(),
+                _ => lower.to_ascii_uppercase().replace('-', "_"),
             };
             Said::As(format!("ssl-mode={mode}"))
         }
-        "usessl" | "ssl" if on => Said::As("ssl-mode=PREFERRED".to_owned()),
+        "ssl" if on => Said::As("ssl-mode=REQUIRED".to_owned()),
+        // MySQL Connector/J falls back to plaintext unless `requireSSL` is set too.
+        "usessl" if on => Said::As("ssl-mode=PREFERRED".to_owned()),
         "usessl" | "ssl" if off => Said::As("ssl-mode=DISABLED".to_owned()),
         // As Node's driver has it, and Prisma's.
         "ssl" if lower.contains("rejectunauthorized") => Said::As(if lower.contains("false") {

@@ -9,12 +9,11 @@ pub fn option(option: &Theirs<'_>) -> Said {
         ("schema" | "service" | "host" | "sslmode" | "sslrootcert" | "sslcert" | "sslkey", _) => {
             Said::Ours
         }
-        // Either proves that nobody stands between.
-        ("channelbinding", "require") | ("sslaccept", "strict") => {
-            Said::As("sslmode=verify-full".to_owned())
+        ("channelbinding", policy) => Said::As(format!("channel_binding={policy}")),
+        ("sslaccept", "strict") => Said::As("sslmode=verify-full".to_owned()),
+        ("gssencmode", "disable" | "prefer") | ("sslaccept", "accept_invalid_certs") => {
+            Said::Nothing
         }
-        ("channelbinding" | "gssencmode", "disable" | "prefer")
-        | ("sslaccept", "accept_invalid_certs") => Said::Nothing,
         ("currentschema" | "searchpath" | "schemasearchpath", path) => first_schema(path),
         ("options", text) => {
             let text = decoded(text).replace('+', " ");

@@ -122,7 +122,6 @@ fn of_driver(driver: &DriverError, role: Role) -> (ErrorClass, Code) {
         DriverError::UnknownAuthPlugin { .. }
         | DriverError::MysqlOldPasswordDisabled
         | DriverError::CleartextPluginDisabled => (ErrorClass::Permanent, Code::AccessDenied),
-        DriverError::NoClientSslFlagFromServer => (ErrorClass::Permanent, Code::Unreachable),
         DriverError::PacketTooLarge => (ErrorClass::Permanent, failed(role)),
         _ => (ErrorClass::Transient, Code::Unreachable),
     }

@@ -21,6 +21,7 @@ pub mod binlog;
 mod carry;
 mod check;
 mod columns;
+mod connect;
 mod ddl;
 mod define;
 mod definition;
@@ -40,6 +41,7 @@ mod inspect;
 mod load;
 mod objects;
 mod own_name;
+mod packet;
 mod pinned;
 mod quote;
 mod reader;
@@ -50,6 +52,7 @@ mod service;
 mod session;
 mod spelling;
 mod target;
+mod tls;
 mod transactions;
 mod types;
 mod variables;
@@ -89,9 +92,8 @@ pub struct Mysql {
 
 impl Mysql {
     pub fn new(endpoint: &Endpoint, secrets: &Secrets) -> Result<Mysql> {
-        let password = secrets.resolve(endpoint)?;
         Ok(Mysql {
-            host: Host::new(endpoint, password.as_ref())?,
+            host: Host::new(endpoint, secrets.password(endpoint)?)?,
         })
     }
 }

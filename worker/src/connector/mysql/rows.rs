@@ -1,7 +1,7 @@
 //! Rows of a SELECT, taken out of the text protocol where they lie ([`Wire`]): a row costs the bytes
 //! of its cells, no allocation and no value of each.
 //!
-//! Only what a bulk read needs: signing in, settings, one statement after another. What packets mean
+//! Only what a bulk read needs: settings, one statement after another. What packets mean
 //! is `mysql_common`'s business, as it is the driver's. [`Rows::open`] gives None wherever more
 //! would be needed (another way to sign in, a refusal that has to be explained): then the driver
 //! reads, or says what is wrong.
@@ -11,16 +11,12 @@ use std::time::Duration;
 
 use common::limits;
 use common::value::RowBatch;
-use mysql_async::Opts;
 use mysql_async::consts::CapabilityFlags;
-use mysql_common::io::ParseBuf;
-use mysql_common::packets::{
-    AuthPlugin, AuthSwitchRequest, ErrPacket, HandshakePacket, HandshakeResponse, SslRequest,
-};
-use mysql_common::proto::MySerialize;
 use tokio::time::timeout;
 
+use super::connect::Established;
 use super::error::{Failed, classify};
+use super::packet::{END, ERROR, HEADER, OK, PACKET_MAX, length_of, packet, refusal, send};
 use super::session::member;
 use super::session::{Duty, Host, pinned};
 use crate::connector::wire::Wire;
@@ -28,25 +24,8 @@ use crate::connector::{Result, Role, Room, own};
 
 const COM_QUIT: u8 = 1;
 const COM_QUERY: u8 = 3;
-/// A packet of this length is followed by the rest of its payload in the next one.
-pub const PACKET_MAX: usize = 0xff_ffff;
-pub const HEADER: usize = 4;
-/// First bytes of packets that aren't rows, and of NULL.
-pub const OK: u8 = 0x00;
-const MORE_TO_SIGN_IN: u8 = 0x01;
+/// The first byte of a NULL value.
 const NULL: u8 = 0xfb;
-pub const END: u8 = 0xfe;
-pub const ERROR: u8 = 0xff;
-/// What we would take, and the number of the characters we speak.
-const PACKETS_MAX: u32 = 1 << 30;
-const UTF8MB4: u8 = 45;
-
-const WANTED: CapabilityFlags = CapabilityFlags::CLIENT_PROTOCOL_41
-    .union(CapabilityFlags::CLIENT_SECURE_CONNECTION)
-    .union(CapabilityFlags::CLIENT_LONG_PASSWORD)
-    .union(CapabilityFlags::CLIENT_TRANSACTIONS)
-    .union(CapabilityFlags::CLIENT_PLUGIN_AUTH)
-    .union(CapabilityFlags::CLIENT_CONNECT_WITH_DB);
 
 /// See the module.
 pub struct Rows {
@@ -60,8 +39,18 @@ impl Rows {
     /// Connects and pins the session as for [`Duty::Read`]; None = the driver must.
     pub async fn open(host: &Host, role: Role) -> Option<Rows> {
         let deadline = Duration::from_millis(limits::CONNECT_DEADLINE_MS);
-        let opening = timeout(deadline, sign_in(host, role));
-        let (mut rows, version) = opening.await.ok()?.ok()??;
+        let opening = timeout(deadline, host.link.connect());
+        let Established {
+            wire,
+            capabilities,
+            version,
+        } = opening.await.ok()?.ok()?;
+        let mut rows = Rows {
+            wire,
+            capabilities,
+            name: host.name.clone(),
+            role,
+        };
         let mariadb = version.contains("MariaDB");
         for sql in pinned(mariadb, &version, Duty::Read, "READ COMMITTED") {
             rows.start(&sql).await.ok()?;
@@ -192,166 +181,6 @@ impl Rows {
     fn failed(&self, error: &mysql_async::Error) -> Failed {
         classify(error, &self.name, self.role)
     }
-}
-
-/// What the server says in a packet that is an error.
-pub fn refusal(packet: &[u8], capabilities: CapabilityFlags) -> mysql_async::Error {
-    match ParseBuf(packet).parse::<ErrPacket>(capabilities) {
-        Ok(ErrPacket::Error(error)) => error.into(),
-        _ => io::Error::from(io::ErrorKind::InvalidData).into(),
-    }
-}
-
-/// Signs in; None = the driver must. With it the server's version.
-async fn sign_in(host: &Host, role: Role) -> io::Result<Option<(Rows, String)>> {
-    let (first, second) = host.ways();
-    for opts in [first].into_iter().chain(second) {
-        if let Some((wire, greeting)) = connect(host, opts).await? {
-            let version = greeting.server_version_ref();
-            let rows = Rows {
-                wire,
-                capabilities: greeting.capabilities() & WANTED,
-                name: host.name.clone(),
-                role,
-            };
-            return Ok(Some((rows, String::from_utf8_lossy(version).into_owned())));
-        }
-    }
-    Ok(None)
-}
-
-/// The same in one way.
-async fn connect(host: &Host, opts: &Opts) -> io::Result<Option<(Wire, HandshakePacket<'static>)>> {
-    let mut wire = match opts.socket() {
-        Some(path) => Wire::unix(path).await?,
-        None => Wire::tcp(opts.ip_or_hostname(), opts.tcp_port()).await?,
-    };
-    let greeting = packet(&mut wire).await?;
-    let greeting = ParseBuf(&greeting).parse::<HandshakePacket>(())?;
-    let greeting = greeting.into_owned();
-    let mut capabilities = greeting.capabilities() & WANTED;
-    let mut sequence = 1;
-    // A socket's file is as safe.
-    if opts.ssl_opts().is_some() && opts.socket().is_none() {
-        if !greeting
-            .capabilities()
-            .contains(CapabilityFlags::CLIENT_SSL)
-        {
-            return Ok(None);
-        }
-        capabilities |= CapabilityFlags::CLIENT_SSL;
-        let mut wish = Vec::new();
-        SslRequest::new(capabilities, PACKETS_MAX, UTF8MB4).serialize(&mut wish);
-        send(&mut wire, sequence, &wish).await?;
-        wire = wire.encrypted(opts.ip_or_hostname(), &host.trusted).await?;
-        sequence += 1;
-    }
-    let nonce = nonce(&greeting);
-    let plugin = match greeting.auth_plugin() {
-        Some(AuthPlugin::CachingSha2Password) => AuthPlugin::CachingSha2Password,
-        _ => AuthPlugin::MysqlNativePassword,
-    };
-    let proof = plugin.gen_data(opts.pass(), &nonce);
-    let response = HandshakeResponse::new(
-        proof.as_deref(),
-        (5, 5, 5),
-        opts.user().map(str::as_bytes),
-        opts.db_name().map(str::as_bytes),
-        Some(plugin),
-        capabilities,
-        None,
-        PACKETS_MAX,
-    );
-    let mut answer = Vec::new();
-    response.serialize(&mut answer);
-    send(&mut wire, sequence, &answer).await?;
-    let taken_in = prove(&mut wire, opts, sequence).await?;
-    Ok(taken_in.then_some((wire, greeting)))
-}
-
-fn nonce(greeting: &HandshakePacket<'_>) -> Vec<u8> {
-    let mut nonce = greeting.scramble_1_ref().to_vec();
-    nonce.extend_from_slice(greeting.scramble_2_ref().unwrap_or_default());
-    nonce.resize(20, 0);
-    nonce
-}
-
-/// Answers what the server asks after the first packet, whose number was `sequence`, until it takes
-/// us in; false = the driver must.
-async fn prove(wire: &mut Wire, opts: &Opts, mut sequence: u8) -> io::Result<bool> {
-    loop {
-        let said = packet(wire).await?;
-        sequence += 2;
-        match said.as_slice() {
-            [OK, ..] => return Ok(true),
-            // It knows the password; OK follows.
-            [MORE_TO_SIGN_IN, 3] => {}
-            // It wants to see it, which nobody else does here.
-            [MORE_TO_SIGN_IN, 4] if opts.ssl_opts().is_some() || opts.socket().is_some() => {
-                let mut password = opts.pass().unwrap_or_default().as_bytes().to_vec();
-                password.push(0);
-                send(wire, sequence, &password).await?;
-            }
-            [END, _, ..] => {
-                let switch = ParseBuf(&said).parse::<AuthSwitchRequest>(())?;
-                let plugin = switch.auth_plugin();
-                let known = [
-                    AuthPlugin::MysqlNativePassword,
-                    AuthPlugin::CachingSha2Password,
-                    AuthPlugin::Ed25519,
-                ];
-                if !known.contains(&plugin) {
-                    return Ok(false);
-                }
-                let mut nonce = switch.plugin_data().to_vec();
-                if plugin == AuthPlugin::Ed25519 {
-                    // Its 32 bytes are random, and a last one that is zero was taken for their end.
-                    nonce.resize(32, 0);
-                }
-                let proof = plugin.gen_data(opts.pass(), &nonce);
-                send(wire, sequence, proof.as_deref().unwrap_or_default()).await?;
-            }
-            _ => return Ok(false),
-        }
-    }
-}
-
-/// Sends one packet, which must be short.
-pub async fn send(wire: &mut Wire, sequence: u8, payload: &[u8]) -> io::Result<()> {
-    if payload.len() >= PACKET_MAX {
-        return Err(io::ErrorKind::InvalidInput.into());
-    }
-    let mut packet = Vec::with_capacity(HEADER + payload.len());
-    packet.extend_from_slice(&(payload.len() as u32).to_le_bytes()[..3]);
-    packet.push(sequence);
-    packet.extend_from_slice(payload);
-    wire.send(&packet).await
-}
-
-/// The next packet's payload, however many pieces it comes in.
-pub async fn packet(wire: &mut Wire) -> io::Result<Vec<u8>> {
-    let mut whole = Vec::new();
-    loop {
-        wire.wait_for(HEADER).await?;
-        let length = length_of(wire.arrived());
-        wire.took(HEADER);
-        whole.reserve_exact(length);
-        let mut left = length;
-        while left > 0 {
-            wire.wait_for(1).await?;
-            let piece = left.min(wire.arrived().len());
-            whole.extend_from_slice(&wire.arrived()[..piece]);
-            wire.took(piece);
-            left -= piece;
-        }
-        if length < PACKET_MAX {
-            return Ok(whole);
-        }
-    }
-}
-
-pub fn length_of(header: &[u8]) -> usize {
-    usize::from(header[0]) | usize::from(header[1]) << 8 | usize::from(header[2]) << 16
 }
 
 /// The payload of the first packet in `bytes`, if it is there whole and isn't continued.

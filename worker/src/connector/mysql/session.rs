@@ -4,7 +4,6 @@
 mod address;
 pub mod member;
 mod prepared;
-mod tls;
 mod tried;
 
 use std::time::{Duration, Instant};
@@ -13,13 +12,13 @@ use common::code::{Code, ErrorClass, Failure};
 use common::limits;
 use futures::FutureExt;
 use mysql_async::prelude::Queryable;
-use mysql_async::{Conn, Opts, QueryResult, TextProtocol, Value};
+use mysql_async::{Conn, QueryResult, TextProtocol, Value};
 use tokio::time::{sleep, timeout};
 
+use super::connect::Link;
 use super::error::{CANNOT_CONVERT_STRING, Failed, NO_SUCH_VARIABLE, classify};
 use super::quote::{ident, readable};
 use crate::connector::own;
-use crate::connector::tls::Trusted;
 use crate::connector::within::within;
 use crate::connector::{Error, Role};
 
@@ -46,17 +45,13 @@ fn text(value: Option<Value>) -> Option<String> {
 /// Where to connect. Holds the password, so it has no Debug.
 #[derive(Clone)]
 pub struct Host {
-    opts: Opts,
+    pub link: Link,
     /// The database of the URL.
     pub database: String,
     /// `user@host:port/database`, for messages.
     pub name: String,
     /// `local-infile=off` in the URL: load by INSERT statements that hold their values.
     pub no_infile: bool,
-    /// The other way to connect, see [`tls::Mode`].
-    otherwise: Option<Opts>,
-    /// For connections that aren't the driver's.
-    pub trusted: Trusted,
 }
 
 /// What a session is for.
@@ -114,19 +109,11 @@ pub struct Session {
 }
 
 impl Host {
-    /// How to connect, and how if that is refused.
-    pub fn ways(&self) -> (&Opts, Option<&Opts>) {
-        match &self.otherwise {
-            Some(otherwise) if tls::is_other_way(self) => (otherwise, Some(&self.opts)),
-            otherwise => (&self.opts, otherwise.as_ref()),
-        }
-    }
-
     /// Connects and pins the session.
     pub async fn open(&self, role: Role, purpose: Duty) -> Result<Session, Failed> {
         let late = || Failed::late(&self.name, "the connection attempt");
         let deadline = Duration::from_millis(limits::CONNECT_DEADLINE_MS);
-        let conn = match timeout(deadline, tls::connect(self)).await {
+        let conn = match timeout(deadline, self.link.connect_driver()).await {
             Err(_) => return Err(late()),
             Ok(Err(error)) => {
                 let failed = classify(&error, &self.name, role);

@@ -12,10 +12,10 @@ use std::time::Duration;
 use common::code::Code;
 use common::limits;
 use common::value::RowBatch;
-use sqlx::postgres::PgConnection;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
+use super::connect::Connection;
 use super::copybinary;
 use super::copytext::{Encoder, Field};
 use super::error::Interrupted;
@@ -61,7 +61,7 @@ impl Load {
 }
 
 /// The connection back, and the rows that the server says it took.
-type Ended = (PgConnection, std::result::Result<u64, Interrupted>);
+type Ended = (Connection, std::result::Result<u64, Interrupted>);
 
 /// When a statement ends where the server is to be spared: with each batch, unless the server is so far away
 /// that the two answers that a statement waits for would be most of what a batch takes.
@@ -176,7 +176,7 @@ fn deadline() -> Duration {
 }
 
 async fn pump(
-    mut conn: PgConnection,
+    mut conn: Connection,
     load: Arc<Load>,
     batches: mpsc::Receiver<RowBatch>,
     sent: mpsc::Sender<()>,
@@ -186,7 +186,7 @@ async fn pump(
 }
 
 async fn copy(
-    conn: &mut PgConnection,
+    conn: &mut Connection,
     load: &Load,
     mut batches: mpsc::Receiver<RowBatch>,
     sent: mpsc::Sender<()>,

@@ -2,6 +2,7 @@
 //! line of CONTEXT in which COPY names table and column; they hold names and values, no password.
 
 use common::code::{Code, ErrorClass, Failure};
+use pgwire_replication::protocol::messages::ErrorFields;
 use sqlx::Error as Driver;
 use sqlx::postgres::PgDatabaseError;
 
@@ -98,11 +99,6 @@ pub fn classify(error: &Driver, endpoint: &str, role: Role) -> Failed {
                 }
             }
         }
-        Driver::Tls(tls) => {
-            let words = format!("TLS: {tls}");
-            let class = ErrorClass::Permanent;
-            (String::new(), class, Code::Unreachable, words)
-        }
         // Its text may quote what it was given.
         Driver::Configuration(_) => {
             let words = "the connection's settings are not valid".to_owned();
@@ -128,6 +124,20 @@ pub fn classify(error: &Driver, endpoint: &str, role: Role) -> Failed {
             failure: Failure::new(code, format!("{endpoint}: {words}")),
         },
     }
+}
+
+/// Classifies the body of an ErrorResponse message.
+pub fn classify_response(body: &[u8], endpoint: &str, role: Role) -> Failed {
+    let fields = ErrorFields::parse(body);
+    let said = Said {
+        sqlstate: fields.code.as_deref().unwrap_or_default(),
+        message: fields.message.as_deref().unwrap_or_default(),
+        detail: fields.detail.as_deref(),
+        context: fields.where_.as_deref(),
+        table: fields.table.as_deref(),
+        column: fields.column.as_deref(),
+    };
+    said.classify(endpoint, role)
 }
 
 /// What a server said of a failure.

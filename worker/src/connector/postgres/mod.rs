@@ -22,6 +22,7 @@ mod apply;
 mod beside;
 mod blobs;
 mod check;
+mod connect;
 mod copybinary;
 mod copyin;
 #[doc(hidden)]
@@ -99,9 +100,8 @@ pub struct Postgres {
 
 impl Postgres {
     pub fn new(endpoint: &Endpoint, secrets: &Secrets) -> Result<Postgres> {
-        let password = secrets.resolve(endpoint)?;
         Ok(Postgres {
-            host: Host::new(endpoint, password.as_ref())?,
+            host: Host::new(endpoint, secrets.password(endpoint)?)?,
         })
     }
 }

@@ -1,33 +1,28 @@
 //! Rows of a COPY TO STDOUT, taken out of the protocol where they lie ([`Wire`]), instead of as a
 //! message each; or of a SELECT, only as many at a time as are asked for ([`portal`]).
 //!
-//! Only what a bulk read needs: signing in, settings, one COPY after another. [`Rows::open`] gives
-//! None wherever more would be needed (another way to sign in, a refusal that has to be explained):
-//! then the driver reads, or says what is wrong.
+//! Only what a bulk read needs: settings, and one COPY after another. If [`Rows::open`] fails, the caller opens a
+//! driver session, which reports the error.
 
 use std::io;
 use std::time::Duration;
 
 use common::limits;
-use pgwire_replication::auth::scram::ScramClient;
 use pgwire_replication::protocol::framing;
-use pgwire_replication::protocol::messages::{ErrorFields, auth, parse_auth_request};
-use secrecy::ExposeSecret;
 use tokio::time::{Instant, timeout};
 
-use super::error::{Failed, Said};
+use super::connect::Protocol;
+use super::error::{Failed, classify_response};
 use super::portal::{self, Portal};
 use super::session::pooler;
 use super::session::resting::{self, READERS, Ticket};
-use super::session::{Duty, Host, Link};
+use super::session::{Duty, Host};
 use super::settings::{OWN_PATH, pinned, pinned_of};
-use super::tls::Wanted;
 use crate::connector::wire::Wire;
 use crate::connector::{Result, Role, Room, own};
 
 /// Kind and length of a message.
 const HEADER: usize = 5;
-const PROTOCOL: i32 = 3 << 16;
 /// The quickest of so many answers tells how far the server is.
 const ANSWERS: u32 = 3;
 
@@ -71,7 +66,11 @@ impl Rows {
             resting::close(host.whose);
         }
         let deadline = Duration::from_millis(limits::CONNECT_DEADLINE_MS);
-        let (wire, server) = timeout(deadline, sign_in(host)).await.ok()?.ok()??;
+        let connecting = Box::pin(host.link.connect(Protocol::Sql));
+        let established = timeout(deadline, connecting).await.ok()?.ok()?;
+        let mut server = Server::default();
+        established.parameters().for_each(|body| server.note(body));
+        let wire = established.wire;
         // The server begins each session with a transaction.
         own::count(&host.name);
         let mut more = pinned_of(server.version_num, &server.encoding);
@@ -271,16 +270,7 @@ impl Rows {
     }
 
     fn refused(&self, body: &[u8]) -> Failed {
-        let fields = ErrorFields::parse(body);
-        let said = Said {
-            sqlstate: fields.code.as_deref().unwrap_or_default(),
-            message: fields.message.as_deref().unwrap_or_default(),
-            detail: fields.detail.as_deref(),
-            context: fields.where_.as_deref(),
-            table: fields.table.as_deref(),
-            column: fields.column.as_deref(),
-        };
-        said.classify(&self.name, self.role)
+        classify_response(body, &self.name, self.role)
     }
 
     fn broken(&self, error: &io::Error) -> Failed {
@@ -294,78 +284,6 @@ struct Server {
     /// 150000 for 15.20.
     version_num: u32,
     encoding: String,
-}
-
-/// Connects, encrypted as the URL wants it; None = the server doesn't.
-async fn connect(link: &Link) -> io::Result<Option<Wire>> {
-    if link.host.starts_with('/') {
-        let path = format!("{}/.s.PGSQL.{}", link.host, link.port);
-        return Wire::unix(&path).await.map(Some);
-    }
-    let mut wire = Wire::tcp(&link.host, link.port).await?;
-    if link.tls.wanted != Wanted::Never && is_tls_offered(&mut wire).await? {
-        let encrypted = wire.encrypted(&link.host, &link.tls.trusted()).await;
-        return encrypted.map(Some);
-    }
-    Ok((link.tls.wanted != Wanted::Always).then_some(wire))
-}
-
-async fn sign_in(host: &Host) -> io::Result<Option<(Wire, Server)>> {
-    let link = &host.link;
-    let Some(mut wire) = connect(link).await? else {
-        return Ok(None);
-    };
-    let settings = [
-        ("user", link.user.as_str()),
-        ("database", &host.database),
-        ("application_name", "sterna"),
-    ];
-    let mut packet = Vec::new();
-    let written = framing::write_startup_message(&mut packet, PROTOCOL, &settings);
-    written.await.map_err(other)?;
-    wire.send(&packet).await?;
-    let scram = ScramClient::new(&link.user);
-    let mut proven = None;
-    let mut server = Server::default();
-    loop {
-        let (kind, body) = next_message(&mut wire).await?;
-        match kind {
-            b'R' => {
-                let (asked, data) = parse_auth_request(&body).map_err(other)?;
-                let text = || String::from_utf8_lossy(data).into_owned();
-                let answer = match asked {
-                    // The server has yet to prove that it knows the password: the driver says so.
-                    auth::OK if proven.is_some() => return Ok(None),
-                    auth::OK => continue,
-                    auth::SASL if text().split('\0').any(|way| way == "SCRAM-SHA-256") => {
-                        first_answer(&scram.client_first)
-                    }
-                    auth::SASL_CONTINUE => {
-                        let last = scram.client_final(link.password.expose_secret(), &text());
-                        let (answer, exchange, salted) = last.map_err(other)?;
-                        proven = Some((exchange, salted));
-                        answer.into_bytes()
-                    }
-                    auth::SASL_FINAL => {
-                        let (exchange, salted) = proven.take().ok_or_else(out_of_turn)?;
-                        ScramClient::verify_server_final(&text(), &salted, &exchange)
-                            .map_err(other)?;
-                        continue;
-                    }
-                    _ => return Ok(None),
-                };
-                let mut packet = Vec::new();
-                let written = framing::write_password_message(&mut packet, &answer);
-                written.await.map_err(other)?;
-                wire.send(&packet).await?;
-            }
-            b'S' => server.note(&body),
-            b'Z' => break,
-            b'E' => return Ok(None),
-            _ => {}
-        }
-    }
-    Ok(Some((wire, server)))
 }
 
 impl Server {
@@ -383,33 +301,6 @@ impl Server {
             _ => {}
         }
     }
-}
-
-/// SASLInitialResponse: the way's name, the length of the first words, these.
-fn first_answer(words: &str) -> Vec<u8> {
-    let mut answer = b"SCRAM-SHA-256\0".to_vec();
-    answer.extend_from_slice(&(words.len() as u32).to_be_bytes());
-    answer.extend_from_slice(words.as_bytes());
-    answer
-}
-
-async fn is_tls_offered(wire: &mut Wire) -> io::Result<bool> {
-    let mut packet = Vec::new();
-    let written = framing::write_ssl_request(&mut packet);
-    written.await.map_err(other)?;
-    wire.send(&packet).await?;
-    wire.wait_for(1).await?;
-    let offered = wire.arrived()[0] == b'S';
-    wire.took(1);
-    Ok(offered)
-}
-
-async fn next_message(wire: &mut Wire) -> io::Result<(u8, Vec<u8>)> {
-    wait_for_message(wire).await?;
-    let (kind, body) = message(wire.arrived()).ok_or_else(out_of_turn)?;
-    let (kind, body) = (kind, body.to_vec());
-    wire.took(HEADER + body.len());
-    Ok((kind, body))
 }
 
 async fn wait_for_message(wire: &mut Wire) -> io::Result<()> {

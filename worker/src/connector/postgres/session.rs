@@ -16,8 +16,9 @@ use sqlx::postgres::{PgConnection, PgRow};
 use sqlx::{AssertSqlSafe, Row, ValueRef};
 use tokio::time::timeout;
 
-pub use self::host::{Host, Link};
+pub use self::host::Host;
 use self::resting::Ticket;
+use super::connect::Connection;
 use super::error::{Failed, Interrupted, classify};
 use super::quote::{ident, text};
 pub use super::settings::Duty;
@@ -54,7 +55,7 @@ pub struct ServerFacts {
 /// See the module.
 pub struct Session {
     /// None once it broke.
-    conn: Option<PgConnection>,
+    conn: Option<Connection>,
     name: String,
     role: Role,
     /// A statement is under way, or was cut off: nothing else can be sent.
@@ -85,7 +86,7 @@ impl Drop for Session {
 impl Session {
     async fn pinned(
         host: &Host,
-        conn: PgConnection,
+        conn: Connection,
         ticket: Option<Ticket>,
         role: Role,
         purpose: Duty,
@@ -232,7 +233,7 @@ impl Session {
     }
 
     /// The connection, for a statement that keeps it until [`Session::regain`].
-    pub fn lend(&mut self) -> Result<PgConnection, Failed> {
+    pub fn lend(&mut self) -> Result<Connection, Failed> {
         self.count("COPY");
         self.conn()?;
         self.busy = false;
@@ -244,7 +245,7 @@ impl Session {
     /// Takes the connection back, unless what happened has ended it.
     pub fn regain<T>(
         &mut self,
-        (conn, ended): (PgConnection, Result<T, Interrupted>),
+        (conn, ended): (Connection, Result<T, Interrupted>),
     ) -> Result<T, Error> {
         let failed = match ended {
             Ok(value) => {

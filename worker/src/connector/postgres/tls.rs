@@ -1,101 +1,81 @@
-//! Whether a connection is encrypted, whose certificate will do and which is ours: `sslmode`, `sslrootcert`,
-//! `sslcert` and `sslkey` of the URL, as libpq understands them.
+//! Resolves the TLS options of a PostgreSQL URL, which have the same meaning as in libpq.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use sqlx::postgres::{PgConnectOptions, PgSslMode};
+use crate::connector::tls::{ClientCertificate, Roots, TlsConfig, Verify};
 
-use crate::connector::tls::{ClientCertificate, Trust, Trusted};
+/// Whether a security feature is used.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Policy {
+    Disable,
+    Prefer,
+    Require,
+}
 
-/// What the URL says.
-#[derive(Clone, Debug, Default)]
+/// The options as the URL gives them.
+#[derive(Default)]
+pub struct TlsOptions {
+    pub mode: Option<String>,
+    pub channel_binding: Option<String>,
+    pub root_certificate: Option<PathBuf>,
+    pub certificate: Option<PathBuf>,
+    pub key: Option<PathBuf>,
+}
+
+/// The resolved options.
+#[derive(Clone, Debug)]
 pub struct Tls {
-    pub wanted: Wanted,
-    trust: Trust,
-    /// Certificates that are trusted beside the well-known ones.
-    pub roots: Option<PathBuf>,
-    pub own: Option<ClientCertificate>,
+    pub encryption: Policy,
+    pub channel_binding: Policy,
+    pub config: TlsConfig,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Wanted {
-    Never,
-    #[default]
-    IfOffered,
-    Always,
-}
-
-impl Tls {
-    /// `sslmode`.
-    pub fn set(&mut self, mode: &str) -> Result<(), &'static str> {
-        (self.wanted, self.trust) = match mode {
-            "disable" => (Wanted::Never, Trust::Anybody),
-            // Whichever the server takes.
-            "allow" | "prefer" => (Wanted::IfOffered, Trust::Anybody),
-            "require" => (Wanted::Always, Trust::Anybody),
-            "verify-ca" => (Wanted::Always, Trust::Chain),
-            "verify-full" => (Wanted::Always, Trust::Name),
+impl TlsOptions {
+    /// Files that the URL does not name may come from the worker's environment. The error describes an invalid option.
+    pub fn resolve(self) -> Result<Tls, String> {
+        let variable = |name| {
+            std::env::var_os(name)
+                .filter(|value| !value.is_empty())
+                .map(PathBuf::from)
+        };
+        let (mut encryption, mut verify) = match self.mode.as_deref().unwrap_or("prefer") {
+            "disable" => (Policy::Disable, Verify::Nothing),
+            "allow" | "prefer" => (Policy::Prefer, Verify::Nothing),
+            "require" if self.root_certificate.is_none() => (Policy::Require, Verify::Nothing),
+            "require" | "verify-ca" => (Policy::Require, Verify::Chain),
+            "verify-full" => (Policy::Require, Verify::ChainAndName),
             _ => {
-                return Err("sslmode is disable, allow, prefer, require, verify-ca or verify-full");
+                return Err(
+                    "sslmode is disable, allow, prefer, require, verify-ca or verify-full"
+                        .to_owned(),
+                );
             }
         };
-        Ok(())
-    }
-
-    /// Who insists on TLS and says whom to trust wants it looked at.
-    fn trust(&self) -> Trust {
-        match (self.wanted, self.trust, &self.roots) {
-            (Wanted::Always, Trust::Anybody, Some(_)) => Trust::Chain,
-            _ => self.trust,
-        }
-    }
-
-    /// Whose certificate will do on a connection that isn't the driver's.
-    pub fn trusted(&self) -> Trusted {
-        Trusted {
-            trust: self.trust(),
-            roots: self.roots.iter().cloned().collect(),
-            own: self.own.clone(),
-        }
-    }
-
-    /// The same for the driver.
-    pub fn applied(&self, options: PgConnectOptions) -> PgConnectOptions {
-        let mode = match (self.wanted, self.trust()) {
-            (Wanted::Never, _) => PgSslMode::Disable,
-            (Wanted::IfOffered, _) => PgSslMode::Prefer,
-            (Wanted::Always, Trust::Anybody) => PgSslMode::Require,
-            (Wanted::Always, Trust::Chain) => PgSslMode::VerifyCa,
-            (Wanted::Always, Trust::Name) => PgSslMode::VerifyFull,
+        let roots = match self.root_certificate.or_else(|| variable("PGSSLROOTCERT")) {
+            None => Roots::Public,
+            Some(path) if path == Path::new("system") => Roots::System,
+            Some(path) => Roots::Named(vec![path]),
         };
-        let mut options = options.ssl_mode(mode);
-        if let Some(ClientCertificate { certificate, key }) = &self.own {
-            options = options.ssl_client_cert(certificate).ssl_client_key(key);
+        if roots == Roots::System && encryption != Policy::Disable {
+            (encryption, verify) = (Policy::Require, Verify::ChainAndName);
         }
-        match &self.roots {
-            Some(path) => options.ssl_root_cert(path),
-            None => options,
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_certificate_that_is_named_is_looked_at() {
-        let mut tls = Tls::default();
-        assert_eq!(
-            (tls.wanted, tls.trust()),
-            (Wanted::IfOffered, Trust::Anybody)
-        );
-        tls.set("require").expect("known");
-        assert_eq!(tls.trust(), Trust::Anybody);
-        tls.roots = Some("ca.pem".into());
-        assert_eq!(tls.trust(), Trust::Chain);
-        tls.set("verify-full").expect("known");
-        assert_eq!(tls.trust(), Trust::Name);
-        tls.set("maybe").expect_err("unknown");
+        // libpq defaults to `prefer`, which stops no attacker but fails behind a proxy that terminates TLS.
+        let channel_binding = match self.channel_binding.as_deref().unwrap_or("disable") {
+            "disable" => Policy::Disable,
+            "prefer" => Policy::Prefer,
+            "require" => Policy::Require,
+            _ => return Err("channel_binding is disable, prefer or require".to_owned()),
+        };
+        let client = ClientCertificate::of(self.certificate, self.key)?
+            .or_else(|| ClientCertificate::of(variable("PGSSLCERT"), variable("PGSSLKEY")).ok()?);
+        Ok(Tls {
+            encryption,
+            channel_binding,
+            config: TlsConfig {
+                verify,
+                roots,
+                client,
+            },
+        })
     }
 }

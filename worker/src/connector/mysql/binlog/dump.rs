@@ -14,9 +14,10 @@ use zstd::stream::read::Decoder;
 
 use super::position::Point;
 use crate::connector::Role;
-use crate::connector::mysql::rows::{
-    END, ERROR, HEADER, OK, PACKET_MAX, Rows, length_of, packet, refusal, send,
+use crate::connector::mysql::packet::{
+    END, ERROR, HEADER, OK, PACKET_MAX, length_of, packet, refusal, send,
 };
+use crate::connector::mysql::rows::Rows;
 use crate::connector::mysql::session::Host;
 use crate::connector::wire::Wire;
 

@@ -6,27 +6,24 @@ use common::code::Code;
 use common::id::JobUid;
 use common::job::Endpoint;
 use common::limits;
-use secrecy::{ExposeSecret, SecretString};
-use sqlx::ConnectOptions;
-use sqlx::postgres::{PgConnectOptions, PgConnection};
 use tokio::time::{Instant, sleep, timeout};
 use url::Url;
 
-use super::super::error::{Failed, TOO_MANY_CONNECTIONS, classify};
+use super::super::connect::{Connection, Link};
+use super::super::error::{Failed, TOO_MANY_CONNECTIONS};
 use super::super::quote::ident;
-use super::super::tls::Tls;
+use super::super::tls::TlsOptions;
 use super::resting::{self, Ticket};
 use super::{Duty, Session, pooler};
 use crate::connector::percent::decode;
-use crate::connector::tls::ClientCertificate;
 use crate::connector::{Error, Role, own};
+use crate::secret::Password;
 
 const TRY_AGAIN: Duration = Duration::from_millis(50);
 
 /// Where to connect. Holds the password, so it has no Debug.
 #[derive(Clone)]
 pub struct Host {
-    options: PgConnectOptions,
     pub link: Link,
     pub database: String,
     /// The default schema: `?schema=` of the URL, else `public`.
@@ -37,19 +34,9 @@ pub struct Host {
     pub whose: u128,
 }
 
-/// What a connection by another driver needs. Holds the password, so it has no Debug.
-#[derive(Clone)]
-pub struct Link {
-    pub host: String,
-    pub port: u16,
-    pub user: String,
-    pub password: SecretString,
-    pub tls: Tls,
-}
-
 impl Host {
     /// Reads `postgres://user@host:port/database?schema=…&sslmode=…&sslrootcert=…&host=/socket/dir`.
-    pub fn new(endpoint: &Endpoint, password: Option<&SecretString>) -> Result<Host, Error> {
+    pub fn new(endpoint: &Endpoint, password: Password) -> Result<Host, Error> {
         let usage = |what: &str| {
             let what = format!("the URL of the PostgreSQL endpoint: {what}");
             Error::permanent(Code::Usage, what)
@@ -70,47 +57,45 @@ impl Host {
         if database.is_empty() {
             return Err(usage("the database is missing"));
         }
-        // The driver would fill what is left out from PGPASSWORD and the like: everything that
-        // matters is said.
-        let options = PgConnectOptions::new_without_pgpass()
-            .port(port)
-            .username(&user)
-            .password(password.map_or("", |password| password.expose_secret()))
-            .database(&database)
-            .application_name("sterna")
-            .statement_cache_capacity(0)
-            // A pooler may know no setting at the start; they are made by statements.
-            .extra_float_digits(None)
-            .disable_statement_logging();
         let mut schema = "public".to_owned();
-        let (mut tls, mut certificate, mut secret) = (Tls::default(), None, None);
+        let (mut tls, mut address) = (TlsOptions::default(), None);
         for (key, value) in url.query_pairs() {
             match (key.as_ref(), value.as_ref()) {
                 ("schema", "") => return Err(usage("the schema is empty")),
                 ("schema", name) => schema = name.to_owned(),
                 ("host", directory) if directory.starts_with('/') => host = directory.to_owned(),
-                ("sslrootcert", path) => tls.roots = Some(path.into()),
-                ("sslcert", path) => certificate = Some(path.into()),
-                ("sslkey", path) => secret = Some(path.into()),
-                ("sslmode", mode) => tls.set(mode).map_err(usage)?,
+                ("hostaddr", text) => {
+                    address = Some(
+                        text.parse()
+                            .map_err(|_| usage("hostaddr is not an IP address"))?,
+                    )
+                }
+                ("sslrootcert", path) => tls.root_certificate = Some(path.into()),
+                ("sslcert", path) => tls.certificate = Some(path.into()),
+                ("sslkey", path) => tls.key = Some(path.into()),
+                ("sslmode", mode) => tls.mode = Some(mode.to_owned()),
+                ("channel_binding", policy) => tls.channel_binding = Some(policy.to_owned()),
                 (other, _) => return Err(usage(&format!("{other:?} is no option of it"))),
             }
         }
-        tls.own = ClientCertificate::of(certificate, secret).map_err(|why| usage(&why))?;
-        let name = format!("{user}@{host}:{port}/{database}");
+        let whose = resting::whose(endpoint, password.current()?.as_ref());
+        let link = Link {
+            host,
+            address,
+            port,
+            user,
+            database: database.clone(),
+            password,
+            tls: tls.resolve().map_err(|why| usage(&why))?,
+            options: std::env::var("PGOPTIONS").unwrap_or_default(),
+        };
+        let name = format!("{}@{}:{port}/{database}", link.user, link.destination());
         Ok(Host {
-            options: tls.applied(options.host(&host)),
-            link: Link {
-                host,
-                port,
-                user,
-                password: password.cloned().unwrap_or_else(|| "".into()),
-                tls,
-            },
+            link,
             database,
             schema,
             name,
-            whose: resting::whose(endpoint, password),
+            whose,
         })
     }
 
@@ -120,10 +105,11 @@ impl Host {
     }
 
     /// A session on which nothing was set.
-    pub async fn connect(&self) -> sqlx::Result<PgConnection> {
+    async fn connect(&self, role: Role) -> Result<Connection, Failed> {
         // The server begins each session with a transaction.
         own::count(&self.name);
-        self.options.connect().await
+        let connected = Box::pin(self.link.connect_driver()).await;
+        connected.map_err(|error| error.classify(&self.name, role))
     }
 
     /// A pinned session: one that [rests](resting), or a new one.
@@ -179,9 +165,9 @@ impl Host {
         let deadline = Duration::from_millis(limits::CONNECT_DEADLINE_MS);
         let started = Instant::now();
         let mut conn = loop {
-            let failed = match timeout(deadline, self.connect()).await {
+            let failed = match timeout(deadline, self.connect(role)).await {
                 Err(_) => return Err(Failed::late(&self.name, "the connection attempt")),
-                Ok(Err(error)) => classify(&error, &self.name, role),
+                Ok(Err(failed)) => failed,
                 Ok(Ok(conn)) => break conn,
             };
             made_room |= resting::close(self.whose);
@@ -192,7 +178,7 @@ impl Host {
             }
             sleep(TRY_AGAIN).await;
         };
-        pooler::check(&self.name, &mut conn, self.connect()).await?;
+        pooler::check(&self.name, &mut conn, self.connect(role)).await?;
         let ticket = pooler::is_known(&self.name).then(|| Ticket::new(self.whose));
         Session::pinned(self, conn, ticket, role, purpose).await
     }

@@ -4,7 +4,7 @@ use super::*;
 
 fn host(url: &str) -> Result<Host, Error> {
     let endpoint = Endpoint::new(url);
-    Host::new(&endpoint, None)
+    Host::new(&endpoint, Password::default())
 }
 
 #[test]

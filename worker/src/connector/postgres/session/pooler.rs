@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use common::code::Code;
 use common::limits;
-use sqlx::{Connection, PgConnection};
+use sqlx::PgConnection;
 use tokio::time::timeout;
 
+use super::super::connect::Connection;
 use super::super::error::Failed;
 use crate::connector::Error;
 
@@ -31,16 +32,20 @@ pub fn is_known(name: &str) -> bool {
 pub async fn check(
     name: &str,
     conn: &mut PgConnection,
-    other: impl Future<Output = sqlx::Result<PgConnection>>,
+    other: impl Future<Output = Result<Connection, Failed>>,
 ) -> Result<(), Failed> {
     if is_known(name) {
         return Ok(());
     }
     let deadline = Duration::from_millis(limits::CONNECT_DEADLINE_MS);
     // Where no second connection is to be had, or one is lost, the job will say so itself.
-    match timeout(deadline, async { is_shared(conn, other.await?).await }).await {
-        Ok(Ok(true)) => Err(refusal(name)),
-        Ok(Ok(false)) => {
+    match timeout(deadline, async {
+        is_shared(conn, other.await.ok()?).await.ok()
+    })
+    .await
+    {
+        Ok(Some(true)) => Err(refusal(name)),
+        Ok(Some(false)) => {
             let mut own = OWN.lock().unwrap_or_else(PoisonError::into_inner);
             own.insert(name.to_owned());
             Ok(())
@@ -49,13 +54,12 @@ pub async fn check(
     }
 }
 
-async fn is_shared(conn: &mut PgConnection, mut other: PgConnection) -> sqlx::Result<bool> {
+async fn is_shared(conn: &mut PgConnection, mut other: Connection) -> sqlx::Result<bool> {
     let own = session(conn).await?;
     let mut shared = false;
     for _ in 0..LOOKS {
         shared |= session(&mut other).await? == own || session(conn).await? != own;
     }
-    other.close().await?;
     Ok(shared)
 }
 

@@ -17,6 +17,7 @@ use tokio::runtime::{Handle, Id};
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
+use super::super::connect::Connection;
 use super::{Duty, texts, vouched};
 use crate::connector::own;
 use crate::connector::wire::Wire;
@@ -31,7 +32,7 @@ const RESTING_MAX: usize = 4;
 pub const ANSWER_WAIT: Duration = Duration::from_secs(2);
 
 /// Those of the driver.
-pub static SESSIONS: Shelf<PgConnection> = Shelf::new();
+pub static SESSIONS: Shelf<Connection> = Shelf::new();
 /// Those that read in bulk, each with the statements that pin what depends on its server.
 pub static READERS: Shelf<(Wire, String)> = Shelf::new();
 
@@ -156,7 +157,7 @@ pub fn close(whose: u128) -> bool {
 }
 
 /// Clears a connection to the server `name` of that version, and lets it rest; or closes it.
-pub fn give(mut conn: PgConnection, ticket: Ticket, name: String, version_num: u32) {
+pub fn give(mut conn: Connection, ticket: Ticket, name: String, version_num: u32) {
     let runtime = Handle::try_current().ok();
     let Some(runtime) = runtime.filter(|runtime| runtime.id() == ticket.runtime) else {
         return;

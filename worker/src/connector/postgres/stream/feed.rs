@@ -15,8 +15,8 @@ use tokio::time::{Instant, sleep, timeout};
 use super::super::session::{Host, Session};
 use super::super::types::VALUES_PINNED;
 use super::place::Identity;
-use super::tunnel::Tunnel;
 use super::{passage, slot};
+use crate::connector::relay::Relay;
 use crate::connector::{Error, Result};
 
 /// How often the server hears how far we are: a keepalive of its own would be answered at once.
@@ -34,8 +34,7 @@ pub struct Feed {
     client: ReplicationClient,
     name: String,
     stays: bool,
-    /// The way to a server that wants TLS.
-    _tunnel: Option<Tunnel>,
+    _relay: Relay,
 }
 
 /// What to follow, and how its cells are printed.
@@ -130,9 +129,9 @@ impl From<Error> for Refused {
 async fn try_open(start: &Start<'_>, session: &Session) -> std::result::Result<Feed, Refused> {
     let name = start.host.name.clone();
     let named = |error: PgWireError| classify(&error, &name);
-    let tunnel = Tunnel::open(start.host).await?;
-    let opened = ReplicationClient::connect_gated(config(start, tunnel.as_ref())).await;
-    let mut client = Box::new(opened.map_err(named)?);
+    let (mut client, relay) = passage::connect(start.host, config(start))
+        .await
+        .map_err(Error::from)?;
     client.simple_query(VALUES_PINNED).await.map_err(named)?;
     if session.facts.server_encoding == "SQL_ASCII" {
         let sql = "SET client_encoding = 'SQL_ASCII'";
@@ -152,7 +151,7 @@ async fn try_open(start: &Start<'_>, session: &Session) -> std::result::Result<F
             client: *client,
             name,
             stays: start.kept_from.is_some(),
-            _tunnel: tunnel,
+            _relay: relay,
         }),
         Err(PgWireError::Server(said)) if said.contains("55006") => {
             let what = format!("{name}: {said}");
@@ -162,8 +161,8 @@ async fn try_open(start: &Start<'_>, session: &Session) -> std::result::Result<F
     }
 }
 
-fn config(start: &Start<'_>, tunnel: Option<&Tunnel>) -> ReplicationConfig {
-    passage::config(start.host, tunnel, &start.identity.slot, start.publication)
+fn config(start: &Start<'_>) -> ReplicationConfig {
+    passage::config(start.host, &start.identity.slot, start.publication)
         .with_start_lsn(Lsn::from_u64(start.from))
         .with_ack_lsn(Lsn::from_u64(start.kept_from.unwrap_or(start.from)))
         .with_status_interval(STATUS_INTERVAL)
@@ -176,8 +175,6 @@ fn classify(error: &PgWireError, name: &str) -> Error {
     let what = format!("{name}: {error}");
     let PgWireError::Server(said) = error else {
         return match error {
-            PgWireError::Auth(_) => Error::permanent(Code::AccessDenied, what),
-            PgWireError::Tls(_) => Error::permanent(Code::Unreachable, what),
             PgWireError::MessageTooLarge { .. } => Error::permanent(Code::UnsupportedType, what),
             PgWireError::Protocol(_) => Error::permanent(Code::SourceFailed, what),
             _ => Error::transient(Code::Unreachable, what),

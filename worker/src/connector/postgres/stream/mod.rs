@@ -20,7 +20,6 @@ pub mod passage;
 pub mod place;
 pub mod slot;
 pub mod table;
-mod tunnel;
 pub mod whole;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

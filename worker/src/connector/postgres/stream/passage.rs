@@ -1,5 +1,4 @@
-//! Whether a replication connection gets through to the server. PgBouncer before 1.23 and other proxies pass all
-//! others on, and refuse these.
+//! Opens replication connections, and detects proxies that reject them, such as PgBouncer before 1.23.
 
 use std::time::Duration;
 
@@ -7,62 +6,75 @@ use common::limits;
 use pgwire_replication::client::ReplicationClient;
 use pgwire_replication::config::ReplicationConfig;
 use pgwire_replication::error::PgWireError;
-use secrecy::ExposeSecret;
 use tokio::time::timeout;
 
+use super::super::connect::{ConnectError, Protocol, RELAY_PORT};
+use super::super::error::Failed;
 use super::super::session::Host;
-use super::tunnel::Tunnel;
+use crate::connector::Role;
+use crate::connector::relay::Relay;
 
 /// What is to be done about a refusal.
 pub const FIX: &str = "name the server itself in the URL, not the pooler in front of it";
 
-/// How to connect for the log of that slot and publication.
-pub fn config(
+/// Connects a replication client, which stays connected while the relay exists. The address and credentials in
+/// `config` are not used.
+pub async fn connect(
     host: &Host,
-    tunnel: Option<&Tunnel>,
-    slot: &str,
-    publication: &str,
-) -> ReplicationConfig {
-    let link = &host.link;
-    let config = ReplicationConfig::new(
-        tunnel.map_or_else(|| link.host.clone(), Tunnel::host),
-        link.user.clone(),
-        link.password.expose_secret(),
+    mut config: ReplicationConfig,
+) -> Result<(Box<ReplicationClient>, Relay), Failed> {
+    let connecting = Box::pin(async {
+        let (directory, relay) = host.link.connect(Protocol::Replication).await?.relay()?;
+        config.host = directory.to_string_lossy().into_owned();
+        let client = ReplicationClient::connect_gated(config.with_port(RELAY_PORT)).await;
+        let client = Box::new(client.map_err(std::io::Error::other)?);
+        Ok::<_, ConnectError>((client, relay.await?))
+    });
+    match timeout(
+        Duration::from_millis(limits::CONNECT_DEADLINE_MS),
+        connecting,
+    )
+    .await
+    {
+        Ok(result) => result.map_err(|error| error.classify(&host.name, Role::Source)),
+        Err(_) => Err(Failed::late(&host.name, "the connection attempt")),
+    }
+}
+
+/// The client settings for streaming from `slot`.
+pub fn config(host: &Host, slot: &str, publication: &str) -> ReplicationConfig {
+    ReplicationConfig::new(
+        "",
+        host.link.user.clone(),
+        "",
         host.database.clone(),
         slot,
         publication,
-    );
-    config
-        .with_port(link.port)
-        // Settings of the role or database that would end a quiet session.
-        .with_options("-c idle_session_timeout=0 -c statement_timeout=0")
-        .with_application_name("sterna")
+    )
 }
 
-/// The words of whoever takes no such connection. What the server itself refuses, others ask it.
+/// The error message of a proxy that rejects replication connections. Other checks report the server's own refusals.
 pub async fn refusal(host: &Host) -> Option<String> {
-    // A violation of the protocol, a feature that isn't supported.
-    const NOT_UNDERSTOOD: [&str; 2] = ["SQLSTATE 08P01", "SQLSTATE 0A000"];
-    let trying = async {
-        let tunnel = Tunnel::open(host).await.ok()?;
-        let config = config(host, tunnel.as_ref(), "none", "none");
-        let mut client = match ReplicationClient::connect_gated(config).await {
-            Ok(client) => Box::new(client),
-            Err(error) => return Some(error),
-        };
-        let asked = client.identify_system().await;
-        client.abort();
-        asked.err()
-    };
-    let deadline = Duration::from_millis(limits::CONNECT_DEADLINE_MS);
-    match timeout(deadline, Box::pin(trying)).await {
-        Ok(Some(PgWireError::Server(said)))
-            if NOT_UNDERSTOOD.iter().any(|state| said.contains(state)) =>
-        {
-            Some(format!(
-                "a pooler is in front that passes no replication connection on ({said})"
-            ))
+    // protocol_violation, feature_not_supported
+    const NOT_UNDERSTOOD: [&str; 2] = ["08P01", "0A000"];
+    let message = match connect(host, config(host, "none", "none")).await {
+        Err(failed) if NOT_UNDERSTOOD.contains(&failed.sqlstate.as_str()) => {
+            failed.error.failure.what
         }
-        _ => None,
-    }
+        Err(_) => return None,
+        Ok((mut client, _relay)) => {
+            let deadline = Duration::from_millis(limits::CONNECT_DEADLINE_MS);
+            let response = timeout(deadline, client.identify_system()).await;
+            client.abort();
+            // The client exposes the SQLSTATE only as part of the message.
+            let Ok(Err(PgWireError::Server(message))) = response else {
+                return None;
+            };
+            let has_state = |state: &&str| message.contains(&format!("SQLSTATE {state}"));
+            NOT_UNDERSTOOD.iter().any(has_state).then_some(message)?
+        }
+    };
+    Some(format!(
+        "a pooler is in front that passes no replication connection on ({message})"
+    ))
 }

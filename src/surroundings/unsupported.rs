@@ -1,0 +1,50 @@
+//! Rejects security requirements in the environment and in client files that Sterna cannot enforce. Ignoring them
+//! would make a connection weaker than requested. A TLS mode in the URL overrides them.
+
+use super::files::Settings;
+
+/// Service key, environment variable, and the values that every connection satisfies.
+const POSTGRES: [(&str, &str, &[&str]); 5] = [
+    ("sslcrl", "PGSSLCRL", &[]),
+    ("sslcrldir", "PGSSLCRLDIR", &[]),
+    ("require_auth", "PGREQUIREAUTH", &[]),
+    ("gssencmode", "PGGSSENCMODE", &["disable", "prefer"]),
+    (
+        "ssl_min_protocol_version",
+        "PGSSLMINPROTOCOLVERSION",
+        &["tlsv1", "tlsv1.1", "tlsv1.2"],
+    ),
+];
+
+/// `find` looks up a service key, then an environment variable.
+pub fn postgres(find: &dyn Fn(&str, &str) -> Option<String>) -> Result<(), String> {
+    for (key, variable, satisfied) in POSTGRES {
+        let value = find(key, variable).unwrap_or_default().to_ascii_lowercase();
+        if !value.is_empty() && !satisfied.contains(&value.as_str()) {
+            return Err(rejection(
+                &format!("{variable} (or {key} in the service file)"),
+                "sslmode",
+            ));
+        }
+    }
+    Ok(())
+}
+
+pub fn mysql(client: &Settings) -> Result<(), String> {
+    let unsupported = client.iter().find(|(key, value)| match key.as_str() {
+        "ssl-crl" | "ssl-crlpath" | "ssl-fp" | "ssl-fplist" => !value.is_empty(),
+        "tls-version" => value.eq_ignore_ascii_case("TLSv1.3"),
+        _ => false,
+    });
+    match unsupported {
+        Some((key, _)) => Err(rejection(&format!("{key} in my.cnf"), "ssl-mode")),
+        None => Ok(()),
+    }
+}
+
+/// Continues a sentence that begins with "the source's URL".
+fn rejection(setting: &str, mode_option: &str) -> String {
+    format!(
+        "inherits {setting}, which Sterna cannot enforce: remove that setting, or set {mode_option} in the URL to connect without it"
+    )
+}

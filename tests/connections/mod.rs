@@ -1,0 +1,86 @@
+//! TLS, authentication and client configuration, on SQL sessions, bulk reads and CDC streams. The tests administer
+//! private servers and use administrator accounts, because privileges play no part in opening a connection.
+
+mod mysql;
+mod postgres;
+
+use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
+
+use common::code::Code;
+
+use crate::harness::lab::{Database, Kind, Lab};
+use crate::harness::process::{Running, Sterna, soon};
+use crate::harness::wait::until;
+
+const TABLE: &str = "CREATE TABLE item (id int PRIMARY KEY); INSERT INTO item VALUES (1)";
+const TLS_FAILED: Option<Code> = Some(Code::TlsFailed);
+
+/// A directory with the files of `certificates.sh`, which is also the home and working directory of each command.
+struct Client(Lab);
+
+impl Client {
+    async fn new() -> Client {
+        let lab = Lab::new(&[]).await.expect("needs no server");
+        let script = include_str!("certificates.sh");
+        let output = Command::new("sh")
+            .args(["-c", script])
+            .current_dir(lab.dir.path())
+            .output();
+        let output = output.expect("sh runs");
+        assert!(output.status.success(), "{output:?}");
+        Client(lab)
+    }
+
+    fn path(&self, name: &str) -> String {
+        self.0.dir.file(name)
+    }
+
+    fn write(&self, name: &str, content: impl AsRef<[u8]>) {
+        std::fs::write(self.path(name), content).expect("writable");
+        std::fs::set_permissions(self.path(name), PermissionsExt::from_mode(0o600))
+            .expect("our file");
+    }
+
+    fn sterna(&self, args: &[&str]) -> Sterna {
+        Sterna::new(self.0.dir.path(), args)
+            .env("HOME", &self.path(""))
+            .env("XDG_STATE_HOME", &self.path("state"))
+    }
+
+    /// Asserts that `sterna plan` succeeds, or fails with `error`.
+    async fn expect(&self, url: &str, variables: &[(&str, &str)], error: Option<Code>) {
+        let command = self.sterna(&["plan", url, "sqlite:planned.db"]);
+        let result = variables
+            .iter()
+            .fold(command, |command, (name, value)| command.env(name, value))
+            .run()
+            .await;
+        let is_expected = match error {
+            None => result.code == 0,
+            Some(code) => result.code != 0 && result.stderr.contains(code.as_str()),
+        };
+        assert!(
+            is_expected,
+            "{url} {variables:?} should give {error:?}: {result}"
+        );
+    }
+
+    /// Starts CDC into SQLite, and waits until the initial copy is done.
+    async fn follow(&self, url: &str) -> (Running, Database) {
+        let target = self.0.database(Kind::Sqlite, "copy").await;
+        let mut job = self
+            .sterna(&["clone", url, &target.url, "--follow", "--progress", "plain"])
+            .spawn();
+        job.says("in sync", soon()).await;
+        (job, target)
+    }
+}
+
+async fn wait_for_second_row(job: &mut Running, target: &Database) {
+    until("the second row", soon(), || {
+        assert!(job.is_running(), "{}", job.err());
+        async move { (target.says("SELECT count(*) = 2 FROM item").await == Ok(true)).then_some(()) }
+    })
+    .await;
+}

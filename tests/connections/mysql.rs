@@ -1,0 +1,137 @@
+//! Connections to MySQL and MariaDB.
+
+use common::code::Code;
+use common::engine::theirs;
+
+use super::{Client, TABLE, TLS_FAILED, wait_for_second_row};
+use crate::harness::lab::{Kind, Lab, mysql_exec};
+use crate::harness::process::soon;
+use crate::harness::server::Server;
+
+/// A server whose version 1 certificate does not match the host name, and the URL of its user `app`.
+async fn start(client: &Client) -> (Server, String) {
+    let certificate = format!("--ssl-cert={}", client.path("version-1.crt"));
+    let key = format!("--ssl-key={}", client.path("server.key"));
+    let server = Server::start(&[&certificate, &key, "--userstat"]).await;
+    server.create("shop").await;
+    let user = "CREATE USER app IDENTIFIED BY 'first'; GRANT ALL ON *.* TO app";
+    server.exec("shop", &[TABLE, user]).await;
+    let url = format!("mysql://app@127.0.0.1:{}/shop", server.port);
+    (server, url)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn option_files_turn_on_tls_and_verification() {
+    let client = Client::new().await;
+    let (server, url) = start(&client).await;
+    for (options, error) in [
+        ("ssl", None),
+        ("skip-ssl\n[mysql]\nloose-ssl", None),
+        ("ssl\nssl-ca=ca.crt", None),
+        ("ssl\nssl-ca=other.crt", TLS_FAILED),
+        ("ssl-ca=ca.crt\nloose_ssl_mode=VERIFY_IDENTITY", TLS_FAILED),
+        ("ssl-crl=revoked.crl", Some(Code::Usage)),
+    ] {
+        println!("options: {options:?}");
+        client.write(
+            ".my.cnf",
+            [
+                &b"# caf\xe9\n[Client]\npassword=first\n"[..],
+                options.as_bytes(),
+            ]
+            .concat(),
+        );
+        client.expect(&url, &[], error).await;
+    }
+    let encrypted = "information_schema.user_statistics WHERE user = 'app' AND total_ssl_connections >= total_connections";
+    assert_eq!(server.count(encrypted).await, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cdc_uses_verify_ca_and_a_rotated_password() {
+    let client = Client::new().await;
+    let (server, url) = start(&client).await;
+    let target = client.0.database(Kind::Sqlite, "copy").await;
+    client.write("password", "first");
+    let job_file = format!(
+        "version = 1\nname = 'shop'\n[source]\nurl = '{url}?ssl-mode=VERIFY_CA&ssl-ca=ca.crt'\n\
+         password = {{ file = '{}' }}\n[target]\nurl = '{}'\n[follow]\nmode = 'live'\n",
+        client.path("password"),
+        target.url
+    );
+    client.write("job.toml", job_file);
+    let mut job = client
+        .sterna(&["clone", "-f", "job.toml", "--progress", "plain"])
+        .spawn();
+    job.says("in sync", soon()).await;
+    // The job must not connect while the account and the file disagree.
+    job.signal("STOP");
+    client.write("password", "second");
+    let rotation = [
+        "INSTALL SONAME 'auth_ed25519'",
+        "ALTER USER app IDENTIFIED VIA ed25519 USING PASSWORD('second')",
+        "KILL USER app",
+        "INSERT INTO item VALUES (2)",
+    ];
+    server.exec("shop", &rotation).await;
+    job.signal("CONT");
+    wait_for_second_row(&mut job, &target).await;
+}
+
+/// The first connection performs full authentication, and the others use the server's cache.
+#[tokio::test(flavor = "multi_thread")]
+async fn caching_sha2_password_works_over_tls() {
+    let Some(lab) = Lab::new(&[Kind::Mysql9]).await else {
+        return;
+    };
+    let source = lab.database(Kind::Mysql9, "sha2").await;
+    let user =
+        "DROP USER IF EXISTS over_tls; CREATE USER over_tls IDENTIFIED BY 'secret' REQUIRE SSL";
+    mysql_exec(&source.url, &[TABLE, user, "GRANT ALL ON *.* TO over_tls"]).await;
+    let url = format!(
+        "mysql://over_tls:secret@127.0.0.1:{}/{}",
+        source.port(),
+        source.name
+    );
+    Client(lab)
+        .sterna(&["clone", &url, "sqlite:copy.db"])
+        .ok()
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_without_tls_is_rejected_only_if_tls_is_required() {
+    let client = Client::new().await;
+    let server = Server::start(&["--skip-ssl"]).await;
+    server.create("shop").await;
+    server.exec("shop", &[TABLE]).await;
+    for (scheme, error) in [("mariadb", TLS_FAILED), ("mysql", None)] {
+        let url = format!(
+            "jdbc:{scheme}://127.0.0.1:{}/shop?user=root&useSsl=true",
+            server.port
+        );
+        client.expect(&url, &[], error).await;
+    }
+}
+
+#[test]
+fn tls_options_of_other_drivers_keep_their_strength() {
+    for (scheme, options, mode) in [
+        ("jdbc:mariadb", "useSsl=true", "VERIFY_IDENTITY"),
+        (
+            "jdbc:mariadb",
+            "useSsl&trustServerCertificate=true",
+            "REQUIRED",
+        ),
+        ("jdbc:mariadb", "sslMode=verify-ca&useSsl=true", "VERIFY_CA"),
+        (
+            "jdbc:mysql",
+            "sslMode=verify-full&useSSL=true",
+            "VERIFY_IDENTITY",
+        ),
+        ("mysql", "ssl=true", "REQUIRED"),
+    ] {
+        let url = theirs::ours(&format!("{scheme}://u@h/d?{options}"));
+        assert!(url.ends_with(&format!("/d?ssl-mode={mode}")), "{url}");
+    }
+}

@@ -1,0 +1,63 @@
+//! Packet framing of the MySQL protocol, shared by the handshake, the bulk reader and the binlog dump.
+
+use std::io;
+
+use mysql_async::consts::CapabilityFlags;
+use mysql_common::io::ParseBuf;
+use mysql_common::packets::ErrPacket;
+
+use crate::connector::wire::Wire;
+
+/// A packet of this length is followed by the rest of its payload in the next one.
+pub const PACKET_MAX: usize = 0xff_ffff;
+pub const HEADER: usize = 4;
+/// First bytes of packets that are not rows.
+pub const OK: u8 = 0x00;
+pub const END: u8 = 0xfe;
+pub const ERROR: u8 = 0xff;
+
+/// What the server says in a packet that is an error.
+pub fn refusal(packet: &[u8], capabilities: CapabilityFlags) -> mysql_async::Error {
+    match ParseBuf(packet).parse::<ErrPacket>(capabilities) {
+        Ok(ErrPacket::Error(error)) => error.into(),
+        _ => io::Error::from(io::ErrorKind::InvalidData).into(),
+    }
+}
+
+/// Sends one packet, which must be short.
+pub async fn send(wire: &mut Wire, sequence: u8, payload: &[u8]) -> io::Result<()> {
+    if payload.len() >= PACKET_MAX {
+        return Err(io::ErrorKind::InvalidInput.into());
+    }
+    let mut packet = Vec::with_capacity(HEADER + payload.len());
+    packet.extend_from_slice(&(payload.len() as u32).to_le_bytes()[..3]);
+    packet.push(sequence);
+    packet.extend_from_slice(payload);
+    wire.send(&packet).await
+}
+
+/// The next packet's payload, however many pieces it comes in.
+pub async fn packet(wire: &mut Wire) -> io::Result<Vec<u8>> {
+    let mut whole = Vec::new();
+    loop {
+        wire.wait_for(HEADER).await?;
+        let length = length_of(wire.arrived());
+        wire.took(HEADER);
+        whole.reserve_exact(length);
+        let mut left = length;
+        while left > 0 {
+            wire.wait_for(1).await?;
+            let piece = left.min(wire.arrived().len());
+            whole.extend_from_slice(&wire.arrived()[..piece]);
+            wire.took(piece);
+            left -= piece;
+        }
+        if length < PACKET_MAX {
+            return Ok(whole);
+        }
+    }
+}
+
+pub fn length_of(header: &[u8]) -> usize {
+    usize::from(header[0]) | usize::from(header[1]) << 8 | usize::from(header[2]) << 16
+}
