@@ -1,9 +1,9 @@
-//! Columns and foreign keys as information_schema has them. MariaDB and MySQL write defaults
+//! Columns as information_schema has them. MariaDB and MySQL write defaults
 //! differently; both come out the same.
 
 use std::collections::BTreeMap;
 
-use common::schema::{CanonicalType, Column, ColumnDefault, ForeignKey, Generated};
+use common::schema::{CanonicalType, Column, ColumnDefault, Generated};
 
 use super::quote::{text, unquoted};
 use super::session::{Session, TextRow};
@@ -168,66 +168,6 @@ fn unquote(quoted: &str) -> String {
         }
     }
     plain
-}
-
-/// The foreign keys of every table of a database, those that lead out of it as notes.
-pub async fn foreign_keys(
-    session: &mut Session,
-    database: &str,
-    notes: &mut Vec<String>,
-) -> Result<BTreeMap<String, Vec<ForeignKey>>> {
-    let sql = format!(
-        "SELECT k.table_name, k.constraint_name, k.column_name, k.referenced_table_schema, \
-         k.referenced_table_name, k.referenced_column_name, r.delete_rule, r.update_rule \
-         FROM information_schema.key_column_usage k JOIN \
-         information_schema.referential_constraints r ON r.constraint_schema = \
-         k.constraint_schema AND r.constraint_name = k.constraint_name AND r.table_name = \
-         k.table_name WHERE k.table_schema = {0} AND k.constraint_schema = {0} AND \
-         k.referenced_table_name IS NOT NULL ORDER BY k.table_name, k.constraint_name, \
-         k.ordinal_position",
-        text(database)
-    );
-    // MariaDB calls the default RESTRICT, MySQL NO ACTION; InnoDB treats both alike, and either
-    // one written out shows up in SHOW CREATE TABLE.
-    let rule = |rule: String| match rule.as_str() {
-        "RESTRICT" => "NO ACTION".to_owned(),
-        _ => rule,
-    };
-    let mut tables: BTreeMap<String, Vec<ForeignKey>> = BTreeMap::new();
-    for row in session.rows(&sql).await? {
-        let cell = |at: usize| row.get(at).cloned().flatten().unwrap_or_default();
-        if !cell(3).eq_ignore_ascii_case(database) {
-            let note = format!(
-                "foreign key {} of table {} is not copied: it leads to database {}",
-                cell(1),
-                cell(0),
-                cell(3)
-            );
-            if !notes.contains(&note) {
-                notes.push(note);
-            }
-            continue;
-        }
-        let keys = tables.entry(cell(0)).or_default();
-        match keys.last_mut().filter(|key| key.name == cell(1)) {
-            Some(key) => {
-                key.columns.push(cell(2));
-                key.references_columns.push(cell(5));
-            }
-            None => keys.push(ForeignKey {
-                deferred: false,
-                references_schema: None,
-                native: None,
-                name: cell(1),
-                columns: vec![cell(2)],
-                references_table: cell(4),
-                references_columns: vec![cell(5)],
-                on_delete: rule(cell(6)),
-                on_update: rule(cell(7)),
-            }),
-        }
-    }
-    Ok(tables)
 }
 
 #[cfg(test)]

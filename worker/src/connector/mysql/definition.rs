@@ -6,7 +6,8 @@
 
 use common::condition;
 use common::schema::{
-    CanonicalType, CheckConstraint, Column, ColumnDefault, Engine, Index, IndexColumn, TableSchema,
+    CanonicalType, CheckConstraint, Column, ColumnDefault, Engine, ForeignKey, Index, IndexColumn,
+    TableSchema,
 };
 
 use super::quote::{hex, ident, unquoted};
@@ -154,6 +155,65 @@ fn is_foreign_key(item: &str) -> bool {
         })
 }
 
+/// The foreign keys in SHOW CREATE TABLE, ordered by name; those that are not copied become notes.
+///
+/// `information_schema` is no alternative: MariaDB hides constraints from accounts with only `SELECT`.
+pub fn foreign_keys(
+    create: &str,
+    database: &str,
+    table: &str,
+    notes: &mut Vec<String>,
+) -> Vec<ForeignKey> {
+    let mut keys = Vec::new();
+    let items = lines(create).into_iter().map(str::trim_start);
+    for item in items.filter(|item| is_foreign_key(item)) {
+        let Some(mut key) = foreign_key(item) else {
+            notes.push(format!(
+                "a foreign key of table {table} is not copied: cannot parse {item}"
+            ));
+            continue;
+        };
+        match key.references_schema.take() {
+            Some(other) if !other.eq_ignore_ascii_case(database) => notes.push(format!(
+                "foreign key {} of table {table} is not copied: it leads to database {other}",
+                key.name
+            )),
+            _ => keys.push(key),
+        }
+    }
+    keys.sort_by_key(|key| key.name.to_uppercase());
+    keys
+}
+
+fn foreign_key(item: &str) -> Option<ForeignKey> {
+    let (name, rest) = quoted(item)?;
+    let (columns, rest) = read_parts(rest.strip_prefix(" FOREIGN KEY")?)?;
+    let (first, rest) = quoted(rest.strip_prefix(" REFERENCES ")?)?;
+    let (references_schema, (references_table, rest)) = match rest.strip_prefix('.') {
+        Some(rest) => (Some(first), quoted(rest)?),
+        None => (None, (first, rest)),
+    };
+    let (referenced, actions) = read_parts(rest)?;
+    // MariaDB's default is RESTRICT and MySQL's NO ACTION; InnoDB treats them alike.
+    let action = |event: &str| {
+        let mut known = ["CASCADE", "SET NULL", "SET DEFAULT"].into_iter();
+        let action = known.find(|action| actions.contains(&format!("ON {event} {action}")));
+        action.unwrap_or("NO ACTION").to_owned()
+    };
+    let names = |parts: Vec<IndexColumn>| parts.into_iter().map(|part| part.name).collect();
+    Some(ForeignKey {
+        name,
+        columns: names(columns),
+        references_schema,
+        references_table,
+        references_columns: names(referenced),
+        on_delete: action("DELETE"),
+        on_update: action("UPDATE"),
+        deferred: false,
+        native: None,
+    })
+}
+
 /// The first quoted name of `item` and what follows it.
 fn quoted(item: &str) -> Option<(String, &str)> {
     let start = item.find('`')? + 1;
@@ -200,7 +260,7 @@ fn read_parts(list: &str) -> Option<(Vec<IndexColumn>, &str)> {
             descending,
         });
         match after.strip_prefix(',') {
-            Some(next) => rest = next,
+            Some(next) => rest = next.trim_start(),
             None => return Some((parts, after.strip_prefix(')')?)),
         }
     }

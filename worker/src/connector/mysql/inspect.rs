@@ -9,7 +9,7 @@ use common::job::{self, JobSpec};
 use common::naming::as_typed;
 use common::schema::{CanonicalType, Column, ColumnDefault, EndpointFacts, Engine, TableSchema};
 
-use super::columns::{columns, columns_of, foreign_keys};
+use super::columns::{columns, columns_of};
 use super::error::{COLUMN_DENIED, Failed, NO_SUCH_TABLE, TABLE_DENIED};
 use super::fence::BESIDE;
 use super::quote::{database_of, table_name, text};
@@ -174,7 +174,6 @@ pub async fn tables(
     );
     let rows = session.rows(&sql).await?;
     let mut columns = columns(session, database).await?;
-    let mut foreign_keys = foreign_keys(session, database, notes).await?;
     let mut tables = Vec::with_capacity(rows.len());
     for row in rows {
         let cell = |at: usize| row.get(at).cloned().flatten();
@@ -182,7 +181,6 @@ pub async fn tables(
         let name = cell(0).unwrap_or_default();
         let mut table = empty_table(&name);
         table.columns = columns.remove(&name).unwrap_or_default();
-        table.foreign_keys = foreign_keys.remove(&name).unwrap_or_default();
         table.rows_estimate = number(1).unwrap_or(0);
         table.bytes_estimate = number(2).unwrap_or(0);
         table.auto_increment = number(3);
@@ -201,6 +199,7 @@ pub async fn tables(
             }
             create => create?,
         };
+        table.foreign_keys = definition::foreign_keys(&create, database, &name, notes);
         for column in &mut table.columns {
             if let Some(ColumnDefault::Expression(text)) = &mut column.default {
                 *text = own_name::without(text, database);
