@@ -98,3 +98,21 @@ impl Check {
         self
     }
 }
+
+/// The report line for a check whose subject the server did not show; `None` for any other check.
+pub fn visibility_note(check: &Check) -> Option<String> {
+    let code = check.code.filter(|code| *code == Code::NotVisible)?;
+    Some(format!(
+        "{} ({}): {}; {}. Fix: {}",
+        code.as_str(),
+        check.end.word(),
+        check.found,
+        check.means,
+        check.fixes.join("; ")
+    ))
+}
+
+/// Whether a stored note carries the code of a [`visibility_note`].
+pub fn is_visibility_note(note: &str) -> bool {
+    note.starts_with(Code::NotVisible.as_str())
+}

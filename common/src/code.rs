@@ -78,6 +78,7 @@ codes! {
     OpenTransaction = "ST2016", 1, "a transaction at the source did not end while following was being set up", "nothing was copied yet", "end the transaction named above and run the same command";
     NothingToCopy = "ST2017", 8, "the source holds nothing that can be copied", "nothing was changed", "check the database's name in the URL, and its schema: ?schema=";
     TlsFailed = "ST2018", 5, "a secure connection to the database could not be established", "nothing was lost; what was committed stays", "correct the TLS options in the URL or the server's TLS configuration, then run the same command to resume";
+    NotVisible = "ST2019", 4, "the server does not show something that the job depends on", "what is not visible is neither copied nor checked", "run the statement named above, then run the same command";
     TargetNotEmpty = "ST3001", 8, "the target already holds tables of these names", "nothing was changed", "name an empty database, or choose --target-mode append, truncate or recreate";
     TargetReadOnly = "ST3002", 8, "the target can't be written to", "what was committed stays; nothing else was changed", "make it writable and run the same command to resume, or name another target";
     TargetRejected = "ST3003", 1, "the target rejected a statement", "the partition was rolled back; what was committed stays", "mend the cause and run the same command to resume";

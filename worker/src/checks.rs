@@ -1,7 +1,7 @@
 //! What `sterna check` asks of both ends, in its own process: whether they can be reached, what
 //! each connector has to say, and what only the two together show. Changes nothing.
 
-use common::check::{Check, End, Grade};
+use common::check::{Check, End, Grade, visibility_note};
 use common::code::{Code, ErrorClass, Failure};
 use common::job::{JobSpec, TargetMode};
 use common::mapping;
@@ -22,6 +22,7 @@ pub mod kin;
 mod names;
 mod pair;
 pub mod rehearsal;
+mod visibility;
 
 /// The check of that name.
 const LEFT_BEHIND: &str = "left-behind";
@@ -55,7 +56,10 @@ pub async fn run(spec: &JobSpec, secrets: &Secrets) -> Vec<Check> {
         checks_of(
             &source,
             &at_source,
-            request(spec, Role::Source, &tables, facts(&at_target))
+            CheckRequest {
+                objects: objects.clone(),
+                ..request(spec, Role::Source, &tables, facts(&at_target))
+            }
         ),
         checks_of(
             &target,
@@ -68,6 +72,7 @@ pub async fn run(spec: &JobSpec, secrets: &Secrets) -> Vec<Check> {
     );
     if let (Ok(source), Ok(from)) = (&source, &at_source) {
         let to = facts(&at_target).map_or(from.facts.engine, |to| to.after(&from.facts).engine);
+        checks.extend(visibility::check(&**source, End::Source, spec, &tables).await);
         checks.extend(source.check_rows(tables.clone(), to).await);
     }
     checks.extend(others);
@@ -114,15 +119,34 @@ pub async fn before_job(
         objects: made(spec, tables, objects, (from, to)),
         ..request(spec, Role::Target, tables, Some(from.clone()))
     };
+    let at_source = CheckRequest {
+        objects: at_target.objects.clone(),
+        ..request(spec, Role::Source, tables, Some(to.clone()))
+    };
     let (mut checks, at_target, of_both) = tokio::join!(
-        source.check(request(spec, Role::Source, tables, Some(to.clone()))),
+        source.check(at_source),
         target.check(at_target),
         of_pair(source, target, spec, tables),
     );
+    checks.extend(visibility::check(source, End::Source, spec, tables).await);
     checks.extend(at_target);
     checks.extend(of_both);
     checks.extend(names::check(target, spec, (tables, there), (from, to)).await);
     checks
+}
+
+/// The checks of a job that only compares: objects hidden at both ends would pass as equal.
+pub(crate) async fn before_comparison(
+    source: &dyn Connector,
+    target: &dyn Connector,
+    spec: &JobSpec,
+    tables: &[TableSchema],
+) -> Vec<Check> {
+    let (at_source, at_target) = tokio::join!(
+        visibility::check(source, End::Source, spec, tables),
+        visibility::check(target, End::Target, spec, tables),
+    );
+    at_source.into_iter().chain(at_target).collect()
 }
 
 async fn of_pair(
@@ -339,13 +363,15 @@ pub fn notes(checks: &[Check]) -> Vec<String> {
              is to go on from there: {fixes}"
         )
     });
-    left.chain(note(checks)).collect()
+    let hidden = checks.iter().filter_map(visibility_note);
+    left.chain(hidden).chain(note(checks)).collect()
 }
 
 /// One line about what can be asked for.
 fn note(checks: &[Check]) -> Option<String> {
     let warnings = { checks.iter() }
-        .filter(|check| check.grade == Grade::Warning && check.name != LEFT_BEHIND);
+        .filter(|check| check.grade == Grade::Warning && check.name != LEFT_BEHIND)
+        .filter(|check| check.code != Some(Code::NotVisible));
     let mut names: Vec<&str> = warnings.map(|check| check.name.as_str()).collect();
     names.dedup();
     match names.as_slice() {

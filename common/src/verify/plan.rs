@@ -47,8 +47,9 @@ pub fn plan(mut catalog: Catalog, spec: &JobSpec, seed: u64, slots: u32) -> Resu
             });
         }
     }
-    // They say what a copy leaves behind.
-    plan.notes.clear();
+    // The other notes say what a copy leaves behind.
+    plan.notes
+        .retain(|note| crate::check::is_visibility_note(note));
     let options = match &spec.purpose {
         Purpose::Verify(options) => options.clone(),
         _ => VerifyOptions::default(),

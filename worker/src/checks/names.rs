@@ -12,7 +12,7 @@ use common::schema::{
 };
 use common::verify::since;
 
-use crate::connector::{Connector, Role, listed};
+use crate::connector::{Connector, Role, Unknown, listed};
 
 const NAME: &str = "names";
 
@@ -31,7 +31,15 @@ pub async fn check(
     if !makes || spec.target.is_archive() || is_alone {
         return None;
     }
-    let mut others = target.inspect(Role::Source, spec).await.ok()?.tables;
+    let mut others = match target.inspect(Role::Source, spec).await {
+        Ok(inspection) => inspection.tables,
+        Err(error) => {
+            let subject = format!("the definitions of other tables ({})", error.failure.what);
+            let unknown = Unknown::new(subject, "-- grant SELECT on them to the target account");
+            let means = "a duplicate index or foreign key name is found only after the copy";
+            return Some(unknown.warning(NAME, End::Target, means));
+        }
+    };
     others.retain(|table| !own.contains(&table.full_name()));
     let dialect = to.engine.dialect();
     let mut taken = BTreeMap::new();

@@ -19,7 +19,7 @@ pub enum Sign {
     },
     /// Servers that hold the same data, each writable: Galera, group replication.
     Cluster(String),
-    /// MySQL: a server by its uuid.
+    /// MySQL: a server by its uuid. MariaDB: by GTIDs that it wrote.
     Server(String),
     /// MariaDB, which has none: a place in the server's log, and the transactions up to it.
     Logged {

@@ -18,6 +18,7 @@ use super::gauge::Gauge;
 use super::guard::Guardable;
 use super::identity::{Sign, Signs};
 use super::pieces::{Piece, Read};
+use super::probe::Unknown;
 use super::read::{ReadRequest, SourceReader};
 use super::row_count::Coverage;
 use super::write::Writable;
@@ -115,6 +116,13 @@ pub trait Connector: Send + Sync {
         Vec::new()
     }
 
+    /// What may exist although [`Connector::inspect`] does not list it. `tables` are those that the
+    /// job selected from the listed ones.
+    async fn hidden(&self, spec: &JobSpec, tables: &[TableSchema]) -> Result<Vec<Unknown>> {
+        let _ = (spec, tables);
+        Ok(Vec::new())
+    }
+
     /// Checks that read the rows of a source's `tables`, for some seconds: whether they break their constraints, and
     /// fit the indexes of a target of the engine `to`. None where nobody answers, which other checks tell.
     async fn check_rows(&self, tables: Vec<TableSchema>, to: Engine) -> Vec<Check> {
@@ -180,7 +188,7 @@ pub struct CheckRequest {
     /// At the source the chosen tables; at the target those that are to be made, by the source's
     /// schema. Empty where the source couldn't be read.
     pub tables: Vec<TableSchema>,
-    /// At the target: what is to be made beside them, as the source has it.
+    /// What is to be made beside them, as the source has it.
     pub objects: Vec<SchemaObject>,
     /// The other end, if it could be reached.
     pub other: Option<EndpointFacts>,

@@ -242,7 +242,7 @@ fn both(mut first: Error, second: Error) -> Error {
 }
 
 impl Seen {
-    /// What `sterna check` would say of these ends and tables; nothing where the job only reads.
+    /// What `sterna check` would say of these ends and tables; only what is hidden where the job only reads.
     pub async fn checks(
         &self,
         source: &dyn Connector,
@@ -250,7 +250,7 @@ impl Seen {
         spec: &JobSpec,
     ) -> Vec<Check> {
         if only_reads(spec) {
-            return Vec::new();
+            return checks::before_comparison(source, target, spec, &self.tables).await;
         }
         let (from, to) = (&self.at_source.facts, &self.target);
         let there = self.there.as_ref();

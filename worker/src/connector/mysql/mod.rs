@@ -34,6 +34,7 @@ mod galera;
 mod garbled;
 mod gate;
 mod gauge;
+mod grants;
 mod guard;
 #[doc(hidden)]
 pub mod infile;
@@ -46,6 +47,7 @@ mod pinned;
 mod quote;
 mod reader;
 mod rehearsal;
+mod replica;
 mod rows;
 mod sample;
 mod service;
@@ -56,10 +58,12 @@ mod tls;
 mod transactions;
 mod types;
 mod variables;
+mod visibility;
 mod waits;
 mod writer;
 mod xa;
 
+use crate::connector::probe::Unknown;
 use crate::connector::spelling::Archived;
 use crate::connector::{
     ApplyWork, ChangeStream, CheckRequest, Machine, Origin, SecureWork, StreamRequest,
@@ -168,6 +172,10 @@ impl Connector for Mysql {
 
     async fn check(&self, request: CheckRequest) -> Vec<Check> {
         check::run(&self.host, &request).await
+    }
+
+    async fn hidden(&self, _: &JobSpec, tables: &[TableSchema]) -> Result<Vec<Unknown>> {
+        visibility::hidden(&self.host, tables).await
     }
 
     async fn check_rows(&self, tables: Vec<TableSchema>, to: Engine) -> Vec<Check> {

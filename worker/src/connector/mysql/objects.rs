@@ -9,6 +9,7 @@ mod shown;
 
 use std::collections::BTreeSet;
 
+use common::code::{Code, ErrorClass};
 use common::engine::archive;
 use common::job::JobSpec;
 use common::schema::{Engine, ObjectStage, SchemaObject, TableSchema};
@@ -222,6 +223,7 @@ async fn views(
         let shown = match show(session, "VIEW", database, &name).await {
             Ok(Some(shown)) => shown,
             Ok(None) => continue,
+            Err(error) if error.class != ErrorClass::Permanent => return Err(error),
             Err(error) => {
                 let why = format!("view {name} is not carried: {}", error.failure.what);
                 found.notes.push(why);
@@ -295,9 +297,15 @@ async fn triggers(
             ));
             continue;
         }
-        let Some(shown) = show(session, "TRIGGER", database, name).await? else {
-            continue;
+        let shown = match show(session, "TRIGGER", database, name).await {
+            // MariaDB lists a trigger to accounts that may write to its table.
+            Err(error) if error.failure.code == Code::Privileges => {
+                found.unreadable("trigger", name);
+                continue;
+            }
+            shown => shown?,
         };
+        let Some(shown) = shown else { continue };
         let Some(create) = shown.cell(2) else {
             found.unreadable("trigger", name);
             continue;

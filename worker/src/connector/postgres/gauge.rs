@@ -7,11 +7,12 @@ use common::code::Code;
 use common::schema::TableRef;
 use common::throttle::Level;
 
+use super::activity;
 use super::error::LOCK_NOT_AVAILABLE;
 use super::quote::{qualified, text};
 use super::session::{Duty, Host, Session};
 use crate::connector::gauge::{Gauge, LOCK_WAIT, is_query, level};
-use crate::connector::{Error, Result, Role, own};
+use crate::connector::{Error, Probed, Result, Role, own};
 
 /// Whoever works on a statement, but for the one who asks.
 const ACTIVE: &str = "SELECT count(*)::text FROM pg_catalog.pg_stat_activity WHERE state = 'active' \
@@ -41,7 +42,8 @@ const TRANSACTIONS: &str = "SELECT sum(xact_commit + xact_rollback)::text, \
 const LISTED: &str = "SELECT count(*)::text, coalesce(max(extract(epoch FROM greatest(replay_lag, CASE \
      WHEN clock_timestamp() - reply_time > interval '12 s' AND replay_lsn < CASE WHEN pg_is_in_recovery() \
      THEN pg_last_wal_receive_lsn() ELSE pg_current_wal_lsn() END THEN clock_timestamp() - reply_time \
-     END))), 0)::text FROM pg_catalog.pg_stat_replication WHERE application_name = ";
+     END))), 0)::text, bool_or(state IS NULL)::text FROM pg_catalog.pg_stat_replication \
+     WHERE application_name = ";
 
 /// To the microsecond: no other server was started then.
 const STARTED: &str = "SELECT extract(epoch FROM pg_postmaster_start_time())::text";
@@ -174,7 +176,11 @@ impl Gauge for Watcher {
             let what = format!("PostgreSQL has no figure {name}: use active_sessions, or a query");
             return Err(Error::permanent(Code::Usage, what));
         }
-        level(name, self.session.cell(ACTIVE).await?)
+        let subject = "whether other sessions are active";
+        match activity::visible(&mut self.session, &self.host, "true", subject).await? {
+            Probed::Known(()) => level(name, self.session.cell(ACTIVE).await?),
+            Probed::Unknown(unknown) => Err(unknown.into()),
+        }
     }
 
     async fn lag(&mut self, listed: Option<&str>) -> Result<Level> {
@@ -200,12 +206,13 @@ impl Gauge for Watcher {
         let row = self.session.row(&sql).await?.unwrap_or_default();
         let mut cells = row.into_iter();
         if cells.next().flatten().is_none_or(|count| count == "0") {
-            let what = format!(
-                "no replica {name} is connected, or this user may not see it (GRANT pg_monitor)"
-            );
-            return Err(wrong(what));
+            return Err(wrong(format!("no replica {name} is connected")));
         }
-        level("its lag", cells.next().flatten())
+        let (lag, is_hidden) = (cells.next().flatten(), cells.next().flatten());
+        if is_hidden.as_deref() != Some("false") {
+            return Err(activity::needs_statistics(&self.host, "replica lag").into());
+        }
+        level("its lag", lag)
     }
 
     async fn read(&mut self, table: Option<&TableRef>) -> Result<bool> {

@@ -13,6 +13,7 @@ use super::objects;
 use super::quote::{ident, text};
 use super::sequences;
 use super::session::{Duty, Host, Session};
+use super::unlogged;
 use super::wanting::{self, Wanting};
 use crate::connector::{Error, Inspection, Result, Role, listed};
 
@@ -61,7 +62,7 @@ async fn source(session: &mut Session, host: &Host, spec: &JobSpec) -> Result<In
     let mark = evidence::mark(session).await?;
     let mut notes = Vec::new();
     let same_engine = spec.target.engine() == Some(Engine::Postgres);
-    let found = inspect_tables::tables(session, &host.schema, !same_engine, &mut notes).await?;
+    let mut found = inspect_tables::tables(session, &host.schema, !same_engine, &mut notes).await?;
     match same_engine {
         true => naming::refuse_moves(spec, Engine::Postgres).map_err(Error::refused)?,
         false if spec.large_objects => {
@@ -74,7 +75,10 @@ async fn source(session: &mut Session, host: &Host, spec: &JobSpec) -> Result<In
         }
         false => {}
     }
-    let left_out = left_out(spec, &found);
+    let mut left_out = left_out(spec, &found);
+    if session.facts.in_recovery {
+        unlogged::leave_out(&mut found, &mut left_out, spec, same_engine)?;
+    }
     admit_unreadable(session, &found, &left_out, same_engine, &mut notes).await?;
     let mut all = objects::read(session).await?;
     if spec.target.is_archive() {
@@ -115,7 +119,16 @@ async fn admit_unreadable(
     let mut chosen: BTreeSet<u32> = found.iter().map(|found| found.oid).collect();
     left_out.iter().for_each(|oid| _ = chosen.remove(oid));
     let unreadable = sequences::unreadable(session).await?.into_iter();
-    let (needed, others): (Vec<_>, _) = unreadable.partition(|one| one.is_needed(&chosen, carried));
+    let (absent, denied): (Vec<_>, _) = unreadable.partition(|one| one.is_absent);
+    for sequence in absent.iter().filter(|one| one.is_needed(&chosen, carried)) {
+        let name = &sequence.name;
+        notes.push(format!(
+            "not carried: value of the unlogged sequence {name}, which a standby does not have"
+        ));
+    }
+    let (needed, others): (Vec<_>, _) = denied
+        .into_iter()
+        .partition(|one| one.is_needed(&chosen, carried));
     if carried && !others.is_empty() {
         let names: Vec<String> = others.into_iter().map(|one| one.name).collect();
         notes.push(format!(

@@ -58,6 +58,8 @@ struct ValueRow {
 #[derive(Debug)]
 pub struct Catalogued {
     pub oid: u32,
+    /// Its rows are not in the WAL.
+    pub unlogged: bool,
     pub table: TableSchema,
 }
 
@@ -127,6 +129,7 @@ pub async fn tables(
         }
         found.push(Catalogued {
             oid: relation.oid,
+            unlogged: relation.unlogged && !relation.root,
             table,
         });
     }

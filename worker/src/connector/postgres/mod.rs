@@ -18,6 +18,7 @@
 //! | `accounts` | roles and their rights |
 
 mod accounts;
+mod activity;
 mod apply;
 mod beside;
 mod blobs;
@@ -63,10 +64,12 @@ mod stream;
 mod tls;
 #[doc(hidden)]
 pub mod types;
+mod unlogged;
 mod waits;
 mod wanting;
 mod writer;
 
+use crate::connector::probe::Unknown;
 use crate::connector::spelling::Archived;
 use crate::connector::{
     ApplyWork, ChangeStream, Kept, Machine, Origin, SecureWork, StreamRequest, TargetApplier,
@@ -200,6 +203,10 @@ impl Connector for Postgres {
 
     async fn check(&self, request: CheckRequest) -> Vec<Check> {
         check::run(&self.host, &request).await
+    }
+
+    async fn hidden(&self, spec: &JobSpec, _: &[TableSchema]) -> Result<Vec<Unknown>> {
+        unlogged::hidden(&self.host, spec).await
     }
 
     async fn check_rows(&self, tables: Vec<TableSchema>, to: Engine) -> Vec<Check> {

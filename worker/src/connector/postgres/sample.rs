@@ -44,6 +44,14 @@ pub async fn sample(
         let literals = |row: TextRow| row.into_iter().collect::<Option<Vec<String>>>();
         let bounds = rows.into_iter().filter_map(literals).map(KeyBound);
         let mut bounds: Vec<KeyBound> = bounds.collect();
+        // Bytes of a SQL_ASCII database that are not UTF-8 arrive as U+FFFD. Such a bound sorts
+        // elsewhere, so ranges would overlap.
+        bounds.retain(|bound| {
+            !bound
+                .0
+                .iter()
+                .any(|key| key.contains(char::REPLACEMENT_CHARACTER))
+        });
         // A prefix of the key need not be unique.
         bounds.dedup();
         return Ok(KeySample {

@@ -12,8 +12,8 @@ use super::session::Session;
 use crate::connector::{Error, Result, listed};
 
 /// A condition on the sequence `c`.
-pub const READABLE: &str =
-    "(has_table_privilege(c.oid, 'SELECT') AND has_schema_privilege(c.relnamespace, 'USAGE'))";
+pub const READABLE: &str = "(has_table_privilege(c.oid, 'SELECT') AND has_schema_privilege(c.relnamespace, 'USAGE') \
+     AND NOT (c.relpersistence = 'u' AND pg_is_in_recovery()))";
 
 /// One of them.
 #[derive(Debug, Deserialize)]
@@ -21,6 +21,8 @@ pub struct Unreadable {
     pub oid: u32,
     /// As SQL has it.
     pub name: String,
+    /// It is unlogged and the server is a standby, so no privilege helps.
+    pub is_absent: bool,
     schema: String,
     schema_is_open: bool,
     user: String,
@@ -44,6 +46,7 @@ impl Unreadable {
 pub async fn unreadable(session: &mut Session) -> Result<Vec<Unreadable>> {
     let sql = format!(
         "SELECT c.oid::int8 AS oid, c.oid::regclass::text AS name, n.nspname AS schema, \
+         c.relpersistence = 'u' AND pg_is_in_recovery() AS is_absent, \
          has_schema_privilege(n.oid, 'USAGE') AS schema_is_open, current_user AS user, d.refobjid::int8 AS owner, \
          ARRAY(SELECT a.adrelid::int8 FROM pg_depend u JOIN pg_attrdef a ON a.oid = u.objid WHERE u.classid = \
          'pg_attrdef'::regclass AND u.refclassid = 'pg_class'::regclass AND u.refobjid = c.oid) AS askers, \

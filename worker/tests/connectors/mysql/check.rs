@@ -249,6 +249,7 @@ const ON_MARIADB: &[Wrong] = &[
         .user("writer")
         .by(&[
             "CREATE USER writer",
+            "GRANT PROCESS, SLAVE MONITOR ON *.* TO writer",
             "GRANT ALL ON checked.* TO writer",
             "SET GLOBAL read_only = 1",
         ])
@@ -257,6 +258,7 @@ const ON_MARIADB: &[Wrong] = &[
         .user("writer")
         .by(&[
             "CREATE USER writer",
+            "GRANT PROCESS, SLAVE MONITOR ON *.* TO writer",
             "GRANT SELECT, INSERT, TRIGGER ON checked.* TO writer",
         ])
         .after(&["DROP USER writer"]),
@@ -286,7 +288,7 @@ const ON_MYSQL: &[Wrong] = &[
     Wrong::new("read-only", Failed, Role::Target)
         .user("writer")
         .by(&[
-            "CREATE USER writer",
+            "CREATE USER writer", "GRANT PROCESS, REPLICATION CLIENT ON *.* TO writer",
             "GRANT ALL ON checked.* TO writer",
             "GRANT XA_RECOVER_ADMIN ON *.* TO writer",
             "SET GLOBAL super_read_only = 1",
@@ -295,14 +297,14 @@ const ON_MYSQL: &[Wrong] = &[
     Wrong::new("privileges", Failed, Role::Target)
         .user("writer")
         .by(&[
-            "CREATE USER writer",
+            "CREATE USER writer", "GRANT PROCESS, REPLICATION CLIENT ON *.* TO writer",
             "GRANT SELECT, INSERT, TRIGGER ON checked.* TO writer",
             "GRANT XA_RECOVER_ADMIN ON *.* TO writer",
         ])
         .after(&["DROP USER writer"]),
     Wrong::new("two-phase", Failed, Role::Target)
         .user("writer")
-        .by(&["CREATE USER writer", "GRANT ALL ON checked.* TO writer"])
+        .by(&["CREATE USER writer", "GRANT PROCESS, REPLICATION CLIENT ON *.* TO writer", "GRANT ALL ON checked.* TO writer"])
         .after(&["DROP USER writer"]),
     Wrong::new("replication-role", Warning, Role::Target)
         .by(&["CHANGE REPLICATION SOURCE TO SOURCE_HOST = '127.0.0.1', SOURCE_PORT = 1"]),

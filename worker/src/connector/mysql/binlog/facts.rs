@@ -11,11 +11,12 @@ use super::log;
 use crate::connector::mysql::error::Failed;
 use crate::connector::mysql::pinned;
 use crate::connector::mysql::quote::{ident, text};
+use crate::connector::mysql::replica;
 use crate::connector::mysql::service;
 use crate::connector::mysql::session::{Duty, Host, Session};
 use crate::connector::mysql::variables::{global, grantee};
 use crate::connector::obstacles::Obstacles;
-use crate::connector::{Error, Result, Role};
+use crate::connector::{Error, Probed, Result, Role, Unknown};
 
 /// The right to be sent the log.
 const READS_LOG: &str = "REPLICATION SLAVE";
@@ -101,19 +102,26 @@ async fn settings(session: &mut Session) -> Result<Option<Failure>> {
             "start it with --log-slave-updates, or follow a member that does",
         )));
     }
-    if is_off && is_replica(session).await {
-        return Ok(Some(failure(
+    if !is_off {
+        return Ok(None);
+    }
+    Ok(match replica::is_replica(session).await? {
+        Probed::Known(false) => None,
+        Probed::Known(true) => Some(failure(
             "the server is a replica and doesn't log what it applies",
             "start it with --log-slave-updates, or follow its primary",
-        )));
-    }
-    Ok(None)
+        )),
+        Probed::Unknown(Unknown { subject, fix }) => Some(failure(
+            format!("cannot see {subject}, and log_slave_updates is OFF"),
+            fix,
+        )),
+    })
 }
 
-/// Whether it applies what another server logs.
+/// Whether the server may be a replica: false only if it is known not to be one.
+#[deprecated = "cannot tell a replica from an unknown status"]
 pub async fn is_replica(session: &mut Session) -> bool {
-    let rows = log::either(session, "SHOW SLAVE STATUS", "SHOW REPLICA STATUS").await;
-    rows.is_ok_and(|rows| !rows.is_empty())
+    !matches!(replica::is_replica(session).await, Ok(Probed::Known(false)))
 }
 
 /// What the user must be allowed, tried one by one; one statement grants all that is lacking.

@@ -10,9 +10,10 @@ use common::id::TableNo;
 use super::ddl::{Names, Written};
 use super::facts::unusable;
 use super::words::{Dialect, Words};
+use crate::connector::mysql::grants::{Grants, needs};
 use crate::connector::mysql::session::{Duty, Host, Session};
-use crate::connector::mysql::variables::grantee;
-use crate::connector::{Result, Role};
+use crate::connector::mysql::visibility::all_routines;
+use crate::connector::{Probed, Result, Role};
 
 /// Where the servers' own tables are, for which nobody can make a trigger.
 const SYSTEM: &str = "mysql";
@@ -60,20 +61,14 @@ impl Programs {
             });
         }
         programs.extend(cascades(&mut session).await?);
-        let grants = session.rows("SHOW GRANTS").await?;
-        let mut grants = grants.into_iter().flatten().flatten();
-        let sees_all = |grant: &String| {
-            let (rights, on) = grant.split_once(" ON ").unwrap_or_default();
-            on.starts_with("*.*")
-                && (rights.contains("ALL PRIVILEGES") || rights.contains("TRIGGER"))
-        };
-        let hidden = if grants.any(|grant| sees_all(&grant)) {
-            None
+        let grants = Grants::current(&mut session).await?;
+        let hidden = if grants.on_server("TRIGGER") {
+            match all_routines(&mut session, &grants).await? {
+                Probed::Known(()) => None,
+                Probed::Unknown(unknown) => Some(unknown.fix),
+            }
         } else {
-            Some(format!(
-                "GRANT TRIGGER ON *.* TO {}",
-                grantee(&mut session).await?
-            ))
+            Some(needs(&mut session, "triggers", "TRIGGER ON *.*").await?.fix)
         };
         Ok(Programs { programs, hidden })
     }
@@ -102,7 +97,7 @@ impl Programs {
         match &self.hidden {
             Some(grant) if tables.is_empty() && !runs_alone(to, &written.calls) => {
                 let what = "the log holds a statement in place of the rows it changed, which may \
-                            have come to the job's tables through a trigger that the user may not \
+                            have come to the job's tables through a trigger or routine that the user may not \
                             see";
                 Err(unusable(what, grant.clone()))
             }

@@ -7,9 +7,10 @@ use common::job::Purpose;
 
 use crate::connector::answers::unasked;
 use crate::connector::mysql::binlog::log::Asked;
-use crate::connector::mysql::error::{Failed, SYNTAX_ERROR};
-use crate::connector::mysql::session::{Duty, Host, Session, TextRow};
-use crate::connector::{CheckRequest, Result, Role};
+use crate::connector::mysql::error::Failed;
+use crate::connector::mysql::grants::probed;
+use crate::connector::mysql::session::{Duty, Host, Session};
+use crate::connector::{CheckRequest, Probed, Result, Role};
 
 /// A name nobody has: statements about it fail, of missing rights or because it isn't there.
 pub const PROBE: &str = "sterna_check_probe";
@@ -71,10 +72,7 @@ impl Asker<'_> {
             }
             _ => Check {
                 grade: Grade::Warning,
-                ..check.means(format!(
-                    "{why}; so the copy isn't replayed, and fails if the source is written to \
-                     while it runs"
-                ))
+                ..check.means(format!("{why}; a consistent snapshot is read instead"))
             },
         }
     }
@@ -92,25 +90,20 @@ impl Asker<'_> {
         Ok(rows.into_iter().next().unwrap_or_default())
     }
 
-    /// Both words for a replica's state, of which a server knows one.
-    pub async fn either(&mut self, one: &str, two: &str) -> Asked<Vec<Vec<String>>> {
-        match self.texts(one).await {
-            Err(failed) if failed.number == SYNTAX_ERROR => self.texts(two).await,
-            rows => rows,
-        }
+    /// As [`Asker::texts`], for a query about `subject` that needs `privilege`.
+    pub async fn probe(
+        &mut self,
+        sql: &str,
+        subject: &str,
+        privilege: &str,
+    ) -> Result<Probed<Vec<Vec<String>>>> {
+        let result = self.texts(sql).await;
+        probed(&mut self.session, result, subject, privilege).await
     }
 }
 
 pub fn cell(row: &[String], at: usize) -> &str {
     row.get(at).map_or("", String::as_str)
-}
-
-/// What a server refuses to tell isn't known; a connection that is gone is an error.
-pub fn may(rows: Asked<Vec<TextRow>>) -> Result<Vec<TextRow>> {
-    match rows {
-        Err(failed) if failed.number == 0 => Err(failed.into()),
-        rows => Ok(rows.unwrap_or_default()),
-    }
 }
 
 pub fn may_not(failed: &Failed) -> bool {

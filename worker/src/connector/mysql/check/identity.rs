@@ -1,18 +1,24 @@
 //! The signs of a server, and whether another's are this one's: see
 //! [`crate::connector::identity`]. A lock by name tells a server from all others, whatever leads to
-//! it. Clusters and primaries are told as far as the user may ask for them.
+//! it. Where replication status is denied, primaries are recognized by GTIDs, which every account
+//! sees; the checks `upstream` and `replication-role` report what remains unknown.
+
+use common::code::ErrorClass;
 
 use super::super::quote::text;
+use super::super::replica::{channels, is_nonzero};
 use super::super::session::{Duty, Host, Session, TextRow};
 use super::super::variables::global;
-use super::ask::may;
 use crate::connector::identity::{Sign, Signs, lock_name};
-use crate::connector::{Result, Role};
+use crate::connector::{Probed, Result, Role};
 
 /// SHOW ALL SLAVES STATUS: what was taken over, in terms of the primary's log.
 const LOG_FILE: usize = 11;
 const THREADS: [usize; 2] = [12, 13];
 const LOG_OFFSET: usize = 23;
+/// MySQL's SHOW REPLICA STATUS.
+const RECEIVER_THREAD: usize = 10;
+const SOURCE_UUID: usize = 40;
 
 pub async fn signs(host: &Host) -> Result<Signs> {
     let mut session = host.open(Role::Source, Duty::Read).await?;
@@ -51,13 +57,17 @@ pub async fn sees(host: &Host, sign: &Sign) -> Result<bool> {
         Sign::Server(uuid) if !session.facts.mariadb => {
             session.cell("SELECT @@server_uuid").await?.as_ref() == Some(uuid)
         }
+        Sign::Server(gtids) => is_origin(&mut session, gtids).await?,
         Sign::Logged {
             file,
             offset,
             gtids,
         } if session.facts.mariadb => {
             let asked = format!("SELECT BINLOG_GTID_POS({}, {offset})", text(file));
-            let here = may(session.rows(&asked).await)?;
+            let here = if_available(&mut session, &asked).await?;
+            let Some(here) = here else {
+                return is_origin(&mut session, &gtids.join(",")).await;
+            };
             let here = here.into_iter().flatten().flatten().next();
             here.is_some_and(|here| {
                 let mut here = here.split(',').filter(|gtid| !gtid.is_empty()).peekable();
@@ -72,7 +82,7 @@ pub async fn sees(host: &Host, sign: &Sign) -> Result<bool> {
 async fn cluster(session: &mut Session) -> Result<Option<String>> {
     let galera = "SHOW GLOBAL STATUS WHERE Variable_name IN ('wsrep_cluster_state_uuid', \
                   'wsrep_connected')";
-    let rows = may(session.rows(galera).await)?;
+    let rows = session.rows(galera).await?;
     let cell = |name: &str| {
         let row = rows.iter().find(|row| row[0].as_deref() == Some(name))?;
         row.get(1).cloned().flatten()
@@ -85,10 +95,13 @@ async fn cluster(session: &mut Session) -> Result<Option<String>> {
     }
     let member = "SELECT member_state FROM performance_schema.replication_group_members WHERE \
                   member_id = @@server_uuid AND member_state <> 'OFFLINE'";
-    if may(session.rows(member).await)?.is_empty() {
+    // If membership is hidden, a configured group counts.
+    let members = if_available(session, member).await?;
+    if members.is_some_and(|members| members.is_empty()) {
         Ok(None)
     } else {
-        Ok(global(session, "group_replication_group_name").await?)
+        let group = global(session, "group_replication_group_name").await?;
+        Ok(group.filter(|group| !group.is_empty()))
     }
 }
 
@@ -96,7 +109,10 @@ async fn cluster(session: &mut Session) -> Result<Option<String>> {
 async fn sources(session: &mut Session) -> Result<Vec<Sign>> {
     let asked = "SELECT source_uuid, received_transaction_set FROM \
                  performance_schema.replication_connection_status WHERE service_state <> 'OFF'";
-    let rows = may(session.rows(asked).await)?;
+    let rows = match if_available(session, asked).await? {
+        Some(rows) => rows,
+        None => sources_without_performance_schema(session).await?,
+    };
     let mut uuids = Vec::new();
     for cell in rows.iter().flatten().flatten() {
         // A uuid, or uuid:1-7:9,uuid:1-3.
@@ -112,7 +128,15 @@ async fn sources(session: &mut Session) -> Result<Vec<Sign>> {
 
 /// MariaDB: where in the logs of its primaries it is.
 async fn logged(session: &mut Session) -> Result<Vec<Sign>> {
-    let rows = may(session.rows("SHOW ALL SLAVES STATUS").await)?;
+    let rows = match channels(session).await? {
+        Probed::Known(rows) => rows,
+        Probed::Unknown(_) if is_nonzero(session, "Slaves_running").await? => {
+            let applied = session.cell("SELECT @@gtid_slave_pos").await?;
+            return Ok(Vec::from_iter(applied.map(Sign::Server)));
+        }
+        // No replication thread runs.
+        Probed::Unknown(_) => Vec::new(),
+    };
     if rows.is_empty() {
         return Ok(Vec::new());
     }
@@ -127,4 +151,53 @@ async fn logged(session: &mut Session) -> Result<Vec<Sign>> {
         gtids: gtids.clone(),
     };
     Ok(rows.iter().filter(runs).map(sign).collect())
+}
+
+/// MySQL: UUIDs or GTID sets of the server's primaries.
+async fn sources_without_performance_schema(session: &mut Session) -> Result<Vec<TextRow>> {
+    Ok(match channels(session).await? {
+        Probed::Known(rows) => {
+            let uuid = |row: TextRow| {
+                let runs = row.get(RECEIVER_THREAD)?.as_deref() != Some("No");
+                runs.then_some(vec![row.get(SOURCE_UUID)?.clone()])
+            };
+            rows.into_iter().filter_map(uuid).collect()
+        }
+        // A promoted replica has the same GTIDs, but is writable.
+        Probed::Unknown(_) => {
+            let applied = "SELECT @@GLOBAL.gtid_executed FROM DUAL WHERE @@read_only";
+            session.rows(applied).await?
+        }
+    })
+}
+
+/// MariaDB: whether this server feeds replicas and wrote one of the comma-separated `gtids`.
+async fn is_origin(session: &mut Session, gtids: &str) -> Result<bool> {
+    /// `domain-server` and the sequence number.
+    fn parse(gtid: &str) -> Option<(&str, u64)> {
+        let (origin, sequence) = gtid.trim().rsplit_once('-')?;
+        Some((origin, sequence.parse().ok()?))
+    }
+    if !session.facts.mariadb || !is_nonzero(session, "Slaves_connected").await? {
+        return Ok(false);
+    }
+    let row = session
+        .row("SELECT CONCAT('-', @@server_id), @@gtid_binlog_state")
+        .await?;
+    let Some([Some(own), Some(logged)]) = row.as_deref() else {
+        return Ok(false);
+    };
+    let was_logged = |(origin, sequence): (&str, u64)| {
+        let mut logged = logged.split(',').filter_map(parse);
+        origin.ends_with(own) && logged.any(|last| last.0 == origin && last.1 >= sequence)
+    };
+    Ok(gtids.split(',').filter_map(parse).any(was_logged))
+}
+
+/// `None` if the server denies or lacks the query; the caller then needs other evidence.
+async fn if_available(session: &mut Session, sql: &str) -> Result<Option<Vec<TextRow>>> {
+    match session.rows(sql).await {
+        Err(failed) if failed.error.class == ErrorClass::Permanent => Ok(None),
+        rows => Ok(Some(rows?)),
+    }
 }

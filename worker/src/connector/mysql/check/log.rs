@@ -1,15 +1,16 @@
 //! Checks of following: whether the binary log holds what the job needs, for as long as it needs it.
 
-use common::check::Check;
+use common::check::{Check, Grade};
 use common::code::{Code, Failure};
 
 use super::super::binlog::facts;
 use super::super::binlog::kept::{Rule, kept};
+use super::super::replica::is_replica;
 use super::super::service;
 use super::super::variables::{global, grantee};
 use super::ask::{Asker, cell};
-use crate::connector::Result;
 use crate::connector::answers::with_fixes;
+use crate::connector::{Probed, Result};
 
 /// A copy and what follows it shouldn't race with the log's end.
 const RETENTION_MIN_SECONDS: u64 = 86_400;
@@ -134,13 +135,16 @@ fn told(ask: &Asker<'_>, name: &str, failure: Failure, why: &str) -> Check {
 async fn replica(ask: &mut Asker<'_>) -> Result<Check> {
     let name = "replica";
     let galera = ask.session.facts.galera;
-    if !galera && !facts::is_replica(&mut ask.session).await {
-        return Ok(ask.passed(name, "the server is no replica"));
-    }
-    let what = if galera {
-        "a member of a Galera cluster"
+    let status = if galera {
+        Probed::Known(true)
     } else {
-        "a replica"
+        is_replica(&mut ask.session).await?
+    };
+    let what = match status {
+        Probed::Known(false) => return Ok(ask.passed(name, "the server is no replica")),
+        Probed::Known(true) if galera => "a member of a Galera cluster",
+        Probed::Known(true) => "a replica",
+        Probed::Unknown(_) => "possibly a replica",
     };
     let passes_on = match global(&mut ask.session, "log_replica_updates").await? {
         None => global(&mut ask.session, "log_slave_updates").await?,
@@ -149,6 +153,15 @@ async fn replica(ask: &mut Asker<'_>) -> Result<Check> {
     if passes_on.as_deref() != Some("OFF") {
         let found = format!("the server is {what} and logs what it applies");
         return Ok(ask.passed(name, found));
+    }
+    if let Probed::Unknown(unknown) = status {
+        let why = "log_slave_updates is OFF, so the binlog would lack replicated changes";
+        let found = format!("cannot see {}", unknown.subject);
+        let check = ask.unfollowable(name, found, why);
+        return Ok(match check.grade {
+            Grade::Failed => check.fix(unknown.fix),
+            _ => unknown.warning(name, ask.end, &check.means),
+        });
     }
     let found = format!("the server is {what} and doesn't log what it applies");
     let (why, other) = if galera {

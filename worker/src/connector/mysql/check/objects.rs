@@ -4,19 +4,19 @@
 use std::collections::BTreeSet;
 
 use common::check::Check;
-use common::code::Code;
+use common::code::{Code, ErrorClass};
 use common::schema::SchemaObject;
 
 use super::super::carry::namesakes;
 use super::super::error::MAY_NOT_LOG;
+use super::super::grants::{Grants, probed};
 use super::super::objects::definer;
 use super::super::quote::{ident, text};
 use super::super::variables::{global, grantee};
-use super::ask::{Asker, PROBE, cell, may};
-use super::triggers::may_give;
-use crate::connector::Result;
+use super::ask::{Asker, PROBE, cell, may_not};
 use crate::connector::answers::{in_the_way, listed};
 use crate::connector::replaced::refuse_namesakes;
+use crate::connector::{Probed, Result};
 
 /// Lets whoever may make triggers and functions do so where the server keeps a binary log.
 pub const TRUST: &str = "SET GLOBAL log_bin_trust_function_creators = 1";
@@ -33,13 +33,12 @@ pub async fn check(ask: &mut Asker<'_>) -> Result<Check> {
     if missing.is_empty() {
         return Ok(ask.passed(name, "nothing but tables is to be made"));
     }
-    let grants = ask.texts("SHOW GRANTS").await?;
-    let grants: Vec<String> = grants.into_iter().flatten().collect();
+    let grants = Grants::current(&mut ask.session).await?;
     let rights: BTreeSet<&str> = { missing.iter() }
         .filter_map(|object| right(&object.kind))
         .collect();
     let database = &ask.host.database;
-    let lacks = |right: &&str| !may_give(&grants, right, database);
+    let lacks = |right: &&str| !grants.might_allow(right, database);
     let lacking: Vec<&str> = rights.into_iter().filter(lacks).collect();
     if !lacking.is_empty() {
         let (rights, database) = (lacking.join(", "), ident(database));
@@ -71,18 +70,32 @@ async fn definers(ask: &mut Asker<'_>, name: &str, missing: &[SchemaObject]) -> 
     let as_definer = made.filter(|sql| !sql.contains("SQL SECURITY INVOKER"));
     let accounts = BTreeSet::from_iter(as_definer.filter_map(|sql| Some(definer(sql)?.0)));
     let (database, mut powerless) = (&ask.host.database, Vec::new());
+    let mut hidden = None;
     for account in accounts {
-        let shown = may(ask
-            .session
-            .rows(&format!("SHOW GRANTS FOR {account}"))
-            .await)?;
-        let grants = Vec::from_iter(shown.into_iter().flatten().flatten());
-        if !grants.is_empty() && !may_give(&grants, "SELECT", database) {
-            powerless.push(account.to_owned());
+        let shown = match ask.texts(&format!("SHOW GRANTS FOR {account}")).await {
+            // A definer that the target lacks is replaced.
+            Err(failed) if failed.error.class == ErrorClass::Permanent && !may_not(&failed) => {
+                continue;
+            }
+            shown => shown,
+        };
+        let subject = "the privileges of definers";
+        match probed(&mut ask.session, shown, subject, "SELECT ON mysql.*").await? {
+            Probed::Unknown(unknown) => hidden = Some(unknown),
+            Probed::Known(rows) => {
+                let grants = Grants::parse(&rows.concat(), ask.session.facts.mariadb);
+                if !grants.might_allow("SELECT", database) {
+                    powerless.push(account.to_owned());
+                }
+            }
         }
     }
     if powerless.is_empty() {
-        return Ok(ask.passed(name, "views, triggers and routines can be made"));
+        let means = "views, triggers and routines that keep their definer may fail at the target";
+        return Ok(match hidden {
+            Some(unknown) => unknown.warning(name, ask.end, means),
+            None => ask.passed(name, "views, triggers and routines can be made"),
+        });
     }
     let (accounts, database) = (powerless.join(", "), ident(database));
     let found =

@@ -4,9 +4,9 @@ use common::check::{Check, End};
 use common::code::Code;
 
 use super::super::quote::{ident, text};
-use super::ask::{Asker, cell, may_not};
-use crate::connector::Result;
+use super::ask::{Asker, cell};
 use crate::connector::answers::{listed, with_fixes};
+use crate::connector::{Probed, Result};
 
 /// The oldest that the tests of Sterna run on, and their words for it.
 const OLDEST_MARIADB: (u32, u32) = (10, 6);
@@ -31,7 +31,11 @@ pub async fn run(ask: &mut Asker<'_>) -> Vec<Check> {
     checks.push(ask.settled("connections", answer).await);
     checks.push(max_allowed_packet(ask));
     let answer = prepared_transactions(ask).await;
-    checks.push(ask.settled("prepared-transactions", answer).await);
+    let prepared = ask.settled("prepared-transactions", answer).await;
+    // At a target, `two-phase` fails for the same missing privilege.
+    if ask.end == End::Source || prepared.code != Some(Code::NotVisible) {
+        checks.push(prepared);
+    }
     let answer = long_transactions(ask).await;
     checks.push(ask.settled("long-transactions", answer).await);
     checks
@@ -147,14 +151,13 @@ async fn prepared_transactions(ask: &mut Asker<'_>) -> Result<Check> {
     } else {
         "XA RECOVER CONVERT XID"
     };
-    let rows = match ask.texts(sql).await {
-        Ok(rows) => rows,
-        // MySQL says that it had a resource manager's error. What needs the right says so itself.
-        Err(failed) if may_not(&failed) || failed.number == 1401 => {
-            let found = "the user may not ask for them";
-            return Ok(ask.passed(name, found));
+    let listing = ask.probe(sql, "prepared transactions", "XA_RECOVER_ADMIN ON *.*");
+    let rows = match listing.await? {
+        Probed::Known(rows) => rows,
+        Probed::Unknown(unknown) => {
+            let means = "the job may wait for the locks of one";
+            return Ok(unknown.warning(name, ask.end, means));
         }
-        Err(failed) => return Err(failed.into()),
     };
     let xids: Vec<String> = if ask.session.facts.mariadb {
         rows.iter().map(|row| cell(row, 3).to_owned()).collect()
@@ -203,15 +206,14 @@ async fn long_transactions(ask: &mut Asker<'_>) -> Result<Check> {
     );
     // In the server's own time, as both times are.
     ask.session.run("SET time_zone = 'SYSTEM'").await?;
-    let rows = ask.texts(&sql).await;
+    let rows = ask.probe(&sql, "open transactions", "PROCESS ON *.*").await;
     ask.session.run("SET time_zone = '+00:00'").await?;
-    let rows = match rows {
-        Ok(rows) => rows,
-        Err(failed) if may_not(&failed) => {
-            let found = "the user may not ask for them (PROCESS)";
-            return Ok(ask.passed(name, found));
+    let rows = match rows? {
+        Probed::Known(rows) => rows,
+        Probed::Unknown(unknown) => {
+            let means = "the job may wait for the locks of one";
+            return Ok(unknown.warning(name, ask.end, means));
         }
-        Err(failed) => return Err(failed.into()),
     };
     if rows.is_empty() {
         return Ok(ask.passed(name, "none is older than five minutes"));

@@ -2,14 +2,16 @@
 
 use common::check::Check;
 use common::code::Code;
-use common::schema::TableSchema;
+use common::naming;
+use common::schema::{Engine, TableSchema};
 
 use super::super::quote::{database_of, ident, table_name};
+use super::super::replica::is_replica;
 use super::super::variables::grantee;
 use super::ask::{Asker, cell, may_not};
 use super::server::of_database;
-use crate::connector::Result;
 use crate::connector::answers::{listed, with_fixes};
+use crate::connector::{Probed, Result};
 
 pub async fn run(ask: &mut Asker<'_>) -> Vec<Check> {
     let mut checks = Vec::new();
@@ -18,7 +20,26 @@ pub async fn run(ask: &mut Asker<'_>) -> Vec<Check> {
     checks.push(keyless_tables(ask));
     let answer = storage_engines(ask).await;
     checks.push(ask.settled("storage-engines", answer).await);
+    if let Some(answer) = upstream(ask).await.transpose() {
+        checks.push(ask.settled("upstream", answer).await);
+    }
     checks
+}
+
+/// Warns if the target could be this server's primary and the account cannot tell.
+async fn upstream(ask: &mut Asker<'_>) -> Result<Option<Check>> {
+    let target = &ask.request.spec.target;
+    let is_namesake = target.engine() == Some(Engine::Mysql)
+        && !target.is_archive()
+        && naming::default_schema(target).as_ref() == Some(&ask.host.database);
+    if !is_namesake {
+        return Ok(None);
+    }
+    let means = "if the target is its primary, writes to the target also change the source";
+    Ok(match is_replica(&mut ask.session).await? {
+        Probed::Known(_) => None,
+        Probed::Unknown(unknown) => Some(unknown.warning("upstream", ask.end, means)),
+    })
 }
 
 /// Each table is asked for no row.

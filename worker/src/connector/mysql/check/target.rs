@@ -4,16 +4,20 @@ use common::check::Check;
 use common::code::Code;
 
 use super::super::galera;
+use super::super::grants::Grants;
 use super::super::quote::ident;
+use super::super::replica::is_replica;
 use super::super::variables::{global, grantee};
 use super::ask::{Asker, PROBE, cell, may_not};
 use super::server::of_database;
 use super::{objects, triggers};
-use crate::connector::Result;
 use crate::connector::answers::{listed, with_fixes};
+use crate::connector::{Probed, Result};
 
 /// Rights of which a cluster isn't asked by trying.
 const DEFINES: [&str; 4] = ["CREATE", "DROP", "ALTER", "INDEX"];
+/// No privilege overrides these. The last two are the names of one variable in different versions.
+const READ_ONLY_FOR_ALL: [&str; 3] = ["innodb_read_only", "tx_read_only", "transaction_read_only"];
 
 pub async fn run(ask: &mut Asker<'_>) -> Vec<Check> {
     let mut checks = Vec::new();
@@ -25,6 +29,9 @@ pub async fn run(ask: &mut Asker<'_>) -> Vec<Check> {
         checks.push(ask.settled("privileges", answer).await);
         let answer = objects::check(ask).await;
         checks.push(ask.settled("objects", answer).await);
+        if let Some(answer) = enforced_engine(ask).await.transpose() {
+            checks.push(ask.settled("storage-engines", answer).await);
+        }
         let answer = two_phase(ask).await;
         checks.push(ask.settled("two-phase", answer).await);
     }
@@ -43,6 +50,18 @@ pub async fn run(ask: &mut Asker<'_>) -> Vec<Check> {
     let answer = table_names(ask).await;
     checks.push(ask.settled("table-names", answer).await);
     checks
+}
+
+/// MariaDB can forbid InnoDB, and only `SUPER` may lift that for a session.
+async fn enforced_engine(ask: &mut Asker<'_>) -> Result<Option<Check>> {
+    let engine = global(&mut ask.session, "enforce_storage_engine").await?;
+    let engine = engine.filter(|engine| !["", "InnoDB"].contains(&engine.as_str()));
+    Ok(engine.map(|engine| {
+        let found = format!("enforce_storage_engine is {engine}");
+        ask.failed("storage-engines", Code::CheckFound, found)
+            .means("the job needs InnoDB tables, which the server refuses to create")
+            .fix("SET GLOBAL enforce_storage_engine = NULL")
+    }))
 }
 
 /// MySQL may refuse tables without a primary key; whoever may, turns that off for the job's sessions,
@@ -86,7 +105,10 @@ async fn keys(ask: &mut Asker<'_>) -> Result<Check> {
 async fn read_only(ask: &mut Asker<'_>) -> Result<Check> {
     let name = "read-only";
     let mut set = Vec::new();
-    for variable in ["super_read_only", "read_only", "innodb_read_only"] {
+    for variable in ["super_read_only", "read_only"]
+        .into_iter()
+        .chain(READ_ONLY_FOR_ALL)
+    {
         let value = global(&mut ask.session, variable).await?;
         if value.is_some_and(|value| !["OFF", "0"].contains(&value.as_str())) {
             set.push(variable.to_owned());
@@ -102,7 +124,11 @@ async fn read_only(ask: &mut Asker<'_>) -> Result<Check> {
     let found = format!("{} is on", set.join(", "));
     // Somebody with the right to may write all the same.
     let may = super::super::inspect::may_write_read_only(&mut ask.session).await?;
-    let check = if may && !set.contains(&"innodb_read_only".to_owned()) {
+    let check = if may
+        && !set
+            .iter()
+            .any(|one| READ_ONLY_FOR_ALL.contains(&one.as_str()))
+    {
         ask.warning(name, Code::TargetReadOnly, found)
             .means("this user may write all the same, and does")
     } else {
@@ -161,14 +187,9 @@ async fn granted(ask: &mut Asker<'_>) -> Result<Option<Vec<&'static str>>> {
     if !ask.session.facts.galera {
         return Ok(None);
     }
-    let grants: Vec<String> = ask
-        .texts("SHOW GRANTS")
-        .await?
-        .into_iter()
-        .flatten()
-        .collect();
+    let grants = Grants::current(&mut ask.session).await?;
     let database = &ask.host.database;
-    let has = |right: &&str| triggers::may_give(&grants, right, database);
+    let has = |right: &&str| grants.might_allow(right, database);
     Ok(Some(DEFINES.into_iter().filter(has).collect()))
 }
 
@@ -225,15 +246,13 @@ async fn local_infile(ask: &mut Asker<'_>) -> Result<Check> {
 
 async fn replication_role(ask: &mut Asker<'_>) -> Result<Check> {
     let name = "replication-role";
-    let rows = ask.either("SHOW SLAVE STATUS", "SHOW REPLICA STATUS").await;
-    let rows = match rows {
-        Err(failed) if may_not(&failed) => {
-            return Ok(ask.passed(name, "the user may not ask whether it is a replica"));
+    match is_replica(&mut ask.session).await? {
+        Probed::Known(true) => {}
+        Probed::Known(false) => return Ok(ask.passed(name, "the server is no replica")),
+        Probed::Unknown(unknown) => {
+            let means = "writing to a replica makes it diverge from its primary";
+            return Ok(unknown.warning(name, ask.end, means));
         }
-        rows => rows?,
-    };
-    if rows.is_empty() {
-        return Ok(ask.passed(name, "the server is no replica"));
     }
     let words = if ask.session.facts.mariadb {
         ["STOP ALL SLAVES", "RESET SLAVE ALL"]
@@ -254,11 +273,12 @@ async fn foreign_writers(ask: &mut Asker<'_>) -> Result<Check> {
          p.id <> CONNECTION_ID() AND t.trx_rows_modified > 0 ORDER BY 1",
         of_database(ask)
     );
-    let rows = match ask.texts(&sql).await {
-        Err(failed) if may_not(&failed) => {
-            return Ok(ask.passed(name, "the user may not ask who else writes (PROCESS)"));
+    let rows = match ask.probe(&sql, "other writers", "PROCESS ON *.*").await? {
+        Probed::Known(rows) => rows,
+        Probed::Unknown(unknown) => {
+            let means = "their changes would only be found by verification";
+            return Ok(unknown.warning(name, ask.end, means));
         }
-        rows => rows?,
     };
     if rows.is_empty() {
         return Ok(ask.passed(name, "nobody else writes in this database now"));

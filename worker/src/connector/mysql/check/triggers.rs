@@ -7,10 +7,11 @@ use common::check::Check;
 use common::code::Code;
 use common::plan::TablePlan;
 
+use super::super::grants::Grants;
 use super::super::quote::{ident, text};
 use super::super::session::{Host, Session};
 use super::super::variables::grantee;
-use super::ask::{Asker, cell, may};
+use super::ask::{Asker, cell};
 use crate::connector::answers::{at_target, listed, with_fixes};
 use crate::connector::guard::GUARDS;
 use crate::connector::{Error, Result};
@@ -35,12 +36,7 @@ pub(super) async fn check(ask: &mut Asker<'_>) -> Result<Check> {
         (database, table.name.as_str())
     });
     let names: Vec<Name<'_>> = names.collect();
-    let seen = acting(&mut ask.session, &names).await?;
-    let acting = match seen {
-        None => unseen(&mut ask.session, &names).await?,
-        seen => seen,
-    };
-    let Some(acting) = acting else {
+    let Some(acting) = possibly_acting(&mut ask.session, &names).await? else {
         return Ok(ask.passed(name, "no trigger acts on what is written"));
     };
     let found = format!("{} would act on what is written", listed(&acting.triggers));
@@ -76,8 +72,16 @@ pub async fn named(
     session: &mut Session,
     tables: &[Name<'_>],
 ) -> Result<Option<(Vec<String>, Vec<String>)>> {
-    let acting = acting(session, tables).await?;
+    let acting = possibly_acting(session, tables).await?;
     Ok(acting.map(|acting| (acting.triggers, acting.fixes)))
+}
+
+/// The triggers that are listed, or else those that the account could not see.
+async fn possibly_acting(session: &mut Session, tables: &[Name<'_>]) -> Result<Option<Acting>> {
+    match acting(session, tables).await? {
+        None => unseen(session, tables).await,
+        listed => Ok(listed),
+    }
 }
 
 async fn acting(session: &mut Session, tables: &[Name<'_>]) -> Result<Option<Acting>> {
@@ -125,16 +129,12 @@ async fn acting(session: &mut Session, tables: &[Name<'_>]) -> Result<Option<Act
 
 /// Whoever lacks the right sees no triggers, and they act all the same.
 async fn unseen(session: &mut Session, tables: &[Name<'_>]) -> Result<Option<Acting>> {
-    let mut lacking = BTreeSet::new();
-    let grants = may(session.rows("SHOW GRANTS").await)?;
-    let grants: Vec<String> = grants.into_iter().flatten().flatten().collect();
-    for (database, _) in tables {
-        if !grants.iter().any(|grant| gives(grant, "TRIGGER", database)) {
-            lacking.insert(*database);
-        }
-    }
+    let grants = Grants::current(session).await?;
+    let mut hidden = tables.to_vec();
+    hidden.retain(|(database, table)| !grants.on_table("TRIGGER", database, table));
+    let lacking = BTreeSet::from_iter(hidden.iter().map(|(database, _)| *database));
     let mut there = Vec::new();
-    for (database, table) in tables.iter().filter(|(home, _)| lacking.contains(home)) {
+    for (database, table) in hidden {
         let asked = format!(
             "SELECT 1 FROM information_schema.tables WHERE table_schema = {} AND table_name = {}",
             text(database),
@@ -154,73 +154,4 @@ async fn unseen(session: &mut Session, tables: &[Name<'_>]) -> Result<Option<Act
         triggers: there,
         fixes: lacking.iter().map(fix).collect(),
     }))
-}
-
-/// Whether whoever has these grants may have a right in a database: what a role gives isn't listed.
-pub fn may_give<'a>(
-    grants: impl IntoIterator<Item = &'a String>,
-    right: &str,
-    database: &str,
-) -> bool {
-    let mut grants = grants.into_iter();
-    grants.any(|grant| !grant.contains(" ON ") || gives(grant, right, database))
-}
-
-/// Whether a line of SHOW GRANTS gives its user a right in a database, as far as it says.
-fn gives(grant: &str, right: &str, database: &str) -> bool {
-    let Some((rights, rest)) = grant.split_once(" ON ") else {
-        return false;
-    };
-    let of = rest.split(" TO ").next().unwrap_or_default().to_lowercase();
-    let mut rights = rights.trim_start_matches("GRANT ").split(", ");
-    let has_right = rights.any(|one| one == "ALL PRIVILEGES" || one == right);
-    let database = ident(database).to_lowercase();
-    let is_like = of.strip_suffix(".*").is_some_and(|of| fits(of, &database));
-    has_right && (of == "*.*" || is_like || of.starts_with(&format!("{database}.")))
-}
-
-/// As LIKE does it: grants may be of all databases with such a name.
-fn fits(pattern: &str, name: &str) -> bool {
-    let (mut signs, mut letters) = (pattern.chars(), name.chars());
-    match (signs.next(), letters.next()) {
-        // What follows stands for itself; MariaDB shows two of them.
-        (Some('\\'), letter) => {
-            let mut signs = signs.as_str().trim_start_matches('\\').chars();
-            letter.is_some() && signs.next() == letter && fits(signs.as_str(), letters.as_str())
-        }
-        (Some('%'), letter) => {
-            fits(signs.as_str(), name) || (letter.is_some() && fits(pattern, letters.as_str()))
-        }
-        (Some(sign), Some(letter)) => {
-            (sign == '_' || sign == letter) && fits(signs.as_str(), letters.as_str())
-        }
-        (sign, letter) => sign.is_none() && letter.is_none(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn grants_say_who_sees_triggers() {
-        for (grant, shows) in [
-            (
-                "GRANT ALL PRIVILEGES ON *.* TO `root`@`localhost` WITH GRANT OPTION",
-                true,
-            ),
-            ("GRANT SELECT, TRIGGER ON `my\\_shop`.* TO `u`@`%`", true),
-            ("GRANT SELECT, INSERT ON `my_shop`.* TO `u`@`%`", false),
-            ("GRANT ALL PRIVILEGES ON `other`.* TO `u`@`%`", false),
-            ("GRANT ALL PRIVILEGES ON `my%`.* TO `u`@`%`", true),
-            ("GRANT ALL PRIVILEGES ON `%shop_`.* TO `u`@`%`", false),
-            ("GRANT ALL PRIVILEGES ON `m_\\_shop`.* TO `u`@`%`", true),
-            ("GRANT ALL PRIVILEGES ON `m\\__shop`.* TO `u`@`%`", false),
-            // As a fresh MariaDB has it for everybody.
-            ("GRANT TRIGGER ON `test\\\\_%`.* TO PUBLIC", false),
-            ("GRANT `role` TO `u`@`%`", false),
-        ] {
-            assert_eq!(gives(grant, "TRIGGER", "my_shop"), shows, "{grant}");
-        }
-    }
 }

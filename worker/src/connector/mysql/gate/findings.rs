@@ -8,18 +8,19 @@ use common::cutover::Stop;
 use common::epoch::TxnId;
 use tokio::time::sleep;
 
-use super::super::binlog::facts::is_replica;
 use super::super::check::objects::TRUST;
 use super::super::check::triggers;
 use super::super::error::{Failed, MAY_NOT_LOG};
 use super::super::galera;
+use super::super::grants::Grants;
 use super::super::quote::{database_of, ident, text};
+use super::super::replica::is_replica;
 use super::super::session::{Host, Session};
 use super::super::variables::{global, grantee};
 use super::read_only;
 use super::writing::writers;
 use crate::connector::answers::{listed, unasked, with_fixes};
-use crate::connector::{Error, GuardWork, Place, Result};
+use crate::connector::{Error, GuardWork, Place, Probed, Result};
 
 /// A transaction that has been open for longer would keep writers standing: nobody knows until when.
 const LONG_SECONDS: u32 = 10;
@@ -99,15 +100,14 @@ impl Ask<'_> {
 
     async fn rights(&mut self) -> Result<Check> {
         let name = "write-stop-rights";
-        let grants = self.session.rows("SHOW GRANTS").await?;
-        let grants: Vec<String> = grants.into_iter().flatten().flatten().collect();
+        let grants = Grants::current(&mut self.session).await?;
         let database = &self.host.database;
         let grantee = grantee(&mut self.session).await?;
         let mut lacking = Vec::new();
         let mut fixes = Vec::new();
         for right in ["CREATE", "DROP", "TRIGGER"] {
             // Of a role the making of the guards will tell.
-            if !triggers::may_give(&grants, right, database) {
+            if !grants.might_allow(right, database) {
                 lacking.push(right.to_owned());
                 let database = ident(database);
                 fixes.push(format!("GRANT {right} ON {database}.* TO {grantee}"));
@@ -117,10 +117,7 @@ impl Ask<'_> {
         let trusted = global(&mut self.session, "log_bin_trust_function_creators").await?;
         let logged = global(&mut self.session, "log_bin").await?;
         let is = |value: &Option<String>, wanted: &str| value.as_deref() == Some(wanted);
-        // All rights of a database are without it.
-        let is_local = |grant: &String| grant.contains(" ON ") && !grant.contains(" ON *.* ");
-        let global = grants.iter().filter(|grant| !is_local(grant));
-        let is_super = triggers::may_give(global, "SUPER", database);
+        let is_super = grants.might_allow_globally("SUPER");
         if is(&logged, "ON") && !is(&trusted, "ON") && !is_super {
             lacking.push("SUPER, which a server with a binary log asks for".to_owned());
             fixes.push(TRUST.to_owned());
@@ -200,7 +197,15 @@ impl Ask<'_> {
                 )
                 .fix("-- stop the other members until the cutover is done"));
         }
-        if !is_replica(&mut self.session).await {
+        let replicates = match is_replica(&mut self.session).await? {
+            Probed::Known(replicates) => replicates,
+            Probed::Unknown(unknown) => {
+                let means =
+                    "replicated changes bypass the write stop and would be missing at the new side";
+                return Ok(unknown.failed(name, self.work.end, means));
+            }
+        };
+        if !replicates {
             let found = self.work.gaps(
                 "DDL and TRUNCATE",
                 "who has the right SUPER or CONNECTION_ADMIN",

@@ -13,6 +13,7 @@ use common::code::Code;
 use common::fault::Fault;
 
 use super::super::error::NO_SUCH_TABLE;
+use super::super::grants::{Grants, needs};
 use super::super::inspect::may_write_read_only;
 use super::super::quote::{ident, text};
 use super::super::session::{Host, Session};
@@ -177,6 +178,17 @@ pub async fn rights(session: &mut Session, host: &Host, work: &GuardWork) -> Res
         let found = format!("{grantee} may not make the server read-only and write to it then");
         let grant = "GRANT SYSTEM_VARIABLES_ADMIN, CONNECTION_ADMIN ON *.* TO";
         return Ok(failed(Code::Privileges, found).fix(format!("{grant} {grantee}")));
+    }
+    // Without this privilege, `user_privileges` lists only the session's own account.
+    if !Grants::current(session)
+        .await?
+        .on_database("SELECT", "mysql")
+    {
+        let subject = "which accounts have SUPER or CONNECTION_ADMIN";
+        let unknown = needs(session, subject, "SELECT ON mysql.*").await?;
+        let means =
+            "such accounts can write to a read-only server, and their changes stay at the old side";
+        return Ok(unknown.warning(name, work.end, means));
     }
     let (mut who, fixes) = exempt(session, host).await?;
     who.dedup();

@@ -1,5 +1,6 @@
 //! Kinds of objects that only newer MySQLs have. Others have no catalogue of them.
 
+use common::code::ErrorClass;
 use common::schema::SchemaObject;
 
 use super::super::quote::{ident, text};
@@ -80,7 +81,8 @@ async fn names(
         text(database)
     );
     match session.rows(&sql).await {
-        Err(failed) if failed.number != 0 => Ok(Vec::new()),
+        // Older versions lack the catalog.
+        Err(failed) if failed.error.class == ErrorClass::Permanent => Ok(Vec::new()),
         rows => Ok(rows?.into_iter().flatten().flatten().collect()),
     }
 }

@@ -82,10 +82,7 @@ impl Asker<'_> {
             Need::Must => check.means(format!("{why}; the job asks to follow the source")),
             Need::Wanted | Need::Nothing => Check {
                 grade: Grade::Warning,
-                ..check.means(format!(
-                    "{why}; so the copy isn't replayed, and fails if the source is written to \
-                     while it runs"
-                ))
+                ..check.means(format!("{why}; a consistent snapshot is read instead"))
             },
         }
     }

@@ -2,11 +2,13 @@
 
 use common::check::{Check, End};
 use common::code::Code;
+use common::throttle::{self, Replica};
 
+use super::super::activity;
 use super::super::quote::ident;
 use super::ask::Asker;
-use crate::connector::Result;
 use crate::connector::answers::{listed, with_fixes};
+use crate::connector::{Probed, Result, Unknown};
 
 /// The oldest server whose catalogue is known.
 const VERSION_MIN: u32 = 140_000;
@@ -31,7 +33,77 @@ pub async fn run(ask: &mut Asker<'_>) -> Vec<Check> {
     checks.push(ask.settled("long-transactions", answer).await);
     let answer = connections(ask).await;
     checks.push(ask.settled("connections", answer).await);
+    if let Some(answer) = throttle_statistics(ask).await.transpose() {
+        checks.push(ask.settled("throttle", answer).await);
+    }
+    if let Some(answer) = damaged_pages(ask).await.transpose() {
+        checks.push(ask.settled("damaged-pages", answer).await);
+    }
     checks
+}
+
+/// Warns if the job has a load or lag limit at this end that the role cannot measure.
+async fn throttle_statistics(ask: &mut Asker<'_>) -> Result<Option<Check>> {
+    let here = match ask.end {
+        End::Target => throttle::End::Target,
+        End::Source | End::Both => throttle::End::Source,
+    };
+    let limits = &ask.request.spec.throttle;
+    let is_listed =
+        |replica: &Replica| matches!(replica, Replica::Listed { end, .. } if *end == here);
+    let is_limited = !limits.max_load.of(here).is_empty()
+        || !limits.critical_load.of(here).is_empty()
+        || limits.replicas.iter().any(is_listed);
+    let sql = "SELECT pg_has_role('pg_read_all_stats', 'USAGE')::text";
+    if !is_limited || ask.line(sql).await?.is(0) {
+        return Ok(None);
+    }
+    let unknown = activity::needs_statistics(ask.host, "the load of other roles or replica lag");
+    let means =
+        "the job runs at a tenth of its speed while active_sessions or lag cannot be measured";
+    Ok(Some(unknown.warning("throttle", ask.end, means)))
+}
+
+/// Warns of settings that turn read errors into missing or wrong rows. Only a superuser can set them,
+/// usually to salvage data, so sessions keep them.
+async fn damaged_pages(ask: &mut Asker<'_>) -> Result<Option<Check>> {
+    let sql = "SELECT name FROM unnest(ARRAY['zero_damaged_pages', 'ignore_checksum_failure']) name \
+               WHERE current_setting(name) = 'on'";
+    Ok(ask.session.cell(sql).await?.map(|setting| {
+        let subject = format!("whether pages are damaged, because {setting} is on");
+        let fix = format!("ALTER SYSTEM SET {setting} = off; -- then reload the server");
+        let means = "rows of a damaged page would be missing or wrong without an error";
+        Unknown::new(subject, fix).warning("damaged-pages", ask.end, means)
+    }))
+}
+
+/// Fails if a definition of a SQL_ASCII source is not UTF-8: sessions decode such bytes as U+FFFD.
+fn undecodable_definitions(ask: &Asker<'_>) -> Option<Check> {
+    let is_damaged = |text: &String| text.contains(char::REPLACEMENT_CHARACTER);
+    let mut names = Vec::new();
+    if ask.request.spec.purpose.is_migration() && ask.request.spec.makes_tables() {
+        let tables = ask.request.tables.iter();
+        let tables =
+            tables.filter(|table| serde_json::to_string(table).is_ok_and(|all| is_damaged(&all)));
+        names.extend(tables.map(|table| format!("table {}", table.full_name())));
+    }
+    let objects = ask.request.objects.iter();
+    let objects = objects.filter(|object| object.statements.iter().any(is_damaged));
+    names.extend(objects.map(|object| object.title()));
+    if names.is_empty() {
+        return None;
+    }
+    let found = format!(
+        "server_encoding is SQL_ASCII, and these definitions contain bytes that are not UTF-8: {}",
+        listed(&names)
+    );
+    let check = ask
+        .failed("encoding", Code::UnsupportedTable, found)
+        .means(
+            "these bytes would be replaced at the target, which changes what the definitions mean",
+        )
+        .fix("-- redefine them in UTF-8, or exclude them with -x and copy them with pg_dump");
+    Some(check)
 }
 
 fn version(ask: &Asker<'_>) -> Check {
@@ -47,6 +119,12 @@ fn version(ask: &Asker<'_>) -> Check {
 
 fn encoding(ask: &Asker<'_>) -> Check {
     let encoding = ask.session.facts.server_encoding.clone();
+    if encoding == "SQL_ASCII"
+        && ask.end == End::Source
+        && let Some(failed) = undecodable_definitions(ask)
+    {
+        return failed;
+    }
     let found = format!("server_encoding is {encoding}");
     match (encoding.as_str(), ask.end) {
         ("UTF8", _) => ask.passed("encoding", found),
@@ -196,18 +274,21 @@ async fn long_transactions(ask: &mut Asker<'_>) -> Result<Check> {
          clock_timestamp() - interval '{IDLE_SECONDS} s') ORDER BY xact_start"
     );
     let rows = ask.texts(&sql).await?;
-    let hidden = "SELECT count(*)::text FROM pg_catalog.pg_stat_activity WHERE datname = \
-                  current_database() AND backend_type IS NULL";
-    let hidden = ask.line(hidden).await?.number(0);
     if rows.is_empty() {
-        let found = match hidden {
-            0 => format!("none is older than {LONG_SECONDS} s or idle"),
-            some => format!(
-                "none that this role may see; {some} sessions of other roles are hidden from it \
-                 (GRANT pg_monitor shows them)"
-            ),
-        };
-        return Ok(ask.passed(name, found));
+        // Every open transaction holds a lock, and locks are visible to all roles.
+        let open = "datname = current_database() AND application_name <> 'sterna' AND \
+                    pid IN (SELECT pid FROM pg_catalog.pg_locks)";
+        let subject = "the age of open transactions";
+        return Ok(
+            match activity::visible(&mut ask.session, ask.host, open, subject).await? {
+                Probed::Known(()) => {
+                    ask.passed(name, format!("none is older than {LONG_SECONDS} s or idle"))
+                }
+                Probed::Unknown(unknown) => {
+                    unknown.warning(name, ask.end, "the job may wait for one of them")
+                }
+            },
+        );
     }
     let cell = |row: &[String], at: usize| row.get(at).cloned().unwrap_or_default();
     let found: Vec<String> = rows

@@ -68,7 +68,7 @@ async fn tried(ask: &mut Asker<'_>) -> Result<Tried> {
             (
                 schema,
                 sql.clone(),
-                format!("SELECT {columns} FROM {sql} LIMIT 0"),
+                format!("SELECT {columns} FROM ONLY {sql} LIMIT 0"),
             )
         })
         .collect();
@@ -82,10 +82,16 @@ async fn tried(ask: &mut Asker<'_>) -> Result<Tried> {
         if *code != Code::Privileges {
             return Err(failed.into());
         }
+        // Row security and a missing privilege share one SQLSTATE.
+        let secured = format!(
+            "SELECT CASE WHEN has_schema_privilege({}, 'USAGE') THEN row_security_active({}::text) END::text",
+            text(schema),
+            text(table)
+        );
         refused.push(Refused {
             schema: schema.clone(),
             table: table.clone(),
-            row_security: what.contains("row-level security") || what.contains("row security"),
+            row_security: ask.line(&secured).await?.is(0),
             said: what.clone(),
         });
     }

@@ -6,14 +6,14 @@ use common::check::Check;
 use common::code::Code;
 use common::cutover::Stop;
 
-use super::super::fence;
 use super::super::quote::{ident, text};
 use super::super::session::{Host, Session};
 use super::super::waits::{PREPARED, SESSION};
+use super::super::{activity, fence};
 use super::{Guarded, WRITERS_LOCK, guarded, read_only};
 use crate::connector::answers::{listed, unasked, with_fixes};
 use crate::connector::guard::GUARDS;
-use crate::connector::{Error, GuardWork, Place, Result};
+use crate::connector::{Error, GuardWork, Place, Probed, Result};
 
 /// A transaction that has been open for longer would keep writers standing: nobody knows until when.
 const LONG_SECONDS: u32 = 10;
@@ -163,6 +163,18 @@ impl Ask<'_> {
         );
         let (who, fixes) = self.pairs(&sql).await?;
         if who.is_empty() {
+            let writing = format!(
+                "application_name <> 'sterna' AND datname = current_database() AND pid IN (SELECT l.pid \
+                 FROM pg_catalog.pg_locks l WHERE {WRITERS_LOCK} AND l.relation = ANY ({}))",
+                self.oids
+            );
+            let subject = "the age of transactions that write to the tables";
+            let ages = activity::visible(&mut self.session, self.host, &writing, subject);
+            if let Probed::Unknown(unknown) = ages.await? {
+                let means =
+                    "a long one would block writers until the cutover times out and is undone";
+                return Ok(unknown.warning(name, self.work.end, means));
+            }
             let found = format!(
                 "no transaction that has written to the tables is older than {LONG_SECONDS} s"
             );
@@ -195,6 +207,18 @@ impl Ask<'_> {
     /// What another server sends is applied as ours is, and passes every guard.
     async fn subscriptions(&mut self) -> Result<Check> {
         let name = "write-stop-gaps";
+        let inherited = "SELECT CASE source WHEN 'database' THEN format('DATABASE %I', current_database()) \
+                         WHEN 'global' THEN 'ROLE ALL' ELSE 'SYSTEM' END FROM pg_catalog.pg_settings WHERE \
+                         name = 'session_replication_role' AND reset_val = 'replica' AND source NOT IN \
+                         ('user', 'database user', 'client')";
+        if self.work.stop.is_triggers()
+            && let Some(level) = self.session.cell(inherited).await?
+        {
+            let found = "session_replication_role is replica by default";
+            return Ok(self.failed(name, Code::CheckFound, found)
+                .means("the triggers that stop writers do not fire in such sessions")
+                .fix(format!("ALTER {level} RESET session_replication_role; -- then reconnect the applications")));
+        }
         let sql = "SELECT format('subscription %I', subname), format('ALTER SUBSCRIPTION %I DISABLE', \
                    subname) FROM pg_catalog.pg_subscription WHERE subenabled AND subdbid = (SELECT oid \
                    FROM pg_catalog.pg_database WHERE datname = current_database())";
@@ -261,13 +285,14 @@ impl Ask<'_> {
     }
 
     /// Who writes to a side that hasn't the authority. Whoever a closed gate is about to refuse has the lock
-    /// too, but has changed nothing and so has no number.
+    /// too, but has changed nothing and so has no number. The type of another role's session may be hidden.
     async fn writers(&mut self) -> Result<Check> {
         let name = "other-writers";
         let sql = format!(
             "SELECT {SESSION}, 'SELECT pg_terminate_backend(' || pid || ')' FROM \
-             pg_catalog.pg_stat_activity WHERE application_name IS DISTINCT FROM 'sterna' AND backend_type \
-             = 'client backend' AND backend_xid IS NOT NULL AND pid IN (SELECT l.pid FROM \
+             pg_catalog.pg_stat_activity WHERE application_name IS DISTINCT FROM 'sterna' AND \
+             coalesce(backend_type = 'client backend', usesysid IS NOT NULL) AND \
+             backend_xid IS NOT NULL AND pid IN (SELECT l.pid FROM \
              pg_catalog.pg_locks l WHERE {WRITERS_LOCK} AND l.relation = ANY ({})) ORDER BY xact_start",
             self.oids
         );

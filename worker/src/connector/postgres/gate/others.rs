@@ -168,6 +168,10 @@ pub async fn look(host: &Host, work: &GuardWork) -> Result<Others> {
         let why = "PostgreSQL counts what a transaction writes from version 15 on";
         return Ok(Others::Unknown(why.to_owned()));
     }
+    if session.cell("SHOW track_counts").await?.as_deref() != Some("on") {
+        let why = "track_counts is off, so the server does not count written rows";
+        return Ok(Others::Unknown(why.to_owned()));
+    }
     let not_noted = || {
         let why = "nothing was noted when following began, or nothing has been applied since";
         Ok(Others::Unknown(why.to_owned()))

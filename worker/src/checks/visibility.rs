@@ -1,0 +1,29 @@
+//! The check `visibility`: tables and objects that may exist although the catalog does not list them.
+//! It only warns, so that an account with nothing but `SELECT` can still copy what it sees.
+
+use common::check::{Check, End};
+use common::job::JobSpec;
+use common::schema::TableSchema;
+
+use crate::connector::answers::{unasked, with_fixes};
+use crate::connector::{Connector, Unknown};
+
+const NAME: &str = "visibility";
+
+/// Returns `None` if nothing is hidden at this end.
+pub async fn check(
+    connector: &dyn Connector,
+    end: End,
+    spec: &JobSpec,
+    tables: &[TableSchema],
+) -> Option<Check> {
+    let hidden = match connector.hidden(spec, tables).await {
+        Ok(hidden) => hidden,
+        Err(error) => return Some(unasked(NAME, end, error)),
+    };
+    let subjects = Vec::from_iter(hidden.iter().map(|one| one.subject.as_str())).join(", ");
+    let mut fixes = hidden.into_iter().map(|one| one.fix);
+    let means = "what is hidden is neither copied nor compared";
+    let check = Unknown::new(subjects, fixes.next()?).warning(NAME, end, means);
+    Some(with_fixes(check, fixes))
+}

@@ -1,0 +1,104 @@
+//! Which kinds of objects `information_schema` hides from the session's account.
+
+use common::code::ErrorClass;
+use common::schema::TableSchema;
+
+use super::error::NO_SUCH_TABLE;
+use super::grants::{Grants, needs, probed};
+use super::quote::{ident, text};
+use super::session::{Duty, Host, Session};
+use crate::connector::{Probed, Result, Role, Unknown};
+
+/// Any of these on a database lists its routines, though not their definitions.
+const LIST_ROUTINES: [&str; 4] = [
+    "EXECUTE",
+    "ALTER ROUTINE",
+    "CREATE ROUTINE",
+    "SHOW CREATE ROUTINE",
+];
+
+/// See [`crate::connector::Connector::hidden`].
+pub async fn hidden(host: &Host, tables: &[TableSchema]) -> Result<Vec<Unknown>> {
+    let session = &mut host.open(Role::Source, Duty::Read).await?;
+    let grants = Grants::current(session).await?;
+    let (database, quoted) = (&host.database, ident(&host.database));
+    let sees_triggers = |table: &TableSchema| grants.on_table("TRIGGER", database, &table.name);
+    // The server checks the privilege before it looks for the table.
+    let any_table = format!("SELECT 1 FROM {quoted}.sterna_check_probe LIMIT 0");
+    let any_event = format!("SHOW EVENTS FROM {quoted} LIKE 'sterna'");
+    let kinds = [
+        (
+            "tables that were not granted individually",
+            "SELECT",
+            is_allowed(session, &any_table).await?,
+        ),
+        (
+            "view definitions",
+            "SHOW VIEW",
+            sees_views(session, &grants, database).await?,
+        ),
+        ("triggers", "TRIGGER", tables.iter().all(sees_triggers)),
+        ("events", "EVENT", is_allowed(session, &any_event).await?),
+    ];
+    let mut hidden = Vec::new();
+    for (subject, privilege, is_visible) in kinds {
+        if !is_visible {
+            hidden.push(needs(session, subject, &format!("{privilege} ON {quoted}.*")).await?);
+        }
+    }
+    if let Probed::Unknown(unknown) = all_routines(session, &grants).await?
+        && !sees_routines_of(session, &grants, database).await?
+    {
+        hidden.push(unknown);
+    }
+    Ok(hidden)
+}
+
+/// Known if the account can read every routine of the server.
+pub async fn all_routines(session: &mut Session, grants: &Grants) -> Result<Probed<()>> {
+    let subject = "stored routines";
+    if session.facts.mariadb || session.facts.version.starts_with("5.") {
+        let result = session.rows("SELECT 1 FROM mysql.proc LIMIT 0").await;
+        return probed(session, result.map(drop), subject, "SELECT ON mysql.proc").await;
+    }
+    if grants.on_server("SHOW_ROUTINE") || grants.on_server("SELECT") {
+        return Ok(Probed::Known(()));
+    }
+    Ok(Probed::Unknown(
+        needs(session, subject, "SHOW_ROUTINE ON *.*").await?,
+    ))
+}
+
+async fn sees_routines_of(session: &mut Session, grants: &Grants, database: &str) -> Result<bool> {
+    let are_listed = LIST_ROUTINES
+        .iter()
+        .any(|privilege| grants.on_database(privilege, database));
+    let unreadable = format!(
+        "SELECT 1 FROM information_schema.routines WHERE routine_schema = {} AND \
+         routine_definition IS NULL LIMIT 1",
+        text(database)
+    );
+    Ok(are_listed && session.row(&unreadable).await?.is_none())
+}
+
+async fn sees_views(session: &mut Session, grants: &Grants, database: &str) -> Result<bool> {
+    if grants.on_database("SHOW VIEW", database) {
+        return Ok(true);
+    }
+    let sql = format!(
+        "SELECT table_name FROM information_schema.views WHERE table_schema = {}",
+        text(database)
+    );
+    let mut views = session.rows(&sql).await?.into_iter().flatten().flatten();
+    Ok(views.all(|view| grants.on_table("SHOW VIEW", database, &view)))
+}
+
+async fn is_allowed(session: &mut Session, sql: &str) -> Result<bool> {
+    match session.rows(sql).await {
+        Ok(_) => Ok(true),
+        Err(failed) if failed.error.class == ErrorClass::Permanent => {
+            Ok(failed.number == NO_SUCH_TABLE)
+        }
+        Err(failed) => Err(failed.into()),
+    }
+}

@@ -1,0 +1,38 @@
+//! Whether `pg_stat_activity` and `pg_stat_replication` tell the whole truth.
+//!
+//! Without `pg_read_all_stats`, sessions of other roles are listed with NULL as their state, type and
+//! times, so a condition on those columns silently skips them.
+
+use super::quote::ident;
+use super::session::{Host, Session};
+use crate::connector::{Probed, Result, Unknown};
+
+/// Known if the state of every client session that meets `condition` is visible. The condition may use
+/// `pid`, `datname`, `usename` and `application_name`, which every role sees.
+pub async fn visible(
+    session: &mut Session,
+    host: &Host,
+    condition: &str,
+    subject: &str,
+) -> Result<Probed<()>> {
+    // Background processes lack a database or a user.
+    let sql = format!(
+        "SELECT bool_or(backend_type IS NULL)::text FROM pg_catalog.pg_stat_activity WHERE datid IS NOT NULL \
+         AND usesysid IS NOT NULL AND pid <> pg_backend_pid() AND (backend_type IS NULL OR state = 'disabled') \
+         AND {condition}"
+    );
+    Ok(match session.cell(&sql).await?.as_deref() {
+        None => Probed::Known(()),
+        Some("true") => Probed::Unknown(needs_statistics(host, subject)),
+        Some(_) => {
+            let fix = "ALTER SYSTEM SET track_activities = on; -- then reload the server";
+            Probed::Unknown(Unknown::new(subject, fix))
+        }
+    })
+}
+
+/// `subject` is hidden from a role without `pg_read_all_stats`.
+pub fn needs_statistics(host: &Host, subject: &str) -> Unknown {
+    let user = ident(&host.link.user);
+    Unknown::new(subject, format!("GRANT pg_read_all_stats TO {user}"))
+}
