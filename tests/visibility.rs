@@ -1,0 +1,230 @@
+//! What an account cannot see is reported with its `GRANT`, and is never taken for absent.
+
+use mysql_async::prelude::Queryable;
+use serde_json::Value;
+
+use crate::harness::lab::{mysql, mysql_exec};
+use crate::harness::mysql9::Mysql9;
+use crate::harness::postgres;
+use crate::harness::process::{Dir, Finished, Sterna, clone, soon};
+use crate::harness::server::Server;
+use crate::harness::wait::until;
+
+/// Runs a command with JSON output and a state directory of its own.
+async fn run(args: &[&str]) -> Finished {
+    let dir = Dir::new();
+    let command = Sterna::new(dir.path(), args).env("XDG_STATE_HOME", &dir.file("state"));
+    command.args(&["-o", "json"]).run().await
+}
+
+/// The ST2019 notes of a command that must succeed.
+async fn reported(args: &[&str]) -> String {
+    let finished = run(args).await;
+    finished.expect_ok();
+    let notes = finished.json()["notes"].clone();
+    let notes = notes
+        .as_array()
+        .expect("notes")
+        .iter()
+        .filter_map(Value::as_str);
+    notes.filter(|note| note.starts_with("ST2019")).collect()
+}
+
+/// The source's check of this name, or null.
+async fn check(source: &str, target: &str, name: &str) -> Value {
+    run(&["check", source, target, "--include-check", name])
+        .await
+        .json()["checks"][0]
+        .clone()
+}
+
+async fn select_only_account(port: u16) {
+    let url = |user: &str, database: &str| format!("mysql://{user}@127.0.0.1:{port}/{database}");
+    let mut admin = mysql(&url("root", "")).await;
+    let shop = "CREATE DATABASE copy; CREATE DATABASE shop; USE shop;
+        CREATE TABLE `it``em` (a INT, b INT, PRIMARY KEY (a, b)); INSERT INTO `it``em` VALUES (1, 2);
+        CREATE TABLE part (id INT PRIMARY KEY, a INT, `b, c)` INT, CONSTRAINT `ON DELETE CASCADE` FOREIGN KEY (a, `b, c)`)
+          REFERENCES `it``em` (a, b) ON DELETE SET NULL ON UPDATE CASCADE);
+        CREATE TRIGGER stamp BEFORE INSERT ON part FOR EACH ROW SET NEW.a = 1; CREATE VIEW parts AS SELECT id FROM part;
+        CREATE PROCEDURE tidy() DELETE FROM part; CREATE EVENT nightly ON SCHEDULE EVERY 1 DAY DISABLE DO CALL tidy();
+        CREATE USER reader; GRANT SELECT ON shop.* TO reader; CREATE USER narrow; GRANT SELECT ON shop.part TO narrow";
+    admin.query_drop(shop).await.expect("the source is created");
+    let (source, target, dir) = (url("reader", "shop"), url("root", "copy"), Dir::new());
+    let archive = format!("file://{}", dir.file("archive"));
+    let reports = [
+        reported(&["clone", &source, &target]).await,
+        reported(&["verify", &source, &target]).await,
+        reported(&["backup", "create", &source, &archive]).await,
+    ];
+    let mut definitions: Vec<(String, String)> = Vec::new();
+    for show in ["SHOW CREATE TABLE shop.part", "SHOW CREATE TABLE copy.part"] {
+        definitions.push(admin.query_first(show).await.expect(show).expect("one row"));
+    }
+    assert_eq!(definitions[0], definitions[1], "the foreign key is copied");
+    let hidden = check(&source, &target, "visibility").await;
+    assert_eq!(hidden["verdict"], "warning");
+    let fixes = hidden["fixes"].as_array().expect("fixes");
+    assert_eq!(
+        fixes.len(),
+        4,
+        "views, triggers, events, routines: {hidden}"
+    );
+    for fix in fixes.iter().filter_map(Value::as_str) {
+        assert!(
+            reports.iter().all(|notes| notes.contains(fix)),
+            "{fix}: {reports:?}"
+        );
+        admin.query_drop(fix).await.expect(fix);
+    }
+    assert_eq!(check(&source, &target, "visibility").await, Value::Null);
+    let tables = check(&url("narrow", "shop"), &target, "visibility").await;
+    assert_eq!(
+        tables["fixes"][0],
+        "GRANT SELECT ON `shop`.* TO 'narrow'@'%'"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_select_only_mariadb_account_copies_and_reports_hidden_objects() {
+    let server = Server::start(&[]).await;
+    select_only_account(server.port).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_select_only_mysql9_account_copies_and_reports_hidden_objects() {
+    if let Some(server) = Mysql9::start() {
+        select_only_account(server.port).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mariadb_replica_is_recognized_without_slave_monitor() {
+    let (primary, replica) = (
+        Server::start(&[]).await,
+        Server::start(&["--server-id=2"]).await,
+    );
+    let connect = format!(
+        "CHANGE MASTER 'named' TO master_host = '127.0.0.1', master_port = {}, master_user = 'root'",
+        primary.port
+    );
+    replica.exec("", &[&connect, "START ALL SLAVES"]).await;
+    let shop = [
+        "CREATE TABLE item (id INT PRIMARY KEY)",
+        "INSERT INTO item VALUES (1)",
+        "CREATE USER backup",
+        "GRANT ALL ON shop.* TO backup",
+        "GRANT REPLICATION SLAVE, BINLOG MONITOR, PROCESS ON *.* TO backup",
+        "CREATE DATABASE done",
+    ];
+    mysql_exec(&primary.create("shop").await, &shop).await;
+    until("the replica has caught up", soon(), || async {
+        replica
+            .databases()
+            .await
+            .contains(&"done".to_owned())
+            .then_some(())
+    })
+    .await;
+    let [upstream, source] =
+        [&primary, &replica].map(|server| server.url("shop").replace("root@", "backup@"));
+    let dir = Dir::new();
+    let file = format!("sqlite:{}", dir.file("copy.db"));
+    assert_eq!(
+        check(&upstream, &file, "replica").await["verdict"],
+        "passed"
+    );
+    assert_eq!(check(&source, &file, "replica").await["code"], "ST2012");
+    let refused = run(&["clone", &source, &upstream, "--target-mode", "recreate"]).await;
+    assert!(refused.to_string().contains("ST3008"), "{refused}");
+    assert_eq!(primary.count("shop.item").await, 1);
+
+    replica.exec("", &["STOP ALL SLAVES"]).await;
+    let refused = run(&["clone", &source, &file, "--follow"]).await;
+    assert!(
+        refused.code == 8 && refused.to_string().contains("GRANT SLAVE MONITOR"),
+        "{refused}"
+    );
+    assert!(
+        reported(&["clone", &source, &file])
+            .await
+            .contains("GRANT SLAVE MONITOR")
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hidden_postgres_load_and_lag_are_unknown() {
+    let server = postgres::Server::start(&[]);
+    server.create("shop");
+    server.sql(
+        "shop",
+        "CREATE TABLE item (id int PRIMARY KEY); CREATE USER reader IN ROLE pg_read_all_data",
+    );
+    let _standby = server.standby();
+    let _other = <sqlx::PgConnection as sqlx::Connection>::connect(&server.url("shop"))
+        .await
+        .expect("connected");
+    let streaming =
+        "SELECT count(*) FROM pg_stat_replication WHERE application_name = 'walreceiver'";
+    until("the standby streams", soon(), || async {
+        (server.sql("shop", streaming) == "1").then_some(())
+    })
+    .await;
+    let (source, dir) = (
+        server.url("shop").replace("postgres@", "reader@"),
+        Dir::new(),
+    );
+    let file = format!("sqlite:{}", dir.file("copy.db"));
+    let limit = "throttle.critical_load.source.active_sessions=8";
+    let grant = "GRANT pg_read_all_stats TO \"reader\"";
+    let notes = reported(&["clone", &source, &file, "--set", limit]).await;
+    assert!(notes.contains(grant), "{notes}");
+
+    let endpoint = common::job::Endpoint::new(&source);
+    let connector = worker::connector::open(&endpoint, &worker::secret::Secrets::default())
+        .expect("a valid URL");
+    for expected in [Some(common::code::Code::NotVisible), None] {
+        let mut gauge = connector.gauge().await.expect("connected");
+        for answer in [
+            gauge.level("active_sessions").await,
+            gauge.lag(Some("walreceiver")).await,
+        ] {
+            assert_eq!(answer.err().map(|error| error.failure.code), expected);
+        }
+        server.sql("shop", grant);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unlogged_tables_of_a_standby_are_left_out_and_named() {
+    let primary = postgres::Server::start(&[]);
+    primary.create("shop");
+    primary.create("copy");
+    primary.sql("shop", "CREATE USER reader IN ROLE pg_read_all_data;
+        CREATE TABLE item (id int PRIMARY KEY) PARTITION BY LIST (id); CREATE TABLE kept PARTITION OF item DEFAULT;
+        CREATE UNLOGGED TABLE scratch PARTITION OF item FOR VALUES IN (0); INSERT INTO item VALUES (0), (1);
+        CREATE UNLOGGED TABLE cache (id serial PRIMARY KEY); CREATE VIEW cached AS TABLE cache");
+    let standby = primary.standby();
+    let (source, dir) = (
+        standby.url("shop").replace("postgres@", "reader@"),
+        Dir::new(),
+    );
+    let archive = format!("file://{}", dir.file("archive"));
+    for notes in [
+        reported(&["clone", &source, &primary.url("copy")]).await,
+        reported(&["backup", "create", &source, &archive]).await,
+    ] {
+        assert!(notes.contains("scratch, cache"), "{notes}");
+    }
+    assert_eq!(primary.sql("copy", "TABLE item"), "1");
+    let file = format!("sqlite:{}", dir.file("copy.db"));
+    for (selected, named) in [("cache", "table cache"), ("item", "table scratch")] {
+        let refused = clone(&Dir::new(), &source, &file)
+            .args(&["-t", selected])
+            .run()
+            .await;
+        assert!(
+            refused.stderr.contains("ST2007") && refused.stderr.contains(named),
+            "{refused}"
+        );
+    }
+}
