@@ -74,6 +74,7 @@ pub fn catalog(partitions: u32) -> Catalog {
         log: None,
         there: None,
         notes: Vec::new(),
+        servers: None,
     }
 }
 

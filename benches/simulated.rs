@@ -124,6 +124,7 @@ fn result(task: &TaskKind, partitions: u32) -> TaskResult {
         | TaskKind::Cutover(_)
         | TaskKind::Drain(_)
         | TaskKind::Compare { .. }
+        | TaskKind::CountRows(_)
         | TaskKind::Examine { .. }
         | TaskKind::Repair { .. } => {
             unreachable!("the benchmark's job neither follows nor compares")

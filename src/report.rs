@@ -4,6 +4,7 @@
 use std::io::IsTerminal;
 use std::time::Duration;
 
+use common::code::{Code, Failure};
 use common::cut::{AcceptedLoss, Cut};
 use common::job::VerifyMode;
 use common::state::SourceProof;
@@ -100,6 +101,42 @@ pub fn json(status: &JobStatus, verify: VerifyMode) -> serde_json::Value {
     value
 }
 
+/// The error of a job that appended its rows and was asked to verify them.
+pub fn unverified_append(status: &JobStatus) -> Failure {
+    let tables = status
+        .tables
+        .iter()
+        .filter(|table| !table.verified && !table.gone);
+    let names = tables
+        .map(|table| table.name.as_str())
+        .collect::<Vec<_>>()
+        .join(", ");
+    let what =
+        format!("rows were added to what the target had, which can't be told from it: {names}");
+    Failure::new(Code::NotVerified, what)
+        .fix("`sterna verify` compares both ends, and lists what only the target has as extra")
+        .fix("--target-mode truncate, where the tables were empty: then all rows are the job's")
+        .fix("--verify none: without a proof, and with exit status 0")
+}
+
+/// Names the columns that a comparison left out. None if it compared all.
+pub fn uncompared(status: &JobStatus) -> Option<String> {
+    let cast = status.tables.iter().flat_map(|table| {
+        let columns = table.uncompared_columns.iter();
+        columns.map(|column| format!("{}.{column}", table.target))
+    });
+    let mut left_out: Vec<String> = cast.collect();
+    if let Some(verify) = &status.verify
+        && !verify.selected_columns.is_empty()
+    {
+        left_out.push(format!(
+            "columns other than the keys and {}",
+            verify.selected_columns.join(", ")
+        ));
+    }
+    (!left_out.is_empty()).then(|| format!("NOT compared: {}", left_out.join(", ")))
+}
+
 /// By what a table is proven.
 fn verified(table: &TableStatus) -> &'static str {
     match (table.proof, table.written_since) {
@@ -139,7 +176,14 @@ fn took(status: &JobStatus) -> Duration {
     Duration::from_millis(end.since(status.submitted_at_ms))
 }
 
-fn proof(status: &JobStatus, verify: VerifyMode) -> &'static str {
+fn proof(status: &JobStatus, verify: VerifyMode) -> String {
+    match uncompared(status).filter(|_| status.verified) {
+        Some(left_out) => format!("partly verified: the compared columns are equal; {left_out}"),
+        None => proof_of_all_columns(status, verify).to_owned(),
+    }
+}
+
+fn proof_of_all_columns(status: &JobStatus, verify: VerifyMode) -> &'static str {
     match (status.verified, verify) {
         (true, _)
             if status

@@ -186,6 +186,9 @@ pub struct Joining {
     /// Everything the log has up to here is in the copy.
     pub at: LogOrder,
     pub tables: BTreeMap<TableNo, TablePlan>,
+    /// Foreign keys from or to these tables that only the target has; after the exchange, those that are gone.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub foreign_keys: Vec<String>,
 }
 
 /// Row changes by kind, as the source made them.

@@ -53,6 +53,12 @@ pub struct JobContext {
     /// How many partitions each table was planned with, in order. What was cut off them later has
     /// higher numbers.
     pub partitions: Vec<u32>,
+    /// The servers that every connection must reach. None before inspection and for jobs of older versions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub servers: Option<crate::instance::Servers>,
+    /// The number of partitions, if all were committed when this context was fetched.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub committed_partitions: Option<u32>,
 }
 
 impl JobContext {
@@ -208,6 +214,7 @@ pub fn directives(state: &State, worker: WorkerId) -> Vec<Directive> {
                     *spec = job.partition_spec(crate::id::PartitionNo(*range));
                     *pace = job.pace(state.slots());
                 }
+                TaskKind::CountRows(count) => count.spec = job.coverage_spec(count.table),
                 TaskKind::Repair { range, spec } => *spec = job.range(*range).map(Box::new),
                 TaskKind::Verify { part, spec, .. } | TaskKind::Compare { part, spec, .. } => {
                     *spec = part.and_then(|part| job.spec_of(part)).map(Box::new);

@@ -44,6 +44,7 @@ pub mod family;
 pub mod fault;
 pub mod fidelity;
 pub mod id;
+pub mod instance;
 pub mod job;
 pub mod job_file;
 pub mod json;

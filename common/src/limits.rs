@@ -46,6 +46,9 @@ pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// A snapshot travels in pieces of this size.
 pub const SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;
 
+/// Ranges that one statement counts to check that they cover a table; adjacent ones are merged beyond this.
+pub const COVERAGE_RANGES_MAX: usize = 128;
+
 /// Deadline of one statement that should be quick (fence, ledger, catalogue).
 pub const STATEMENT_DEADLINE_MS: u64 = 30_000;
 /// One query of a source's catalogue: tens of thousands of tables on a busy server.

@@ -414,6 +414,9 @@ pub struct Catalog {
     pub there: Option<Box<There>>,
     /// Things a user should know that stop nothing: views not copied, triggers, …
     pub notes: Vec<String>,
+    /// The server instances that answered. None outside a job, and from a version that did not record them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub servers: Option<crate::instance::Servers>,
 }
 
 /// See [`Catalog::there`].

@@ -54,7 +54,7 @@ pub struct JobStatus {
     pub rows_in_flight: u64,
     pub rows_estimated: u64,
     pub bytes_estimated: u64,
-    /// Every row of the target was read back and was equal.
+    /// Every row of the target was read back and was equal, except in [`TableStatus::uncompared_columns`].
     pub verified: bool,
     pub source_proof: SourceProof,
     /// Of a job whose source's changes are applied.
@@ -118,6 +118,9 @@ pub struct TableStatus {
     pub goes: bool,
     /// `count:sum` of what was copied.
     pub digest: String,
+    /// Columns whose values verification does not compare, because an accepted cast may change them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub uncompared_columns: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -428,6 +431,7 @@ fn tables_of(job: &Job) -> Vec<TableStatus> {
         gone: gone(no),
         goes: goes.contains(&no),
         digest: totals.digest.to_string(),
+        uncompared_columns: proof::uncompared_columns(table),
     });
     status.collect()
 }

@@ -106,6 +106,8 @@ pub enum TaskKind {
         /// Rows a second that this task may read, of both ends together; filled in like `spec`.
         pace: Option<u64>,
     },
+    /// Check that the ranges in which a table was compared cover all its rows.
+    CountRows(Box<CountRows>),
     /// Make one range of the target equal to the source's, then compare it again. `spec` is the
     /// job's range of that number, filled in when the directive is made.
     Repair {
@@ -125,6 +127,18 @@ pub enum TaskKind {
         #[serde(default)]
         partitions: u32,
     },
+}
+
+/// See [`TaskKind::CountRows`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CountRows {
+    pub table: TableNo,
+    /// Rows that the comparison read in all ranges together.
+    pub source_rows: u64,
+    /// None if the target is not to be counted.
+    pub target_rows: Option<u64>,
+    /// The ranges, filled in when the directive is made.
+    pub spec: Option<PartitionSpec>,
 }
 
 /// See [`TaskKind::Join`].
@@ -227,6 +241,7 @@ impl TaskKind {
             } => "reread",
             TaskKind::Catalogue { .. } => "catalogue",
             TaskKind::Compare { .. } => "compare",
+            TaskKind::CountRows(_) => "count_rows",
             TaskKind::Examine { .. } => "examine",
             TaskKind::Repair { .. } => "repair",
             TaskKind::Resolve { .. } => "resolve",
@@ -264,6 +279,7 @@ impl TaskKind {
             | TaskKind::LargeObjects { .. }
             | TaskKind::Catalogue { .. }
             | TaskKind::Compare { .. }
+            | TaskKind::CountRows(_)
             | TaskKind::Examine { .. }
             | TaskKind::Repair { .. } => (1, 1),
         }
@@ -277,6 +293,7 @@ impl TaskKind {
                 | TaskKind::Verify { .. }
                 | TaskKind::Catalogue { .. }
                 | TaskKind::Compare { .. }
+                | TaskKind::CountRows(_)
                 // While changes are applied: they take their turn at the target itself.
                 | TaskKind::Cutover(_)
                 | TaskKind::Drain(_)
@@ -326,6 +343,7 @@ impl TaskKind {
             | TaskKind::ForeignKeys { table }
             | TaskKind::Verify { table, .. }
             | TaskKind::Compare { table, .. } => Some(*table),
+            TaskKind::CountRows(count) => Some(count.table),
             _ => None,
         }
     }
@@ -384,6 +402,9 @@ pub struct Survey {
     /// Keys that the job had to make, and the target lacks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing_keys: Vec<SchemaDifference>,
+    /// The server's `COUNT(*)` of those tables.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub row_counts: Vec<(TableNo, u64)>,
 }
 
 /// The answer of [`TaskKind::Settle`].

@@ -128,6 +128,9 @@ fn context(shared: &Shared, request: &v1::FetchJobRequest) -> Option<JobContext>
                     end - first
                 })
                 .collect(),
+            servers: job.expected_servers(),
+            committed_partitions: (job.committed() as usize == job.partitions().len())
+                .then(|| job.committed()),
         })
     })
 }

@@ -106,12 +106,7 @@ fn finished(
         if spec.target_mode != TargetMode::Append {
             return Err(Failure::new(Code::NotVerified, names));
         }
-        let what =
-            format!("rows were added to what the target had, which can't be told from it: {names}");
-        return Err(Failure::new(Code::NotVerified, what)
-            .fix("`sterna verify` compares both ends, and lists what only the target has as extra")
-            .fix("--target-mode truncate, where the tables were empty: then all rows are the job's")
-            .fix("--verify none: without a proof, and with exit status 0"));
+        return Err(report::unverified_append(status));
     }
     match global.output {
         Output::Json => {

@@ -135,7 +135,10 @@ fn text(status: &JobStatus, verify: &VerifyStatus, dry_run: bool) -> String {
     let headers = ["TABLE", "#INSERTED", "#UPDATED", "#DELETED", "#LEFT"];
     let closing = match (dry_run, total(verify).differing()) {
         (true, _) => "a dry run: nothing was changed".to_owned(),
-        (false, 0) => "repaired: the rows of the plan are equal at both ends".to_owned(),
+        (false, 0) => match crate::report::uncompared(status) {
+            Some(left_out) => format!("repaired: the compared columns are equal; {left_out}"),
+            None => "repaired: the rows of the plan are equal at both ends".to_owned(),
+        },
         (false, left) => format!("{left} rows still differ"),
     };
     format!("{}\n\n{closing}", output::table(&headers, rows.collect()))

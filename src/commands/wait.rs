@@ -42,11 +42,15 @@ pub async fn until(
         status = waiting => status?,
         stop = signals.stop() => return Ok(stop.exit()),
     };
+    let unverified = phase == Phase::Completed
+        && status.verify.is_none()
+        && status.exit_code == Code::NotVerified.exit();
     match global.output {
         Output::Json => output::json(&status)?,
+        Output::Table if unverified => return Err(crate::report::unverified_append(&status)),
         Output::Table => output::note(global.quiet, &format!("{job}: {}", status.phase)),
     }
-    Ok(0)
+    Ok(if unverified { status.exit_code } else { 0 })
 }
 
 async fn reach(job: &str, phase: Phase, timeout: Duration, client: &Client) -> Result<JobStatus> {

@@ -33,6 +33,7 @@ pub fn json(proof: &Proof<'_>) -> Value {
         "rows_target": at_target,
         "counts": proof.counts(),
         "sampled": verify.sampled,
+        "selected_columns": verify.selected_columns,
         "tables": tables(proof),
         "schema_differences": verify.schema,
         "differences": listed.collect::<Vec<Value>>(),
@@ -58,6 +59,7 @@ fn tables(proof: &Proof<'_>) -> Vec<Value> {
             "ranges": verdict.ranges,
             "ranges_done": verdict.ranges_done,
             "counts": verdict.counts,
+            "uncompared_columns": table.uncompared_columns,
         })
     });
     tables.collect()

@@ -127,9 +127,13 @@ impl<'a> Proof<'a> {
         } else {
             ""
         };
+        let left_out = crate::report::uncompared(self.status);
+        let limit = left_out.map_or_else(String::new, |left_out| {
+            format!(" in the compared columns; {left_out}")
+        });
         match self.outcome() {
             Outcome::Equal => format!(
-                "equal: {rows} rows{of} in {} are the same at both ends",
+                "equal: {rows} rows{of} in {} are the same at both ends{limit}",
                 plural(tables as u64, "table")
             ),
             Outcome::Rows | Outcome::Schema => {
@@ -154,7 +158,7 @@ impl<'a> Proof<'a> {
             }
             Outcome::Open if counts.in_flight > 0 => format!(
                 "inconclusive: {} kept changing while they were compared; all other rows{of} are \
-                 equal",
+                 equal{limit}",
                 plural(counts.in_flight, "row")
             ),
             Outcome::Open => "inconclusive: not every range was compared".to_owned(),

@@ -71,6 +71,7 @@ fn verify(counts: Counts, listed: Vec<Difference>) -> VerifyStatus {
         untold: 0,
         sampled: false,
         dry_run: false,
+        selected_columns: Vec::new(),
     }
 }
 
@@ -94,6 +95,7 @@ fn status(verify: VerifyStatus) -> JobStatus {
         gone: false,
         goes: false,
         digest: String::new(),
+        uncompared_columns: Vec::new(),
     };
     JobStatus {
         api_version: "v1".into(),

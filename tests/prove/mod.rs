@@ -4,12 +4,16 @@
 pub mod ask;
 mod damage;
 mod faults;
+mod instance;
 mod living;
 mod memory;
 mod mutations;
 mod planted;
+mod relay;
 mod repaired;
+mod row_count;
 mod rows;
 mod schema;
+mod summary;
 mod thousand;
 mod told;

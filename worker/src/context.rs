@@ -16,6 +16,7 @@ use tonic::transport::Channel;
 
 use crate::connector::{Error, Result};
 use crate::dial;
+use crate::pins::ServerPins;
 
 const ATTEMPT: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(100);
@@ -27,6 +28,8 @@ const KEPT: Duration = Duration::from_secs(30);
 struct Known {
     context: Arc<JobContext>,
     needed: Instant,
+    /// Shared by the job's units, so that all of them learn of a server restart.
+    pins: ServerPins,
 }
 
 /// Cache of contexts by job; the session hands in the channel to the leader it has now.
@@ -71,9 +74,44 @@ impl Contexts {
         let known = Known {
             context: Arc::clone(&context),
             needed: Instant::now(),
+            pins: pins_of(&context),
         };
         self.cache().insert((job, uid.clone()), known);
         Ok(context)
+    }
+
+    /// The servers that the job's connections must reach.
+    pub fn pins(&self, job: JobId, context: &JobContext) -> ServerPins {
+        let cache = self.cache();
+        let known = cache.get(&(job, context.uid.clone()));
+        known.map_or_else(|| pins_of(context), |known| known.pins.clone())
+    }
+
+    /// The number of partitions of a job whose copy is complete. A context from before that time is fetched again.
+    pub async fn committed_partitions(
+        &self,
+        job: JobId,
+        context: &JobContext,
+    ) -> Result<Option<u32>> {
+        if context.committed_partitions.is_some() {
+            return Ok(context.committed_partitions);
+        }
+        let deadline = Duration::from_millis(limits::CONTEXT_DEADLINE_MS);
+        let fetching = self.fetch(job, &context.uid, (context.revision, true));
+        let late = |_| {
+            Error::transient(
+                Code::NoLeader,
+                format!("no coordinator described {job} in time"),
+            )
+        };
+        let committed = timeout(deadline, fetching)
+            .await
+            .map_err(late)??
+            .committed_partitions;
+        if let Some(known) = self.cache().get_mut(&(job, context.uid.clone())) {
+            Arc::make_mut(&mut known.context).committed_partitions = committed;
+        }
+        Ok(committed)
     }
 
     /// V of a job: its target, as far as this worker knows it.
@@ -147,6 +185,14 @@ impl Contexts {
     }
 }
 
+fn pins_of(context: &JobContext) -> ServerPins {
+    context
+        .servers
+        .clone()
+        .map(ServerPins::new)
+        .unwrap_or_default()
+}
+
 fn fits(context: &JobContext, (revision, planned): (u32, bool)) -> bool {
     context.revision >= revision && (context.plan.is_some() || !planned)
 }
@@ -172,10 +218,13 @@ mod tests {
             spec: JobSpec::new("small", end("a"), end("b")),
             plan: None,
             partitions: Vec::new(),
+            servers: None,
+            committed_partitions: None,
         };
         let known = Known {
             context: Arc::new(context),
             needed: began,
+            pins: ServerPins::default(),
         };
         contexts.cache().insert((job, uid.clone()), known);
         let is_known = || contexts.known(job, &uid, (0, false)).is_some();

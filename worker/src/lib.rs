@@ -17,6 +17,7 @@ mod lag;
 mod meter;
 mod metrics;
 mod pace;
+mod pins;
 pub mod preview;
 mod runner;
 pub mod secret;

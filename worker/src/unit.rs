@@ -14,12 +14,13 @@ use common::throttle::End;
 use tokio::sync::{mpsc, watch};
 
 use crate::attend::Attending;
-use crate::connector::{self, Connector, Current, DefineWork, Error, Result};
+use crate::connector::{Connector, Current, DefineWork, Error, Result, Role};
 use crate::context::Contexts;
 use crate::fresh::Freshness;
 use crate::meter::{Meter, Wait};
 use crate::metrics::Metrics;
 use crate::pace::{Paces, UnitPace};
+use crate::pins::ServerPins;
 use crate::secret::Secrets;
 use crate::watching::Watching;
 use crate::word::Word;
@@ -66,6 +67,7 @@ pub struct TaskContext {
     pub word: watch::Receiver<Word>,
     pub prepared: mpsc::Sender<(Lease, Loaded)>,
     pub pace: Arc<UnitPace>,
+    pub pins: ServerPins,
 }
 
 /// What went wrong is what came of the unit.
@@ -84,11 +86,13 @@ pub fn broken(what: impl Into<String>) -> Ended {
 
 impl TaskContext {
     pub fn source(&self) -> Result<Box<dyn Connector>> {
-        connector::open(&self.job.spec.source, &self.shared.secrets)
+        self.pins
+            .open(Role::Source, &self.job.spec, &self.shared.secrets)
     }
 
     pub fn target(&self) -> Result<Box<dyn Connector>> {
-        connector::open(&self.job.spec.target, &self.shared.secrets)
+        self.pins
+            .open(Role::Target, &self.job.spec, &self.shared.secrets)
     }
 
     pub fn plan(&self) -> Result<&Plan> {

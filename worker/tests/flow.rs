@@ -92,6 +92,8 @@ impl Rig {
             spec,
             plan: None,
             partitions: Vec::new(),
+            servers: None,
+            committed_partitions: None,
         };
         leader.context(context.clone());
         Rig {

@@ -297,6 +297,7 @@ pub fn foreseen(spec: &JobSpec, plan: &Plan) -> Check {
             objects: Vec::new(),
         })),
         notes: Vec::new(),
+        servers: None,
     };
     check(plan::plan(catalog, &stream, 0, 1))
 }

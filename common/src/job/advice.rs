@@ -35,7 +35,12 @@ impl JobSpec {
         use Code::{Differences, LogLost, SourceChanged, SourceOther};
         matches!(
             failure.code,
-            SourceChanged | Differences | LogLost | SourceOther
+            SourceChanged
+                | Differences
+                | LogLost
+                | SourceOther
+                | Code::TargetOther
+                | Code::RowCountMismatch
         ) || self.misses_its_backup(failure)
     }
 

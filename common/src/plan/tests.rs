@@ -116,6 +116,7 @@ fn what_is_accepted_later_is_called_as_at_the_source() {
         log: None,
         there: None,
         notes: Vec::new(),
+        servers: None,
     };
     let mut spec = JobSpec::new(
         "j",

@@ -115,6 +115,7 @@ fn catalog(tables: Vec<TableSchema>) -> Catalog {
         log: None,
         there: None,
         notes: Vec::new(),
+        servers: None,
     }
 }
 

@@ -17,6 +17,7 @@ impl Job {
         match (kind, result) {
             (TaskKind::Inspect { .. }, TaskResult::Inspected(catalog)) => {
                 self.mark = catalog.mark.clone();
+                self.servers.clone_from(&catalog.servers);
                 self.catalog = Some(catalog);
             }
             (TaskKind::Settle { .. }, TaskResult::Settled(settled)) => self.take_settled(settled),
@@ -48,7 +49,7 @@ impl Job {
             (TaskKind::Secure, result) => self.take_p0(result)?,
             (TaskKind::Follow { .. } | TaskKind::Join(_), TaskResult::Followed(mark)) => {
                 if matches!(kind, TaskKind::Join(_)) {
-                    self.reloads_failed = 0;
+                    self.take_joined(&mark);
                 }
                 return Ok(self.take_mark(*mark));
             }
@@ -68,7 +69,8 @@ impl Job {
             (TaskKind::Repair { range, .. }, TaskResult::Repaired(done)) => {
                 self.take_repaired(*range, *done);
             }
-            (TaskKind::Resolve { .. }, TaskResult::Resolved { .. }) => {}
+            (TaskKind::Resolve { .. }, TaskResult::Resolved { .. })
+            | (TaskKind::CountRows(_), TaskResult::Done) => {}
             (TaskKind::Drain(_), TaskResult::Followed(mark)) => return Ok(self.take_mark(*mark)),
             (TaskKind::Cutover(step), result) => return self.take_step(step, result),
             (kind, result) => return Err(no_answer(kind, &result)),
@@ -84,6 +86,15 @@ impl Job {
             }
             Settled::Unknown => self.add_verify(true),
         }
+    }
+
+    fn take_joined(&mut self, mark: &crate::change::Mark) {
+        self.reloads_failed = 0;
+        let dropped = mark
+            .joining
+            .iter()
+            .flat_map(|joining| &joining.foreign_keys);
+        self.dropped_foreign_keys.extend(dropped.cloned());
     }
 
     fn take_p0(&mut self, result: TaskResult) -> Result<(), Rejected> {

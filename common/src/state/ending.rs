@@ -119,6 +119,7 @@ impl State {
     pub(super) fn resume(&mut self, id: JobId) {
         let now = self.now;
         let job = self.jobs.get_mut(&id).expect("callers hold the id");
+        job.accept_new_target();
         let phase = job.failed_in.take().unwrap_or(Phase::Checking);
         if let Some(ending) = job.unfinished.take() {
             job.failure = None;

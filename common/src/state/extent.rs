@@ -1,6 +1,7 @@
 //! Where partitions lie: the key ranges of one or of some together.
 
-use crate::id::PartitionNo;
+use crate::id::{PartitionNo, TableNo};
+use crate::limits::COVERAGE_RANGES_MAX;
 use crate::partition::Split;
 use crate::plan::PartitionSpec;
 use crate::schema::KeyRange;
@@ -15,6 +16,20 @@ impl Job {
         Some(PartitionSpec {
             left_out: self.apart.aside.contains_key(&spec.table),
             ..spec
+        })
+    }
+
+    /// The ranges of all partitions of a table. Only adjacent buckets are merged, so a gap stays a gap.
+    pub fn coverage_spec(&self, table: TableNo) -> Option<PartitionSpec> {
+        let split = &self.plan.as_ref()?.table(table).split;
+        let layout = self.index.layout.iter().filter(|(no, _, _)| *no == table);
+        let mut buckets: Vec<u32> = layout.flat_map(|(_, _, of)| of).copied().collect();
+        buckets.sort_unstable();
+        let per_range = buckets.len().div_ceil(COVERAGE_RANGES_MAX).max(1);
+        let runs = buckets.chunks(per_range).flat_map(merge);
+        Some(PartitionSpec {
+            ranges: runs.map(|(first, last)| span(split, first, last)).collect(),
+            ..self.partition_spec(PartitionNo(self.planned_of(table).0))?
         })
     }
 

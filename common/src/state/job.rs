@@ -57,6 +57,9 @@ pub struct TableTotals {
     /// The two ends differ, and the source was written to beyond what the target stands for.
     #[serde(default)]
     pub written_since: bool,
+    /// Rows that the comparison of its parts has read at the source so far.
+    #[serde(default)]
+    pub rows_compared: u64,
 }
 
 /// One migration.
@@ -139,6 +142,12 @@ pub struct Job {
     /// What was found while the target's tables were finished.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub noted: BTreeMap<TableNo, Vec<String>>,
+    /// See [`Catalog::servers`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) servers: Option<crate::instance::Servers>,
+    /// Foreign keys that only the target had, and that a reload dropped.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) dropped_foreign_keys: Vec<String>,
     /// Tables that are gone at the target too, see [`crate::job::Dropped`].
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub dropped: BTreeSet<TableNo>,
@@ -263,6 +272,8 @@ impl Job {
             differing: BTreeMap::new(),
             changed: Vec::new(),
             noted: BTreeMap::new(),
+            servers: None,
+            dropped_foreign_keys: Vec::new(),
             dropped: BTreeSet::new(),
             unmoved: BTreeSet::new(),
             throttled: None,

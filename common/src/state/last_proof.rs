@@ -40,6 +40,7 @@ impl Job {
         for totals in &mut self.totals {
             totals.verified = false;
             totals.written_since = false;
+            totals.rows_compared = 0;
         }
         let (Some(mark), Some(secured)) = (&self.followed, &self.secured) else {
             return self.add_verify(false);
@@ -91,6 +92,7 @@ impl Job {
     /// What can't be carried any more is told of; a table or column that one end lacks is an error.
     pub(super) fn take_surveyed(&mut self, found: Survey) -> Result<(), Failure> {
         self.unmoved = found.unmoved;
+        self.take_row_counts(&found.row_counts);
         self.take_changed(found.changed);
         let plan = self
             .plan
@@ -138,6 +140,7 @@ impl Job {
         compared: Compared,
     ) -> Result<(), Failure> {
         let totals = &mut self.totals[table.0 as usize];
+        totals.rows_compared += compared.at_source.rows;
         let equal = compared.at_source == compared.at_target;
         if equal || compared.written_since {
             totals.unread = totals.unread.saturating_sub(1);

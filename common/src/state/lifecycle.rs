@@ -293,7 +293,8 @@ impl State {
                 Phase::Indexing if job.add_objects() => {}
                 Phase::Following if job.add_following() => {}
                 Phase::Indexing | Phase::Following => self.enter(id, Phase::Verifying),
-                Phase::Verifying if job.add_proofs_of_rows() || job.add_drop() => {}
+                Phase::Verifying if job.add_proofs_of_rows() || job.add_row_counts() => {}
+                Phase::Verifying if job.add_drop() => {}
                 Phase::Verifying | Phase::Repairing => {
                     self.end(id, Ending::Completed);
                     return;

@@ -32,6 +32,8 @@ mod phase;
 mod proving;
 mod reload;
 mod round;
+mod row_count;
+mod servers;
 mod stage;
 mod task;
 mod tasks;

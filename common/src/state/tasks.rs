@@ -144,7 +144,7 @@ impl Job {
     }
 
     /// Rows that were at the target before (append) are in no digest of ours.
-    pub(super) fn is_verifiable(&self) -> bool {
+    pub(crate) fn is_verifiable(&self) -> bool {
         let ours = self.spec.target_mode != TargetMode::Append || self.spec.has_rows();
         self.spec.verify == VerifyMode::Full && ours
     }

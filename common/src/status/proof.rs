@@ -3,7 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use crate::id::TableNo;
+use crate::plan::TablePlan;
 use crate::state::{Job, SourceProof, TableTotals};
+use crate::value::Held;
 use crate::verify::since;
 
 /// What a table's rows at the target were found equal to.
@@ -33,6 +35,14 @@ pub(super) fn of(job: &Job, table: TableNo, totals: &TableTotals) -> TableProof 
     }
 }
 
+/// Columns of which a comparison sees only whether they are NULL.
+pub(super) fn uncompared_columns(table: &TablePlan) -> Vec<String> {
+    let held = table.held().into_iter();
+    let skipped = held.filter(|(_, held)| matches!(held, Held::Otherwise));
+    let columns = skipped.filter_map(|(place, _)| table.written().nth(place));
+    columns.map(|column| column.name.clone()).collect()
+}
+
 /// What the plan says, and what came of it since.
 pub(super) fn notes(job: &Job) -> Vec<String> {
     let planned = job.plan.as_ref().map(|plan| plan.notes.clone());
@@ -49,6 +59,9 @@ pub(super) fn notes(job: &Job) -> Vec<String> {
         )
     }));
     notes.extend(job.noted.values().flatten().cloned());
+    notes.extend(job.dropped_foreign_keys.iter().map(|key| {
+        format!("a reload dropped the target's foreign key {key}: add it again if it is needed")
+    }));
     notes.extend(job.changed.iter().map(since::note));
     notes.extend(super::following::apart(job));
     notes.extend(job.left.iter().cloned());

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::code::Code;
-use crate::job::Purpose;
+use crate::job::{Purpose, VerifyMode};
 use crate::state::Job;
 use crate::verify::{Counts, Difference, SchemaDifference, TableRange, TableVerdict};
 
@@ -20,6 +20,9 @@ pub struct VerifyStatus {
     /// The job left ranges out (`--sample`).
     pub sampled: bool,
     pub dry_run: bool,
+    /// Only the keys and the columns that match these patterns were compared; empty = no such selection.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub selected_columns: Vec<String>,
 }
 
 /// One range that differs.
@@ -55,6 +58,10 @@ pub(super) fn verify_status(job: &Job) -> Option<VerifyStatus> {
         untold: (all.differing() + all.in_flight + all.representation).saturating_sub(told),
         sampled,
         dry_run: matches!(&job.spec.purpose, Purpose::Repair(options) if options.dry_run),
+        selected_columns: match &job.spec.purpose {
+            Purpose::Verify(options) => options.columns.clone(),
+            _ => Vec::new(),
+        },
     })
 }
 
@@ -69,7 +76,17 @@ fn counts(job: &Job) -> Counts {
 /// What a Completed job ends with: the worst of what it found.
 pub(super) fn exit_code(job: &Job) -> u8 {
     if job.spec.purpose.is_migration() {
-        return 0;
+        // Appended rows cannot be told from those that the target had. A cutover has its own verification.
+        let skipped = job.spec.verify == VerifyMode::Full
+            && !job.is_verifiable()
+            && job.stream.is_none()
+            && job.authority.is_source();
+        let unverified = skipped && job.totals.iter().any(|totals| !totals.verified);
+        return if unverified {
+            Code::NotVerified.exit()
+        } else {
+            0
+        };
     }
     let all = counts(job);
     let schema = job

@@ -61,6 +61,7 @@ pub fn obeys(kind: &TaskKind) -> Obeys {
         | TaskKind::LargeObjects { .. }
         | TaskKind::Verify { .. }
         | TaskKind::Compare { .. }
+        | TaskKind::CountRows(_)
         | TaskKind::Examine { .. }
         | TaskKind::Repair { .. } => Obeys::AsWork,
         TaskKind::Follow { .. } | TaskKind::Join(_) => Obeys::AsFollowing,

@@ -58,6 +58,7 @@ pub fn catalog(tables: u8, durable_prepare: bool) -> Catalog {
         log: None,
         there: None,
         notes: Vec::new(),
+        servers: None,
     }
 }
 

@@ -255,6 +255,7 @@ impl Model {
                     ..Survey::default()
                 })
             }
+            TaskKind::CountRows(_) => TaskResult::Done,
             TaskKind::Examine { .. } => TaskResult::Examined(Box::default()),
             TaskKind::Repair { .. } => TaskResult::Repaired(Box::default()),
             TaskKind::Create
@@ -348,6 +349,7 @@ pub fn catalog(durable: bool) -> Catalog {
         log: None,
         there: None,
         notes: Vec::new(),
+        servers: None,
     }
 }
 

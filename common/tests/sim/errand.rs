@@ -168,6 +168,7 @@ impl Errand {
             }
             TaskKind::Catalogue { mark } => survey(wire, log, self.lease, mark),
             TaskKind::Compare { table, .. } => compared(wire, log, self.lease, table),
+            TaskKind::CountRows(_) => TaskResult::Done,
             kind @ (TaskKind::Examine { .. } | TaskKind::Repair { .. }) => unreachable!("{kind:?}"),
             TaskKind::Inspect { .. } => {
                 TaskResult::Inspected(Box::new(scene::catalog(wire.target.dialect)))

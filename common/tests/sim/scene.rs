@@ -70,6 +70,7 @@ pub fn catalog(dialect: Dialect) -> Catalog {
         mark: Some(SourceMark("1".to_owned())),
         log: Some(LogFacts::Usable),
         notes: Vec::new(),
+        servers: None,
     }
 }
 

@@ -191,6 +191,7 @@ pub fn catalog(buckets: u32) -> Catalog {
         log: None,
         there: None,
         notes: Vec::new(),
+        servers: None,
     }
 }
 
@@ -315,6 +316,7 @@ fn outcome(manner: &Manner, directive: &Directive) -> Option<Outcome> {
             | TaskKind::Cutover(_)
             | TaskKind::Drain(_)
             | TaskKind::Compare { .. }
+            | TaskKind::CountRows(_)
             | TaskKind::Examine { .. }
             | TaskKind::Repair { .. } => {
                 unreachable!("the fake workers' jobs neither follow nor compare")

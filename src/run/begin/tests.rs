@@ -36,6 +36,7 @@ fn status(phase: Phase, intent: Intent, planned: bool) -> JobStatus {
         gone: false,
         goes: false,
         digest: String::new(),
+        uncompared_columns: Vec::new(),
     };
     JobStatus {
         verify: None,

@@ -117,5 +117,6 @@ fn catalog(tables: &[TableSchema], (from, to): (&EndpointFacts, &EndpointFacts))
         log: None,
         there: None,
         notes: Vec::new(),
+        servers: None,
     }
 }

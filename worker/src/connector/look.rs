@@ -17,6 +17,7 @@ use super::follow::Followable;
 use super::gauge::Gauge;
 use super::guard::Guardable;
 use super::identity::{Sign, Signs};
+use super::instance::InstancePin;
 use super::pieces::{Piece, Read};
 use super::probe::Unknown;
 use super::read::{ReadRequest, SourceReader};
@@ -128,6 +129,11 @@ pub trait Connector: Send + Sync {
     async fn check_rows(&self, tables: Vec<TableSchema>, to: Engine) -> Vec<Check> {
         let _ = (tables, to);
         Vec::new()
+    }
+
+    /// Makes every later connection confirm that it reached the pinned server. Files and archives have no server.
+    fn pin_instance(&mut self, pin: InstancePin) {
+        let _ = pin;
     }
 
     /// By what this database is recognized.

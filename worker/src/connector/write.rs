@@ -63,6 +63,12 @@ pub trait Writable: Send + Sync {
 
     async fn applier(&self, work: ApplyWork) -> Result<Box<dyn TargetApplier>>;
 
+    /// The number of partitions of a job in the server's ledger. None for a file or an archive, and if the ledger
+    /// table is missing, which every write reports.
+    async fn ledger_rows(&self, _: &JobUid) -> Result<Option<u64>> {
+        Ok(None)
+    }
+
     /// The mark that a job which follows has left at this target: what the target stands for now.
     /// None = no such job's.
     async fn follow_mark(&self, job: &JobUid) -> Result<Option<Mark>>;

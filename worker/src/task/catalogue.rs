@@ -15,9 +15,13 @@ use common::schema::{
     Catalog, InspectedTable, KeySample, SourceMark, TableRef, TableSchema, There,
 };
 use common::task::{Survey, TaskResult};
+use common::throttle::End;
 use common::verify::{SchemaDifference, keys, since};
+use tokio::time::Instant;
 
-use crate::connector::{Error, Inspection, Result, Role};
+use crate::connector::{Error, Inspection, ReadRequest, Result, Role};
+use crate::meter::Wait;
+use crate::pace::UnitPace;
 use crate::task::{altered, inspect};
 use crate::unit::TaskContext;
 
@@ -30,7 +34,9 @@ pub async fn run(ctx: &TaskContext, before: Option<SourceMark>) -> Result<TaskRe
     let changed = changed_since(ctx, &now, &spec, mark).await?;
     let missing_keys = keys::missing(&now, is_alike(plan), made, &changed);
     // Without a log it was asked when the copy was whole. What is lost is named first, all of it at once.
-    if plan.follow != FollowMode::Off && since::lost(&changed, plan, &ctx.job.spec).is_empty() {
+    let is_replayed =
+        plan.follow != FollowMode::Off && since::lost(&changed, plan, &ctx.job.spec).is_empty();
+    if is_replayed {
         altered::refuse_unlogged(ctx, &tables, &apart)?;
     }
     // After the catalogue was read: a table that became another one since moves it.
@@ -43,11 +49,47 @@ pub async fn run(ctx: &TaskContext, before: Option<SourceMark>) -> Result<TaskRe
     } else {
         BTreeSet::new()
     };
+    let row_counts = if is_replayed {
+        count_rows(ctx, &unmoved, &apart).await?
+    } else {
+        Vec::new()
+    };
     Ok(TaskResult::Surveyed(Survey {
         changed,
         unmoved,
         missing_keys,
+        row_counts,
     }))
+}
+
+/// Counts the tables of a job with CDC that are about to skip the comparison. A write during the count is harmless: a
+/// table whose count differs is compared.
+async fn count_rows(
+    ctx: &TaskContext,
+    tables: &BTreeSet<TableNo>,
+    apart: &Apart,
+) -> Result<Vec<(TableNo, u64)>> {
+    let mut counts = Vec::new();
+    if ctx.job.spec.has_rows() {
+        return Ok(counts);
+    }
+    let source = ctx.source()?;
+    let pace = UnitPace::patient(ctx.shared.paces.of(ctx.lease.job));
+    for no in tables {
+        if apart.aside.contains_key(no) {
+            continue;
+        }
+        let request = ReadRequest::source(&ctx.table(*no)?, Vec::new(), Vec::new());
+        let began = Instant::now();
+        let rows = ctx
+            .meter
+            .timed(Wait::Source, source.count_rows(request))
+            .await?;
+        counts.extend(rows.map(|rows| (*no, rows)));
+        pace.pass(&ctx.shared.fresh, began.elapsed(), &[End::Source], (0, 0))
+            .await;
+    }
+    Ok(counts)
 }
 
 /// The target's tables, where their keys are the job's to prove.
@@ -129,6 +171,7 @@ pub fn replan(ctx: &TaskContext, mut seen: Inspection) -> Result<(Plan, JobSpec)
         log: None,
         there: None,
         notes: Vec::new(),
+        servers: None,
     };
     let spec = &plan::with_own_rules(spec, &catalog);
     let own = onto_own(plan, spec, &catalog);

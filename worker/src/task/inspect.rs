@@ -62,6 +62,7 @@ pub async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
     {
         *backup = archive::name_for(&ctx.job.uid, spec).await;
     }
+    ctx.pins.record(&mut catalog);
     Ok(TaskResult::Inspected(Box::new(catalog)))
 }
 
@@ -324,6 +325,7 @@ impl Seen {
             objects: self.at_source.objects,
             mark: self.at_source.mark,
             notes,
+            servers: None,
         }
     }
 }

@@ -5,6 +5,8 @@
 //! The mark names the tables before they are exchanged and again after it, so that whoever repeats this
 //! knows what is left to do. It begins by raising the job's follow fence: nobody else writes its mark.
 
+mod foreign_keys;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -42,6 +44,7 @@ pub async fn run(ctx: &TaskContext, join: Join) -> Result<TaskResult> {
                 .watch(&ctx.job.uid, &watched, &copied)
                 .await?;
             faults::point(Fault::JoinBeforeReplay).await?;
+            let foreign_keys = foreign_keys::at_risk(ctx, &set.there(), &job).await?;
             let at = replay(ctx, &join, &job).await?;
             faults::point(Fault::JoinAfterReplay).await?;
             drop(set);
@@ -50,6 +53,7 @@ pub async fn run(ctx: &TaskContext, join: Join) -> Result<TaskResult> {
             let joining = Joining {
                 job: join.uid.clone(),
                 at: at.order,
+                foreign_keys,
                 tables,
             };
             set.begin_join(joining.clone()).await?;
@@ -70,7 +74,8 @@ pub async fn run(ctx: &TaskContext, join: Join) -> Result<TaskResult> {
             return Err(error);
         }
         faults::point(Fault::JoinAfterExchange).await?;
-        set.end_join(ctx).await?;
+        let dropped = foreign_keys::dropped(ctx, joining.foreign_keys).await?;
+        set.end_join(ctx, dropped).await?;
     }
     Ok(TaskResult::Followed(Box::new(set.mark().clone())))
 }
@@ -135,6 +140,7 @@ async fn replay(ctx: &TaskContext, join: &Join, job: &Arc<JobContext>) -> Result
         word: ctx.word.clone(),
         prepared: ctx.prepared.clone(),
         pace: Arc::clone(&ctx.pace),
+        pins: ctx.pins.clone(),
     };
     let asked = (join.secured.clone(), FollowTo::Now, Apart::default());
     let replaying = follow::run(&copy, asked, false);

@@ -6,6 +6,7 @@ mod catalogue;
 mod chain;
 mod compare;
 mod copy;
+mod coverage;
 mod create;
 mod cutover;
 mod drain;
@@ -17,6 +18,7 @@ mod foreign_keys;
 mod index;
 pub(crate) mod inspect;
 mod join;
+mod ledger;
 mod objects;
 mod pieces;
 mod release;
@@ -31,7 +33,7 @@ use std::sync::Arc;
 
 use common::change::FollowMode;
 use common::cutover::Act;
-use common::directive::{JobContext, Order, Outcome};
+use common::directive::{Directive, JobContext, Order, Outcome};
 use common::fault::Fault;
 use common::plan::Plan;
 use common::task::{TaskKind, TaskResult};
@@ -39,9 +41,10 @@ use common::throttle::{self, Obeys};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
-use crate::connector::{self, Result};
+use crate::connector::{self, Result, Role};
 use crate::faults;
 use crate::pace::UnitPace;
+use crate::pins::ServerPins;
 use crate::unit::{Ended, Shared, TaskContext, UnitInput, failed};
 use crate::waits;
 use crate::word::stopped;
@@ -49,31 +52,16 @@ use crate::word::stopped;
 /// Runs one unit to its end. Never fails: what goes wrong is an outcome.
 pub fn run(input: UnitInput) -> BoxFuture<'static, Ended> {
     async move {
-        let planned = match &input.directive.order {
-            Order::Prepare { .. } | Order::Commit => true,
-            Order::Run { task } => needs_plan(task),
-        };
         let lease = input.directive.lease;
         let mut word = input.word.clone();
-        let fetching = async {
-            let contexts = &input.shared.contexts;
-            let wanted = (input.directive.revision, planned);
-            let job = contexts
-                .get(lease.job, &input.directive.uid, wanted)
-                .await?;
-            faults::point(Fault::WorkerAfterContext).await?;
-            match &input.directive.order {
-                Order::Run { task } => as_it_is_for(task, job, &input.shared).await,
-                _ => Ok(beside(job)),
-            }
-        };
+        let fetching = fetch_job(&input.directive, &input.shared).boxed();
         let fetched = tokio::select! {
             biased;
             () = stopped(&mut word) => return Ended::Said(Outcome::Released),
             fetched = fetching => fetched,
         };
-        let job = match fetched {
-            Ok(job) => job,
+        let (job, pins) = match fetched {
+            Ok(fetched) => fetched,
             Err(error) => return failed(error),
         };
         let obeys = match &input.directive.order {
@@ -89,6 +77,7 @@ pub fn run(input: UnitInput) -> BoxFuture<'static, Ended> {
             meter: input.meter,
             word: input.word,
             prepared: input.prepared,
+            pins,
         };
         ctx.shared
             .attending
@@ -113,10 +102,31 @@ pub fn run(input: UnitInput) -> BoxFuture<'static, Ended> {
     .boxed()
 }
 
+/// The job as a unit has to see it, and the servers that the unit may connect to.
+async fn fetch_job(
+    directive: &Directive,
+    shared: &Shared,
+) -> Result<(Arc<JobContext>, ServerPins)> {
+    let planned = match &directive.order {
+        Order::Prepare { .. } | Order::Commit => true,
+        Order::Run { task } => needs_plan(task),
+    };
+    let (id, wanted) = (directive.lease.job, (directive.revision, planned));
+    let job = shared.contexts.get(id, &directive.uid, wanted).await?;
+    faults::point(Fault::WorkerAfterContext).await?;
+    let pins = shared.contexts.pins(id, &job).for_order(&directive.order);
+    let job = match &directive.order {
+        Order::Run { task } => as_it_is_for(task, job, shared, &pins).await?,
+        _ => beside(job),
+    };
+    Ok((job, pins))
+}
+
 async fn run_task(ctx: &TaskContext, kind: TaskKind) -> Ended {
     let mut word = ctx.word.clone();
     let work = async {
         faults::point(Fault::WorkerBeforeTask).await?;
+        ledger::check_before(ctx, &kind).boxed().await?;
         let result = dispatch(ctx, kind).await?;
         faults::point(Fault::WorkerAfterTask).await?;
         Ok(result)
@@ -187,6 +197,7 @@ async fn dispatch(ctx: &TaskContext, kind: TaskKind) -> Result<TaskResult> {
             let spec = spec.map(|spec| *spec);
             compare::run(ctx, table, (at, still), spec).boxed().await
         }
+        TaskKind::CountRows(count) => coverage::run(ctx, *count).boxed().await,
         TaskKind::Examine { spec, pace, .. } => examine::run(ctx, spec, pace).boxed().await,
         TaskKind::Repair { range, spec } => repair::run(ctx, range, spec).boxed().await,
         TaskKind::Resolve {
@@ -203,13 +214,16 @@ async fn as_it_is_for(
     task: &TaskKind,
     job: Arc<JobContext>,
     shared: &Shared,
+    pins: &ServerPins,
 ) -> Result<Arc<JobContext>> {
     match task {
         // If the target is gone, by the tables that are known without it.
         TaskKind::Cutover(step) if matches!(step.act, Act::Lift { .. }) => {
-            Ok(as_followed(Arc::clone(&job), shared).await.unwrap_or(job))
+            Ok(as_followed(Arc::clone(&job), shared, pins)
+                .await
+                .unwrap_or(job))
         }
-        task if is_after_following(task) => as_followed(job, shared).await,
+        task if is_after_following(task) => as_followed(job, shared, pins).await,
         _ => Ok(beside(job)),
     }
 }
@@ -225,12 +239,16 @@ fn beside(job: Arc<JobContext>) -> Arc<JobContext> {
 }
 
 /// The plan as the target's mark has it: that knows what was altered, and what came, since.
-async fn as_followed(job: Arc<JobContext>, shared: &Shared) -> Result<Arc<JobContext>> {
+async fn as_followed(
+    job: Arc<JobContext>,
+    shared: &Shared,
+    pins: &ServerPins,
+) -> Result<Arc<JobContext>> {
     let follows = |plan: &Plan| plan.follow != FollowMode::Off;
     if !job.plan.as_ref().is_some_and(follows) || job.spec.reload.is_some() {
         return Ok(beside(job));
     }
-    let target = connector::open(&job.spec.target, &shared.secrets)?;
+    let target = pins.open(Role::Target, &job.spec, &shared.secrets)?;
     let mark = target.writable()?.follow_mark(&job.uid).await?;
     let Some(mark) = mark.filter(|mark| !mark.altered.is_empty()) else {
         return Ok(job);
@@ -262,6 +280,7 @@ fn needs_plan(kind: &TaskKind) -> bool {
         | TaskKind::Verify { .. }
         | TaskKind::Catalogue { .. }
         | TaskKind::Compare { .. }
+        | TaskKind::CountRows(_)
         | TaskKind::Examine { .. }
         | TaskKind::Repair { .. } => true,
     }

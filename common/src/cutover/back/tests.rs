@@ -98,6 +98,7 @@ fn with(spec: &JobSpec, more: Vec<Column>) -> Plan {
         log: Some(LogFacts::Usable),
         there: None,
         notes: Vec::new(),
+        servers: None,
     };
     plan::plan(catalog, spec, 0, 1).expect("it can be planned")
 }

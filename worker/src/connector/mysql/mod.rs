@@ -210,6 +210,10 @@ impl Connector for Mysql {
         follow::next_value(&self.host, table).await
     }
 
+    fn pin_instance(&mut self, pin: super::InstancePin) {
+        self.host.instance = Some(pin);
+    }
+
     async fn signs(&self) -> Result<Signs> {
         check::identity::signs(&self.host).await
     }
@@ -280,6 +284,14 @@ impl Writable for Mysql {
 
     async fn applier(&self, work: ApplyWork) -> Result<Box<dyn TargetApplier>> {
         apply::open(&self.host, work)
+    }
+
+    async fn ledger_rows(&self, job: &JobUid) -> Result<Option<u64>> {
+        let mut session = self.host.open(Role::Target, Duty::Load).await?;
+        match fence::find(&mut session, &self.host.database).await? {
+            Some(books) => books.ledger_rows(&mut session, job).await,
+            None => Ok(None),
+        }
     }
 
     async fn follow_mark(&self, job: &JobUid) -> Result<Option<Mark>> {

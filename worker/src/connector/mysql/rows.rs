@@ -17,8 +17,10 @@ use tokio::time::timeout;
 use super::connect::Established;
 use super::error::{Failed, classify};
 use super::packet::{END, ERROR, HEADER, OK, PACKET_MAX, length_of, packet, refusal, send};
+use super::session::instance::{GALERA_SIGHTING, SIGHTING};
 use super::session::member;
 use super::session::{Duty, Host, pinned};
+use crate::connector::instance::Sighting;
 use crate::connector::wire::Wire;
 use crate::connector::{Result, Role, Room, own};
 
@@ -59,6 +61,7 @@ impl Rows {
             // Refused where there are no clusters; a broken connection says so at the next statement.
             let _ = rows.start(member::IN_TIME).await;
         }
+        rows.confirm_instance(host).await?;
         Some(rows)
     }
 
@@ -87,6 +90,23 @@ impl Rows {
             Ok(())
         };
         started.await.map_err(|error| self.failed(&error))
+    }
+
+    /// None unless this connection reached the job's server.
+    async fn confirm_instance(&mut self, host: &Host) -> Option<()> {
+        let Some(pin) = &host.instance else {
+            return Some(());
+        };
+        for sql in [SIGHTING, GALERA_SIGHTING] {
+            let row = self
+                .row_within(sql, 2, limits::STATEMENT_DEADLINE_MS)
+                .await
+                .ok()?;
+            if pin.recognizes(&Sighting::parse(&row)) {
+                return Some(());
+            }
+        }
+        None
     }
 
     /// Runs a SELECT of one row with so many columns.

@@ -2,6 +2,7 @@
 //! on every answer. Never pooled: one that stopped in the middle of anything is closed hard.
 
 mod address;
+pub mod instance;
 pub mod member;
 mod prepared;
 mod tried;
@@ -52,6 +53,8 @@ pub struct Host {
     pub name: String,
     /// `local-infile=off` in the URL: load by INSERT statements that hold their values.
     pub no_infile: bool,
+    /// The server that every connection must reach. None outside a job.
+    pub instance: Option<crate::connector::InstancePin>,
 }
 
 /// What a session is for.
@@ -140,6 +143,7 @@ impl Host {
             },
         };
         session.pin(purpose).await?;
+        instance::confirm(self, &mut session).await?;
         session.facts.local_infile &= !self.no_infile;
         Ok(session)
     }

@@ -213,6 +213,10 @@ impl Connector for Postgres {
         check::rows::run(&self.host, tables, to).await
     }
 
+    fn pin_instance(&mut self, pin: super::InstancePin) {
+        self.host.instance = Some(pin);
+    }
+
     async fn signs(&self) -> Result<Signs> {
         check::identity::signs(&self.host).await
     }
@@ -291,6 +295,14 @@ impl Writable for Postgres {
 
     async fn applier(&self, work: ApplyWork) -> Result<Box<dyn TargetApplier>> {
         apply::open(&self.host, work)
+    }
+
+    async fn ledger_rows(&self, job: &JobUid) -> Result<Option<u64>> {
+        let mut session = self.host.open(Role::Target, Duty::Load).await?;
+        match fence::find(&mut session, &self.host).await? {
+            Some(books) => books.ledger_rows(&mut session, job).await,
+            None => Ok(None),
+        }
     }
 
     async fn follow_mark(&self, job: &JobUid) -> Result<Option<Mark>> {

@@ -14,10 +14,12 @@ use tokio::time::{Instant, timeout};
 use super::connect::Protocol;
 use super::error::{Failed, classify_response};
 use super::portal::{self, Portal};
+use super::session::instance::SIGHTING;
 use super::session::pooler;
 use super::session::resting::{self, READERS, Ticket};
 use super::session::{Duty, Host};
 use super::settings::{OWN_PATH, pinned, pinned_of};
+use crate::connector::instance::Sighting;
 use crate::connector::wire::Wire;
 use crate::connector::{Result, Role, Room, own};
 
@@ -58,7 +60,7 @@ impl Rows {
             return None;
         }
         if let Some(((wire, pins), ticket)) = READERS.take(host.whose, None) {
-            let woken = Rows::new(host, role, wire, pins, ticket).pinned();
+            let woken = Rows::new(host, role, wire, pins, ticket).pinned(host);
             if let Ok(Some(rows)) = timeout(resting::ANSWER_WAIT, woken).await {
                 return Some(rows);
             }
@@ -76,7 +78,7 @@ impl Rows {
         let mut more = pinned_of(server.version_num, &server.encoding);
         more.push(OWN_PATH);
         let rows = Rows::new(host, role, wire, more.join("; "), Ticket::new(host.whose));
-        rows.pinned().await
+        rows.pinned(host).await
     }
 
     fn new(host: &Host, role: Role, wire: Wire, pins: String, ticket: Ticket) -> Rows {
@@ -91,8 +93,9 @@ impl Rows {
         }
     }
 
-    async fn pinned(mut self) -> Option<Rows> {
+    async fn pinned(mut self, host: &Host) -> Option<Rows> {
         self.run(&pinned(Duty::Read, Role::Source)).await.ok()?;
+        self.confirm_instance(host).await?;
         let pins = self.pins.clone();
         self.run(&pins).await.ok().map(|()| self)
     }
@@ -107,6 +110,18 @@ impl Rows {
     pub async fn run(&mut self, sql: &str) -> Result<()> {
         self.ask(sql).await?;
         self.end().await
+    }
+
+    /// None unless this connection reached the job's server.
+    async fn confirm_instance(&mut self, host: &Host) -> Option<()> {
+        let Some(pin) = host.instance.as_ref().filter(|pin| !pin.is_unidentified()) else {
+            return Some(());
+        };
+        let row = self
+            .row_within(SIGHTING, limits::STATEMENT_DEADLINE_MS)
+            .await
+            .ok()?;
+        pin.recognizes(&Sighting::parse(&row)).then_some(())
     }
 
     /// Runs a SELECT of one row whose values need no escaping in COPY's text format.

@@ -3,6 +3,7 @@
 //! hard; one whose work went well [rests](resting) when it is dropped.
 
 mod host;
+pub mod instance;
 pub mod pooler;
 pub mod resting;
 
@@ -103,6 +104,7 @@ impl Session {
             facts: ServerFacts::default(),
         };
         session.pin(purpose, &host.schema).await?;
+        instance::confirm(host, &mut session).await?;
         session.ticket = ticket;
         Ok(session)
     }

@@ -173,6 +173,19 @@ impl Books {
         Ok(rows.first().map(|row| Epoch(number(row, 0) as u32)))
     }
 
+    /// The number of committed partitions of a job. None if the ledger was dropped.
+    pub async fn ledger_rows<S: Server>(
+        &self,
+        server: &mut S,
+        job: &JobUid,
+    ) -> Result<Option<u64>> {
+        let sql = format!("SELECT COUNT(*) FROM {} WHERE job = '{job}'", self.ledger);
+        match server.query(&sql).await {
+            Err(failed) if failed.refusal == Some(Refusal::NoSuchTable) => Ok(None),
+            rows => Ok(Some(number(&rows?.concat(), 0))),
+        }
+    }
+
     /// The last statements of T: the fence, which must still be ours, and the ledger.
     pub async fn write<S: Server>(
         &self,

@@ -1,7 +1,9 @@
-//! One range of a table as both ends read it.
+//! One range of a table as both ends read it. A read succeeds only if it returns as many rows as the server
+//! counts in the same transaction.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use common::code::{Code, ErrorClass};
@@ -23,6 +25,9 @@ use crate::meter::Wait;
 use crate::metrics::Side;
 use crate::task::shaped;
 use crate::unit::TaskContext;
+
+/// How often a range without a snapshot is read again before a wrong row count is an error.
+const RECOUNTS: usize = 8;
 
 /// Which end is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,25 +89,71 @@ impl<'a> Range<'a> {
         rows.saturating_mul(source.bytes_estimate / source.rows_estimate.max(1))
     }
 
-    async fn open(&self, end: End, room: &Room) -> Result<Box<dyn SourceReader>> {
-        let (columns, ranges) = (self.columns.clone(), self.ranges.clone());
+    fn request(&self, end: End) -> ReadRequest {
         match end {
             End::Source => {
-                let transform = shaped::transform(self.ctx, &self.table)?;
-                let mut request = ReadRequest::source(&self.table, columns, ranges);
-                request.portion = self.ctx.pace.portion.clone();
-                request.room = room.clone();
-                let (source, pace) = (self.ctx.source()?, Arc::clone(&self.ctx.pace));
-                let left_out = move |(rows, bytes)| pace.left_out(rows, bytes);
-                shaped::read(&*source, request, transform, left_out).await
+                ReadRequest::source(&self.table, self.columns.clone(), self.ranges.clone())
             }
-            End::Target => {
-                let mut request = at_target(self.ctx, &self.table, &columns, &ranges);
-                request.portion = self.ctx.pace.portion.clone();
-                request.room = room.clone();
-                self.ctx.target()?.read(request).await
+            End::Target => at_target(self.ctx, &self.table, &self.columns, &self.ranges),
+        }
+    }
+
+    /// Rows that the job's rules leave out are added to `filtered`.
+    async fn open(
+        &self,
+        end: End,
+        room: &Room,
+        filtered: Arc<AtomicU64>,
+    ) -> Result<Box<dyn SourceReader>> {
+        let mut request = self.request(end);
+        request.portion = self.ctx.pace.portion.clone();
+        request.room = room.clone();
+        // In a migration, rows that the target's reader loses are reported as missing.
+        request.counted = end == End::Source || !self.ctx.job.spec.purpose.is_migration();
+        if end == End::Target {
+            return self.ctx.target()?.read(request).await;
+        }
+        let transform = shaped::transform(self.ctx, &self.table)?;
+        let (source, pace) = (self.ctx.source()?, Arc::clone(&self.ctx.pace));
+        let left_out = move |(rows, bytes)| {
+            filtered.fetch_add(rows, Ordering::Relaxed);
+            pace.left_out(rows, bytes);
+        };
+        shaped::read(&*source, request, transform, left_out).await
+    }
+
+    /// Fails a read that returned another number of rows than the server counted, unless a write explains it.
+    async fn reject_miscount(
+        &self,
+        end: End,
+        room: &Room,
+        rows_read: u64,
+        counted: u64,
+    ) -> Result<()> {
+        let (plan, mut request) = (self.ctx.plan()?, self.request(end));
+        let (connector, facts, side) = match end {
+            End::Source => (self.ctx.source()?, &plan.source, "source"),
+            End::Target => (self.ctx.target()?, &plan.target, "target"),
+        };
+        let what = format!(
+            "table {}: {rows_read} rows were read from a range in which the {side} counts {counted}",
+            request.table.full_name()
+        );
+        // A storage engine without transactions has no snapshot: only a difference that repeats exactly is an error.
+        let has_snapshot = facts.engine.dialect().marks(&request.table);
+        request.counted = true;
+        request.room = room.clone();
+        for _ in 0..if has_snapshot { 0 } else { RECOUNTS } {
+            let mut reader = connector.read(request.clone()).await?;
+            let mut rows = 0;
+            while let Some(batch) = reader.next().await? {
+                rows += batch.rows() as u64;
+            }
+            if (rows, reader.server_count()) != (rows_read, Some(counted)) {
+                return Ok(());
             }
         }
+        Err(Error::permanent(Code::RowCountMismatch, what))
     }
 
     /// Every row of one end, batch by batch, at the pace that is allowed.
@@ -120,7 +171,9 @@ impl<'a> Range<'a> {
             End::Target => Wait::Target,
         };
         let room = Room::for_rows_of(&self.table.source);
-        let mut reader = self.ctx.meter.timed(wait, self.open(end, &room)).await?;
+        let filtered = Arc::new(AtomicU64::new(0));
+        let opening = Box::pin(self.open(end, &room, Arc::clone(&filtered)));
+        let mut reader = self.ctx.meter.timed(wait, opening).await?;
         let at = match end {
             End::Source => throttle::End::Source,
             End::Target => throttle::End::Target,
@@ -146,7 +199,13 @@ impl<'a> Range<'a> {
             }
             since = Instant::now();
         }
-        Ok(())
+        let rows_read = seen + filtered.load(Ordering::Relaxed);
+        match reader.server_count() {
+            Some(counted) if counted != rows_read => {
+                Box::pin(self.reject_miscount(end, &room, rows_read, counted)).await
+            }
+            _ => Ok(()),
+        }
     }
 
     /// The hashes of every row of one end.
@@ -208,8 +267,7 @@ impl<'a> Range<'a> {
         if !fast || self.table.form != CellForm::Native || self.table.rule.is_some() {
             return Ok(None);
         }
-        let request = ReadRequest::source(&self.table, self.columns.clone(), self.ranges.clone());
-        let there = at_target(self.ctx, &self.table, &self.columns, &self.ranges);
+        let (request, there) = (self.request(End::Source), self.request(End::Target));
         let (source, target) = (self.ctx.source()?, self.ctx.target()?);
         let began = Instant::now();
         let folded = tokio::try_join!(source.fold(request), target.fold(there));

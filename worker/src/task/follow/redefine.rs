@@ -204,6 +204,7 @@ pub fn planned(
         log: Some(LogFacts::Usable),
         there: None,
         notes: Vec::new(),
+        servers: None,
     };
     let plan = plan::plan_among(catalog, &ctx.job.spec, 0, 1, &others)?;
     let table = plan.tables.into_iter().next().ok_or_else(missing)?;

@@ -60,6 +60,7 @@ pub async fn planned(source: &dyn Connector, target: &dyn Connector, spec: &JobS
         log,
         there: None,
         notes: from.notes,
+        servers: None,
     };
     plan(catalog, spec, 7, 2).expect("a plan")
 }

@@ -254,6 +254,7 @@ fn planned(source: &TableSchema) -> TablePlan {
         log: None,
         there: None,
         notes: Vec::new(),
+        servers: None,
     };
     let plan = common::plan::plan(catalog, &any_spec(), 7, 1).expect("a plan");
     plan.tables.into_iter().next().expect("one table")

@@ -259,6 +259,7 @@ async fn the_torture_database_can_be_read_by_other_engines() {
             log: None,
             there: None,
             notes: Vec::new(),
+            servers: None,
         };
         let plan = common::plan::plan(catalog, &job, 7, 1).expect("a plan");
         assert!(plan.notes.iter().any(|note| note.contains("v_broken")));

@@ -72,6 +72,7 @@ impl Host {
             database,
             name,
             no_infile,
+            instance: None,
         })
     }
 }

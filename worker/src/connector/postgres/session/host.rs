@@ -32,6 +32,8 @@ pub struct Host {
     pub name: String,
     /// See [`resting::whose`].
     pub whose: u128,
+    /// The server that every connection must reach. None outside a job.
+    pub instance: Option<crate::connector::InstancePin>,
 }
 
 impl Host {
@@ -96,6 +98,7 @@ impl Host {
             schema,
             name,
             whose,
+            instance: None,
         })
     }
 

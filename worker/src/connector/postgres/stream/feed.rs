@@ -12,10 +12,12 @@ use pgwire_replication::error::PgWireError;
 use pgwire_replication::lsn::Lsn;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::super::session::instance::SIGHTING;
 use super::super::session::{Host, Session};
 use super::super::types::VALUES_PINNED;
 use super::place::Identity;
 use super::{passage, slot};
+use crate::connector::instance::Sighting;
 use crate::connector::relay::Relay;
 use crate::connector::{Error, Result};
 
@@ -145,6 +147,7 @@ async fn try_open(start: &Start<'_>, session: &Session) -> std::result::Result<F
         database: system.dbname.unwrap_or_default(),
     };
     start.identity.check(&found, &name)?;
+    confirm_instance(start.host, &mut client).await?;
     client.start().await.map_err(named)?;
     match client.wait_started().await {
         Ok(()) => Ok(Feed {
@@ -168,6 +171,29 @@ fn config(start: &Start<'_>) -> ReplicationConfig {
         .with_status_interval(STATUS_INTERVAL)
         .with_wakeup_interval(STATUS_INTERVAL)
         .with_buffer_size(MESSAGES_MAX)
+}
+
+/// The error is transient: the next attempt begins with a driver session, which recognizes a restart.
+async fn confirm_instance(host: &Host, client: &mut ReplicationClient) -> Result<()> {
+    let Some(pin) = host.instance.as_ref().filter(|pin| !pin.is_unidentified()) else {
+        return Ok(());
+    };
+    let result = client.simple_query(SIGHTING).await;
+    let row = result
+        .map_err(|error| classify(&error, &host.name))?
+        .concat();
+    let texts = row
+        .iter()
+        .map(|cell| Some(String::from_utf8_lossy(cell.as_ref()?).into_owned()));
+    let sighting = Sighting::parse(&texts.collect::<Vec<_>>());
+    if pin.recognizes(&sighting) {
+        return Ok(());
+    }
+    let what = format!(
+        "{}: the replication connection reached a different server ({}) than the job's other connections",
+        host.name, sighting.runtime_id
+    );
+    Err(Error::transient(Code::SourceOther, what))
 }
 
 /// What an error of the stream means; the server's words are kept.

@@ -140,7 +140,11 @@ impl Set<'_> {
     }
 
     /// They are in place, and followed from here on.
-    pub async fn end_join(&mut self, ctx: &TaskContext) -> Result<()> {
+    pub async fn end_join(
+        &mut self,
+        ctx: &TaskContext,
+        dropped_foreign_keys: Vec<String>,
+    ) -> Result<()> {
         let Some(mut joining) = self.next.joining.take() else {
             return Ok(());
         };
@@ -156,6 +160,7 @@ impl Set<'_> {
         as_altered(&mut plans, &self.next);
         self.cascades = unlogged(ctx, &plans).await?;
         self.note_orphaned(&copied);
+        joining.foreign_keys = dropped_foreign_keys;
         self.next.joining = Some(joining);
         self.write_mark().await
     }

@@ -1,0 +1,133 @@
+//! Keeps all connections of a job to one endpoint on one server instance.
+//!
+//! Every connection asks for the server's runtime id. Only a driver session examines an unknown id and can accept it as
+//! a restart; a bulk connection with an unknown id is discarded in favor of a driver session.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use common::code::Code;
+use common::instance::ServerInstance;
+
+use super::end::Role;
+use super::error::{Error, Result};
+
+/// The server that an endpoint must lead to. Clones share their state.
+#[derive(Clone, Debug)]
+pub struct InstancePin {
+    role: Role,
+    expected: Arc<Mutex<Option<ServerInstance>>>,
+    unidentified: Arc<AtomicBool>,
+}
+
+impl InstancePin {
+    /// Without an `expected` server, the first one that answers is pinned.
+    pub fn new(role: Role, expected: Option<ServerInstance>) -> InstancePin {
+        let expected = Arc::new(Mutex::new(expected));
+        InstancePin {
+            role,
+            expected,
+            unidentified: Arc::default(),
+        }
+    }
+
+    /// The pinned server, as it was last seen.
+    pub fn instance(&self) -> Option<ServerInstance> {
+        self.lock().clone()
+    }
+
+    /// The account may not identify the server, so connections cannot be confirmed.
+    pub fn is_unidentified(&self) -> bool {
+        self.unidentified.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_unidentified(&self) {
+        self.unidentified.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether the pinned server gave this answer.
+    pub(super) fn recognizes(&self, sighting: &Sighting) -> bool {
+        match &mut *self.lock() {
+            Some(expected) if expected.runtime_id == sighting.runtime_id => {
+                expected.seen_at_ms = expected.seen_at_ms.max(sighting.seen_at_ms);
+                true
+            }
+            _ => false,
+        }
+    }
+
+    /// Accepts the first server, and that server after a restart. Any other is a permanent error.
+    pub fn confirm(&self, endpoint: &str, found: ServerInstance) -> Result<()> {
+        let mut expected = self.lock();
+        match &*expected {
+            Some(known) if !known.is_same_server(&found) => {
+                return Err(self.mismatch(endpoint, known, &found));
+            }
+            // An answer from before a restart can be processed late.
+            Some(known) if known.seen_at_ms > found.seen_at_ms => {}
+            _ => *expected = Some(found),
+        }
+        Ok(())
+    }
+
+    fn mismatch(&self, endpoint: &str, expected: &ServerInstance, found: &ServerInstance) -> Error {
+        let what = format!(
+            "{endpoint} led to a different server ({}) than the job's earlier connections ({}): the address is \
+             load-balanced, or a failover occurred",
+            found.runtime_id, expected.runtime_id
+        );
+        let (code, after_failover) = match self.role {
+            Role::Source => (
+                Code::SourceOther,
+                "after a failover, start a new job; a clone needs --target-mode recreate",
+            ),
+            Role::Target => (
+                Code::TargetOther,
+                "after a failover, resume the job: it completes only if the new server has every committed partition",
+            ),
+        };
+        let mut error = Error::permanent(code, what);
+        error.failure = error
+            .failure
+            .fix("use an address that leads to a single server")
+            .fix(after_failover);
+        error
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<ServerInstance>> {
+        self.expected.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// What every connection asks of its server. The fields are those of [`ServerInstance`].
+pub(super) struct Sighting {
+    pub runtime_id: String,
+    pub seen_at_ms: u64,
+}
+
+impl Sighting {
+    /// Parses the first two columns of a result row.
+    pub fn parse(row: &[Option<String>]) -> Sighting {
+        Sighting {
+            runtime_id: text(row, 0),
+            seen_at_ms: number(row, 1),
+        }
+    }
+
+    pub fn into_instance(self, persistent_id: String, started_at_ms: u64) -> ServerInstance {
+        ServerInstance {
+            persistent_id,
+            runtime_id: self.runtime_id,
+            started_at_ms,
+            seen_at_ms: self.seen_at_ms,
+        }
+    }
+}
+
+pub(super) fn text(row: &[Option<String>], column: usize) -> String {
+    row.get(column).cloned().flatten().unwrap_or_default()
+}
+
+pub(super) fn number(row: &[Option<String>], column: usize) -> u64 {
+    text(row, column).parse().unwrap_or(0)
+}

@@ -1,0 +1,35 @@
+//! Identifies the MySQL or MariaDB server behind a connection. The members of a Galera cluster count as one server,
+//! because every session waits for the commits of the other members.
+
+use super::super::error::Failed;
+use super::{Host, Session};
+use crate::connector::instance::{Sighting, number};
+
+/// The runtime id and the server's clock. MariaDB has no UUID and skips comments for version 5.7.
+pub const SIGHTING: &str = "SELECT CONCAT_WS(' ', @@hostname, 'port', @@port, @@datadir, 'server_id', @@GLOBAL.server_id \
+    /*!50700 , @@server_uuid */), UNIX_TIMESTAMP() * 1000";
+pub const GALERA_SIGHTING: &str = "SELECT CONCAT_WS(' ', 'cluster', @@wsrep_cluster_name, 'wsrep_on', @@wsrep_on), UNIX_TIMESTAMP() * 1000";
+
+/// Fails if the session reached another server than the pinned one.
+pub async fn confirm(host: &Host, session: &mut Session) -> Result<(), Failed> {
+    let Some(pin) = &host.instance else {
+        return Ok(());
+    };
+    let (sighting_sql, persistent_sql) = match (session.facts.galera, session.facts.mariadb) {
+        (true, _) => (GALERA_SIGHTING, "SELECT @@wsrep_cluster_name"),
+        (false, true) => (SIGHTING, "SELECT @@GLOBAL.server_id"),
+        (false, false) => (SIGHTING, "SELECT @@server_uuid"),
+    };
+    let sighting = Sighting::parse(&session.row(sighting_sql).await?.unwrap_or_default());
+    if pin.recognizes(&sighting) {
+        return Ok(());
+    }
+    // A container that is recreated on the same data gets a new host name.
+    let uptime = session.row("SHOW GLOBAL STATUS LIKE 'Uptime'").await?;
+    let uptime_ms = number(&uptime.unwrap_or_default(), 1) * 1_000;
+    let started_at_ms = sighting.seen_at_ms.saturating_sub(uptime_ms);
+    let persistent_id = session.cell(persistent_sql).await?.unwrap_or_default();
+    let found = sighting.into_instance(persistent_id, started_at_ms);
+    pin.confirm(&host.name, found)
+        .map_err(|error| Failed { number: 0, error })
+}

@@ -1,0 +1,45 @@
+//! Identifies the PostgreSQL server behind a connection. Standbys share the system identifier of their primary, so
+//! running servers are told apart by the postmaster's start time.
+
+use super::super::error::Failed;
+use super::{Host, Session};
+use crate::connector::instance::{Sighting, number, text};
+
+/// The runtime id and the server's clock.
+pub const SIGHTING: &str = "SELECT 'port ' || pg_catalog.current_setting('port') || ', started ' || \
+    pg_catalog.to_char(pg_catalog.pg_postmaster_start_time() AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI:SS.US'), \
+    (extract(epoch FROM pg_catalog.now()) * 1000)::int8";
+
+const DETAILS: &str = "SELECT (extract(epoch FROM pg_catalog.pg_postmaster_start_time()) * 1000)::int8, \
+    pg_catalog.current_setting('port'), pg_catalog.has_function_privilege('pg_catalog.pg_control_system()', 'EXECUTE')::text";
+const SYSTEM_ID: &str = "SELECT system_identifier FROM pg_catalog.pg_control_system()";
+const INSUFFICIENT_PRIVILEGE: &str = "42501";
+
+/// Fails if the session reached another server than the pinned one.
+pub async fn confirm(host: &Host, session: &mut Session) -> Result<(), Failed> {
+    let Some(pin) = &host.instance else {
+        return Ok(());
+    };
+    let sighting = match session.row(SIGHTING).await {
+        // EXECUTE is granted to PUBLIC unless an administrator revoked it. The job's report then has a note.
+        Err(failed) if failed.sqlstate == INSUFFICIENT_PRIVILEGE && pin.instance().is_none() => {
+            pin.set_unidentified();
+            return Ok(());
+        }
+        row => Sighting::parse(&row?.unwrap_or_default()),
+    };
+    if pin.recognizes(&sighting) {
+        return Ok(());
+    }
+    let details = session.row(DETAILS).await?.unwrap_or_default();
+    let mut system_id = String::new();
+    if text(&details, 2) == "true" {
+        system_id = session.cell(SYSTEM_ID).await?.unwrap_or_default();
+    }
+    let persistent_id = format!("{system_id}:{}", text(&details, 1));
+    let found = sighting.into_instance(persistent_id, number(&details, 0));
+    pin.confirm(&host.name, found).map_err(|error| Failed {
+        sqlstate: String::new(),
+        error,
+    })
+}

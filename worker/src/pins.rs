@@ -1,0 +1,77 @@
+//! The server instances that a unit of work may connect to.
+
+use common::directive::Order;
+use common::instance::Servers;
+use common::job::JobSpec;
+use common::schema::Catalog;
+use common::task::TaskKind;
+
+use crate::connector::{self, Connector, InstancePin, Result, Role};
+use crate::secret::Secrets;
+
+/// The default accepts any server.
+#[derive(Clone, Default)]
+pub struct ServerPins {
+    source: Option<InstancePin>,
+    target: Option<InstancePin>,
+}
+
+impl ServerPins {
+    pub fn new(servers: Servers) -> ServerPins {
+        ServerPins {
+            source: Some(InstancePin::new(Role::Source, servers.source)),
+            target: Some(InstancePin::new(Role::Target, servers.target)),
+        }
+    }
+
+    /// Inspection chooses the servers. Cancelling a job and unblocking writers must also work after a failover.
+    pub fn for_order(self, order: &Order) -> ServerPins {
+        let Order::Run { task } = order else {
+            return self;
+        };
+        match task {
+            TaskKind::Inspect { .. } => ServerPins::new(Servers::default()),
+            TaskKind::Release
+            | TaskKind::Resolve {
+                drop_bookkeeping: true,
+                completes: false,
+                ..
+            } => ServerPins::default(),
+            TaskKind::Cutover(step) if step.act.lets_go() => ServerPins::default(),
+            _ => self,
+        }
+    }
+
+    /// Opens the job's source or target.
+    pub fn open(
+        &self,
+        role: Role,
+        spec: &JobSpec,
+        secrets: &Secrets,
+    ) -> Result<Box<dyn Connector>> {
+        let (endpoint, pin) = match role {
+            Role::Source => (&spec.source, &self.source),
+            Role::Target => (&spec.target, &self.target),
+        };
+        let mut connector = connector::open(endpoint, secrets)?;
+        if let Some(pin) = pin {
+            connector.pin_instance(pin.clone());
+        }
+        Ok(connector)
+    }
+
+    /// Adds the servers that inspection reached to its result.
+    pub fn record(&self, catalog: &mut Catalog) {
+        catalog.servers = Some(Servers {
+            source: self.source.as_ref().and_then(InstancePin::instance),
+            target: self.target.as_ref().and_then(InstancePin::instance),
+        });
+        for (end, pin) in [("source", &self.source), ("target", &self.target)] {
+            if pin.as_ref().is_some_and(InstancePin::is_unidentified) {
+                catalog.notes.push(format!(
+                    "the {end} account may not read the server's start time: a failover or a load-balanced address is not detected"
+                ));
+            }
+        }
+    }
+}
