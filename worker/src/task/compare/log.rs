@@ -230,7 +230,9 @@ impl Beyond {
             since: self.passed.clone(),
             choice: None,
             strangers: self.strangers.clone(),
-            kept_from: None,
+            // Verification reads ahead of the target. The next incremental backup and other workers
+            // still start at the target's position, so the replication slot must not advance.
+            kept_from: Some(stand.at.position.order),
         }
     }
 
