@@ -87,6 +87,8 @@ codes! {
     TargetDiffers = "ST3006", 8, "a table of the target has other columns than planned", "nothing was changed", "choose --target-mode recreate, or mend the table";
     TargetMissing = "ST3007", 8, "a table that is to be followed is not at the target", "nothing was changed", "copy it first with `sterna clone`, or leave it out with -x";
     TargetIsSource = "ST3008", 8, "the target is the source, or tied to it by replication", "nothing was changed", "name another database as the target";
+    TargetActive = "ST3009", 8, "the target may hold application writes made after a cutover", "nothing was dropped or truncated", "choose another target; to discard the target's rows, add --overwrite-active-target (job file: `overwrite_active = true` under [target])";
+    SharedTableTruncated = "ST3010", 1, "a source table was truncated, but its target table may hold rows from other sources", "the TRUNCATE was not applied; the target keeps all rows up to the recorded position", "cancel the job, delete the rows that it added to the target, and start it again";
     TargetOther = "ST3011", 1, "the target is not the server that the job wrote to, or has lost committed transactions", "the target may lack rows that were copied; the source is untouched", "point the URL at the server that the job wrote to and resume, or copy again with --target-mode recreate";
     ValueChanged = "ST4001", 1, "the target would have changed a value", "the partition was rolled back; what was committed stays", "see the warning above; exclude the table or mend the value at the source";
     NotRepresentable = "ST4002", 1, "a value can't be written in the target's type", "the partition was rolled back; what was committed stays", "mend the value at the source, or exclude the table";
@@ -96,6 +98,7 @@ codes! {
     ArchiveNewer = "ST5002", 8, "a backup has a newer format than this version can read", "nothing was changed; the backup is as good as it was", "use the version of sterna that wrote it, or a newer one";
     NoSuchBackup = "ST5003", 6, "there is no such backup", "nothing was changed", "`sterna backup list ARCHIVE` lists what is there";
     ArchiveKey = "ST5004", 4, "the archive's key is missing, or isn't the right one", "nothing was changed; the backup is as good as it was", "name the file that `age-keygen` wrote in the archive's URL: ?age=FILE";
+    AmbiguousBackup = "ST5005", 8, "the latest backup is partial, and no recent backup has all requested tables", "nothing was changed", "name a backup (`sterna backup list ARCHIVE`, then `restore --backup NAME`), or select tables with -t and -x";
     Differences = "ST6001", 10, "the target differs from what was read at the source", "rows differ; the source is untouched", "find out who wrote to the target, then run again with --target-mode recreate";
     NotVerified = "ST6002", 11, "the result could not be verified", "the copy is complete but unproven", "run the same command again";
     Inconclusive = "ST6003", 11, "rows kept changing while they were compared", "nothing was changed; neither equal nor different is proven for the rows named above", "verify a job that follows with `sterna verify -j JOB`, or stop the writers, and run it again";

@@ -210,6 +210,12 @@ pub trait Dialect: Sync {
     /// Names of a table's parts that no other table of its schema may use, at a server of this version: (kind, name).
     fn shared_names(&self, table: &TableSchema, version: &str) -> Vec<(&'static str, String)>;
 
+    /// Whether two rows of a source table may share a primary key value within a transaction.
+    fn has_deferrable_key(&self, table: &TableSchema) -> bool {
+        let _ = table;
+        false
+    }
+
     /// The definition of an index says no more than its columns do.
     fn is_plain_index(&self, index: &Index) -> bool {
         let _ = index;

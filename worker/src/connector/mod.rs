@@ -41,6 +41,7 @@ mod row_count;
 mod scan;
 pub mod search;
 mod spelling;
+pub(crate) mod spool;
 pub mod sqlite;
 mod tls;
 mod wire;

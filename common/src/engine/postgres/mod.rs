@@ -138,6 +138,15 @@ impl Dialect for Postgres {
         indexes.chain(key).map(|name| ("index", name)).collect()
     }
 
+    /// The primary key is the only constraint in these statements that can be deferrable. The keyword is
+    /// reserved, so the server quotes identifiers of that name, and it never prints `NOT DEFERRABLE`.
+    fn has_deferrable_key(&self, table: &TableSchema) -> bool {
+        let statements = table.native_key.iter().chain(&table.native_ddl);
+        statements
+            .flat_map(|sql| words::tokens(sql))
+            .any(|token| token.is_word(&["deferrable"]))
+    }
+
     /// The product of two `smallint` is one too, or an error.
     fn as_number(&self, column: &Column, is_computed: bool) -> Option<&'static str> {
         let is_narrow = matches!(column.canonical, CanonicalType::Int { bits: ..64, .. });

@@ -21,6 +21,8 @@ pub struct Table {
     pub no: TableNo,
     /// Places of the change key in the rows that are written; empty = it has none.
     pub key: Vec<usize>,
+    /// The source enforces the key only at the end of a statement or transaction.
+    pub has_deferrable_key: bool,
     /// Columns of the rows that are written.
     pub columns: usize,
     transform: Option<Transform>,
@@ -50,7 +52,9 @@ impl Table {
             let what = format!("the key of {} isn't among what is copied", rows.full_name());
             Error::permanent(Code::Internal, what)
         };
+        let dialect = ctx.plan()?.source.engine.dialect();
         Ok(Table {
+            has_deferrable_key: dialect.has_deferrable_key(&plan.source),
             key: key.ok_or_else(missing)?,
             columns: names.len(),
             transform,

@@ -6,6 +6,7 @@ mod again;
 mod apart;
 mod cascade;
 mod clock;
+mod deferrable;
 mod moved;
 mod orphans;
 mod session;
@@ -15,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use common::change::cascade::Cascades;
 use common::change::net::{Contradiction, Net};
-use common::change::{Apart, ChangeBatch, ChangeCounts, LogOrder, Mark, Position, Secured};
+use common::change::{Apart, ChangeBatch, ChangeCounts, LogOrder, Mark, Op, Position, Secured};
 use common::code::{Code, ErrorClass};
 use common::fault::Fault;
 use common::id::{Millis, TableNo};
@@ -33,6 +34,7 @@ use self::stop::about;
 use super::drift::Settled;
 use super::images::{Image, Table, Tables};
 use crate::connector::changes::{Origin, WATCHED};
+use crate::connector::spool::RowSpool;
 use crate::connector::{Connector, Error, Held, Result, TargetApplier};
 use crate::faults;
 use crate::meter::{Meter, Wait, now_ms};
@@ -48,6 +50,8 @@ pub struct Set<'a> {
     applier: Box<dyn TargetApplier>,
     tables: Tables,
     nets: BTreeMap<TableNo, Net>,
+    /// Rows held back until the source transaction commits, see [`deferrable`].
+    deferred: RowSpool,
     strict: bool,
     /// The source at one moment, see [`again`].
     held: Option<Held>,
@@ -124,6 +128,7 @@ impl<'a> Set<'a> {
             applier,
             tables,
             nets: BTreeMap::new(),
+            deferred: RowSpool::default(),
             strict,
             held: None,
             unknown: BTreeMap::new(),
@@ -275,7 +280,14 @@ impl<'a> Set<'a> {
             let what = format!("the log has changes of {no}, which the plan doesn't know");
             return Err(Error::permanent(Code::Internal, what));
         };
-        let images = table.images(&batch, &mut self.next.counts);
+        if self.job.is_some_and(JobSpec::shares_tables) && batch.ops.contains(&Op::Truncate) {
+            return Err(stop::shared_table_truncated(&table.plan));
+        }
+        let images = table
+            .images(&batch, &mut self.next.counts)
+            .and_then(|images| {
+                deferrable::reorder(table, images, batch.old_is_key, &mut self.deferred)
+            });
         let images = images.map_err(|error| about(self.job, &table.plan, error))?;
         self.next.touched.insert(no);
         for image in images {
@@ -347,6 +359,7 @@ impl<'a> Set<'a> {
     }
 
     pub async fn end(&mut self, position: Position, at: Millis) -> Result<()> {
+        self.insert_deferred().await?;
         let before = self.next.committed_at;
         let at = { self.clock }.map_or(at, |clock| clock.dated(at, before, now_ms()));
         if self.apiece {

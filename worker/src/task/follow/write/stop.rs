@@ -6,6 +6,16 @@ use common::plan::TablePlan;
 
 use crate::connector::Error;
 
+/// The log does not list the rows that a TRUNCATE removed, so a job that appends cannot delete just those.
+pub fn shared_table_truncated(plan: &TablePlan) -> Error {
+    let what = format!(
+        "{} was truncated at the source; with target mode append, truncating {} could delete rows that this job did not write",
+        plan.source.full_name(),
+        plan.target.full_name()
+    );
+    Error::permanent(Code::SharedTableTruncated, what)
+}
+
 /// What stops a job for good because of one table names that table, and the way on.
 pub fn about(job: Option<&JobSpec>, plan: &TablePlan, mut error: Error) -> Error {
     let Some(job) = job else {
