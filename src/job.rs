@@ -115,6 +115,7 @@ pub fn add_options(args: &JobArgs, spec: &mut JobSpec) {
     spec.accept.extend(args.accept.iter().cloned());
     spec.casts.extend(args.casts.iter().cloned());
     spec.schema_map.extend(args.schemas.iter().cloned());
+    spec.overwrite_active_target |= args.overwrite_active_target;
     spec.large_objects |= args.large_objects;
     spec.throttle.governor &= !args.no_governor;
     spec.set_replica_identity |= args.set_replica_identity;

@@ -232,6 +232,9 @@ pub struct JobSpec {
     pub exclude: Vec<String>,
     #[serde(default)]
     pub target_mode: TargetMode,
+    /// Allows `recreate` and `truncate` on a target that a cutover made the active side.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub overwrite_active_target: bool,
     #[serde(default)]
     pub verify: VerifyMode,
     #[serde(default)]
@@ -317,6 +320,7 @@ impl JobSpec {
             include: Vec::new(),
             exclude: Vec::new(),
             target_mode: TargetMode::default(),
+            overwrite_active_target: false,
             verify: VerifyMode::default(),
             allow_changing_source: false,
             partition_bytes: partition_bytes(),
@@ -351,6 +355,15 @@ impl JobSpec {
     pub fn makes_tables(&self) -> bool {
         [TargetMode::RequireEmpty, TargetMode::Recreate].contains(&self.target_mode)
             && !self.has_rows()
+    }
+
+    /// Whether the job drops or truncates existing target tables.
+    pub fn is_destructive(&self) -> bool {
+        self.purpose.is_migration()
+            && matches!(
+                self.target_mode,
+                TargetMode::Recreate | TargetMode::Truncate
+            )
     }
 
     /// Whether the target's tables may hold rows of others beside the job's.

@@ -236,12 +236,13 @@ impl Check {
         }
         let name = self.text(&fields, "name", true).unwrap_or_default();
         let (source, _) = self.endpoint(&fields, "source", &["url", "user", "password"]);
-        let keys = ["url", "user", "password", "mode"];
+        let keys = ["url", "user", "password", "mode", "overwrite_active"];
         let (target, more) = self.endpoint(&fields, "target", &keys);
         let mut spec = JobSpec::new(name, source, target);
         if let Some(mode) = self.choice(&more, "target.mode", &TargetMode::ALL) {
             spec.target_mode = mode;
         }
+        spec.overwrite_active_target = self.flag(&more, "target.overwrite_active");
         let modes = [("full", VerifyMode::Full), ("none", VerifyMode::None)];
         if let Some(verify) = self.choice(&fields, "verify", &modes) {
             spec.verify = verify;

@@ -47,6 +47,10 @@ pub struct JobArgs {
     /// What to do with tables that are at the target already [default: require-empty]
     #[arg(long, value_enum)]
     pub target_mode: Option<Mode>,
+    /// Allow recreate and truncate on a target that a cutover made the active side; rows written there
+    /// since the cutover are lost
+    #[arg(long)]
+    pub overwrite_active_target: bool,
     /// How the result is proven [default: full]
     #[arg(long, value_enum)]
     pub verify: Option<Verify>,

@@ -41,12 +41,6 @@ fn wanted(known: &JobSpec, spec: &JobSpec) -> JobSpec {
     wanted
 }
 
-/// Whether tables that are there go.
-fn destroys(spec: &JobSpec) -> bool {
-    let modes = [TargetMode::Recreate, TargetMode::Truncate];
-    spec.purpose.is_migration() && modes.contains(&spec.target_mode)
-}
-
 /// `known`: with which options the job was submitted from here.
 fn decide(before: Option<&JobStatus>, known: Option<&JobSpec>, spec: &JobSpec) -> Next {
     let Some(before) = before else {
@@ -62,7 +56,9 @@ fn decide(before: Option<&JobStatus>, known: Option<&JobSpec>, spec: &JobSpec) -
     let spoiled = failure.is_some_and(|failure| spec.is_spoiled_by(failure));
     // Nothing is lost with it, and the source may have been changed for the target's sake.
     let unfilled = before.partitions.committed == 0
-        && failure.is_some_and(|failure| failure.code == Code::TargetRejected);
+        && failure.is_some_and(|failure| {
+            matches!(failure.code, Code::TargetRejected | Code::ArchiveDamaged)
+        });
     // What another comparison or repair has done is of no harm to the next.
     let compares = !spec.purpose.is_migration();
     let other_mode = known.is_none_or(|known| known.target_mode != spec.target_mode);
@@ -79,12 +75,12 @@ fn decide(before: Option<&JobStatus>, known: Option<&JobSpec>, spec: &JobSpec) -
         }
         _ if failure.is_some_and(|failure| spec.is_lost_backup(failure)) => Next::Replace,
         _ if !same && (untouched || compares) => Next::Replace,
-        _ if spoiled && (destroys(spec) || compares) => Next::Replace,
-        _ if unfilled && destroys(spec) => Next::Replace,
+        _ if spoiled && (spec.is_destructive() || compares) => Next::Replace,
+        _ if unfilled && spec.is_destructive() => Next::Replace,
         (Phase::Failed, _) | (_, Intent::Pause) if same => Next::Resume,
         _ if same => Next::Continue,
         // To start over is asked for by this option.
-        _ if destroys(spec) && other_mode => Next::Replace,
+        _ if spec.is_destructive() && other_mode => Next::Replace,
         _ if known.is_none() => Next::Refuse(unknown_options(before)),
         _ => Next::Amend,
     }
@@ -142,7 +138,7 @@ pub async fn begin(
                         two databases";
             return Err(Failure::new(Code::Usage, what));
         }
-        Next::Replace | Next::Submit if destroys(spec) && !ask.yes => {
+        Next::Replace | Next::Submit if spec.is_destructive() && !ask.yes => {
             consent::ask(spec, &ask.secrets).await?;
         }
         Next::Replace | Next::Submit => {}
@@ -180,7 +176,9 @@ async fn amend(
             }))?;
             Ok(Next::Amend)
         }
-        Err(failure) if failure.code == Code::OptionFixed && destroys(spec) => Ok(Next::Replace),
+        Err(failure) if failure.code == Code::OptionFixed && spec.is_destructive() => {
+            Ok(Next::Replace)
+        }
         Err(failure) if failure.code == Code::OptionFixed => Ok(Next::Refuse(
             failure
                 .fix("give these as the first time to go on, or")

@@ -17,6 +17,7 @@ use crate::task::inspect::look;
 
 pub use self::doomed::{Doomed, doomed};
 
+pub(crate) mod active_target;
 mod doomed;
 pub mod kin;
 mod names;
@@ -82,7 +83,9 @@ pub async fn run(spec: &JobSpec, secrets: &Secrets) -> Vec<Check> {
         let there: Vec<TableRef> = to.tables.iter().map(TableSchema::place).collect();
         checks.extend(names::check(&**target, spec, (&tables, &there), facts).await);
     }
-    if let (Ok(source), Ok(target), Ok(_), Ok(_)) = (&source, &target, &at_source, &at_target) {
+    if let (Ok(source), Ok(target), Ok(from), Ok(to)) = (&source, &target, &at_source, &at_target) {
+        let (from, to) = ((&**source, &from.facts), (&**target, &to.facts));
+        checks.extend(active_target::check(from, to, spec, &tables).await);
         checks.push(kin::check(&**source, &**target, spec, &tables).await);
         checks.extend(of_pair(&**source, &**target, spec, &tables).await);
     }
@@ -131,6 +134,7 @@ pub async fn before_job(
     checks.extend(visibility::check(source, End::Source, spec, tables).await);
     checks.extend(at_target);
     checks.extend(of_both);
+    checks.extend(active_target::check((source, from), (target, to), spec, tables).await);
     checks.extend(names::check(target, spec, (tables, there), (from, to)).await);
     checks
 }

@@ -108,7 +108,7 @@ fn fixed_by_plan(one: &JobSpec, two: &JobSpec) -> [Compared; 17] {
     ]
 }
 
-fn free(one: &JobSpec, two: &JobSpec) -> [Compared; 13] {
+fn free(one: &JobSpec, two: &JobSpec) -> [Compared; 14] {
     let tls =
         |one: &Endpoint, two: &Endpoint| one.url != two.url && is_same_place(&one.url, &two.url);
     let changing = one.allow_changing_source != two.allow_changing_source;
@@ -125,6 +125,11 @@ fn free(one: &JobSpec, two: &JobSpec) -> [Compared; 13] {
             "target.password",
             "",
             one.target.password != two.target.password,
+        ),
+        (
+            "target.overwrite_active",
+            "--overwrite-active-target",
+            one.overwrite_active_target != two.overwrite_active_target,
         ),
         ("verify", "--verify", one.verify != two.verify),
         ("allow_changing_source", "--allow-changing-source", changing),
@@ -189,7 +194,7 @@ mod tests {
             "split_bytes_min": 1, "parallel": {"max_source_connections": 3}, "set_replica_identity": true,
             "accept": [{"loss": "zero-date", "column": "*"}], "casts": [{"from": "a", "to": "b"}],
             "schema_map": [["a", "b"]], "large_objects": true, "follow": "live", "drift": "apply",
-            "dropped": "drop",
+            "dropped": "drop", "overwrite_active_target": true,
             "from": "1", "chain": "begins", "throttle": {"governor": false}
         });
         let all = text.as_object().expect("a map");

@@ -15,6 +15,7 @@ use common::cutover::{Number, Stop};
 use common::id::JobUid;
 use common::schema::{TableRef, TableSchema};
 
+use super::end::Role;
 use super::error::{Error, Result};
 use super::others::Others;
 use crate::fresh::Current;
@@ -29,6 +30,13 @@ pub trait Guardable: Send + Sync {
     /// What would be in the way of stopping writers here, or of what comes after it, each with its
     /// figure. Changes nothing; what can't be asked is a failed check itself.
     async fn findings(&self, work: &GuardWork, place: Place) -> Vec<Check>;
+
+    /// The gates that cutovers of any job have left in this database. Changes nothing.
+    async fn gates(&self, role: Role) -> Result<Gates> {
+        let _ = role;
+        let what = "this engine cannot list its cutover gates";
+        Ok(Gates::Unknown(Failure::new(Code::NotBuilt, what)))
+    }
 
     /// Makes the gate, and the guards that are missing: of the tables, and of others by which their rows
     /// are written. Nobody waits behind it for longer than a moment. A gate that stands is only moved.
@@ -77,6 +85,25 @@ pub trait Guardable: Send + Sync {
         let _ = work;
         Ok(Others::Unknown("this engine doesn't tell".to_owned()))
     }
+}
+
+/// The result of [`Guardable::gates`].
+#[derive(Clone, Debug)]
+pub enum Gates {
+    Known(Vec<Gate>),
+    /// The account cannot tell whether there are any.
+    Unknown(Failure),
+}
+
+/// One job's gate, as the database records it.
+#[derive(Clone, Debug)]
+pub struct Gate {
+    /// The job's unique id.
+    pub job: String,
+    /// Applications can write here.
+    pub is_open: bool,
+    /// The guarded tables. Empty if no guard is visible; the gate then stands for the whole database.
+    pub tables: Vec<TableRef>,
 }
 
 /// What is watched, see [`Guardable::watch`].

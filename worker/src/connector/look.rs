@@ -136,6 +136,12 @@ pub trait Connector: Send + Sync {
         let _ = pin;
     }
 
+    /// Reads every stored file that the job needs and compares it with its checksum. Only archives have any.
+    async fn verify_checksums(&self, spec: &JobSpec) -> Result<()> {
+        let _ = spec;
+        Ok(())
+    }
+
     /// By what this database is recognized.
     async fn signs(&self) -> Result<Signs>;
 

@@ -3,12 +3,35 @@
 use common::code::{Code, ErrorClass};
 use common::task::{TaskKind, TaskResult};
 
+use crate::checks::{self, active_target};
 use crate::connector::{Error, Result};
+use crate::meter::Wait;
 use crate::unit::TaskContext;
 
 pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
+    if ctx.job.spec.is_destructive() {
+        Box::pin(check_before_destroying(ctx)).await?;
+    }
     let made = ctx.define(TaskKind::Create).await;
     made.map_err(|error| advised(ctx, error))
+}
+
+/// Runs on every attempt, because a job can be resumed long after its preflight checks.
+async fn check_before_destroying(ctx: &TaskContext) -> Result<()> {
+    let (source, target, spec) = (ctx.source()?, ctx.target()?, &ctx.job.spec);
+    let tables = ctx.plan()?.tables.iter();
+    let names = tables
+        .map(|table| (table.source.place(), table.target.place()))
+        .collect();
+    let at_risk = active_target::at_risk(&*target, spec, names).await?;
+    if at_risk.is_empty() {
+        return Ok(());
+    }
+    ctx.meter
+        .timed(Wait::Source, source.verify_checksums(spec))
+        .await?;
+    let cutover = active_target::find_cutover(&*source, &*target, spec, &at_risk).await?;
+    checks::in_the_way(cutover.as_slice()).map_or(Ok(()), Err)
 }
 
 /// A job that is resumed has its plan: it makes the same of a table, whatever the source has by then.

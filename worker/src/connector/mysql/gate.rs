@@ -21,6 +21,7 @@ use common::code::{Code, ErrorClass};
 use common::cutover::{Number, Stop};
 use common::fault::Fault;
 use common::limits;
+use common::schema::TableRef;
 use futures::future::try_join_all;
 use tokio::time::{Instant, sleep};
 
@@ -30,7 +31,7 @@ use super::error::{DUPLICATE_KEY, Failed, LOCK_WAIT_TIMEOUT, NO_SUCH_TABLE};
 use super::fence;
 use super::quote::{ident, text};
 use super::session::{Duty, Host, Session};
-use crate::connector::guard::GUARDS;
+use crate::connector::guard::{GUARDS, Gate, Gates};
 use crate::connector::{Error, GuardWork, Guardable, Others, Place, Result, Role, WatchWork};
 use crate::faults;
 
@@ -426,10 +427,53 @@ pub async fn unguarding(session: &mut Session, database: &str, table: &str) -> R
     Ok(names.map(drop).collect())
 }
 
+/// Selects from the gate table directly: `information_schema` hides tables without saying so.
+async fn list_gates(host: &Host, role: Role) -> Result<Gates> {
+    let mut session = host.open(role, Duty::Read).await?;
+    let sql = format!("SELECT job, closed = {OPEN} FROM {}", gates(host));
+    let rows = match session.rows(&sql).await {
+        Err(failed) if failed.number == NO_SUCH_TABLE => Vec::new(),
+        Err(failed) if failed.error.failure.code == Code::Privileges => {
+            return Ok(Gates::Unknown(failed.error.failure));
+        }
+        rows => rows?,
+    };
+    let cell =
+        |row: &[Option<String>], at: usize| row.get(at).cloned().flatten().unwrap_or_default();
+    let mut found = Vec::new();
+    for row in rows {
+        let job = cell(&row, 0);
+        let sql = format!(
+            "SELECT event_object_schema, event_object_table, action_statement FROM \
+             information_schema.triggers WHERE LOCATE({}, trigger_name) = 1",
+            text(&format!("{GUARDS}{job}"))
+        );
+        let mut triggers = session
+            .rows_within(&sql, limits::CATALOG_DEADLINE_MS)
+            .await?;
+        // Both ends of a job may be on this server.
+        triggers.retain(|trigger| cell(trigger, 2).contains(&gates(host)));
+        let tables = triggers.iter().map(|trigger| TableRef {
+            schema: Some(cell(trigger, 0)),
+            name: cell(trigger, 1),
+        });
+        found.push(Gate {
+            job,
+            is_open: cell(&row, 1) == "1",
+            tables: tables.collect(),
+        });
+    }
+    Ok(Gates::Known(found))
+}
+
 #[async_trait]
 impl Guardable for Mysql {
     async fn findings(&self, work: &GuardWork, place: Place) -> Vec<Check> {
         findings::run(&self.host, work, place).await
+    }
+
+    async fn gates(&self, role: Role) -> Result<Gates> {
+        list_gates(&self.host, role).await
     }
 
     async fn arm(&self, work: &GuardWork, closed: bool) -> Result<()> {

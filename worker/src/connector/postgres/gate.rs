@@ -31,7 +31,7 @@ use super::inspect_sql::ask;
 use super::quote::{ident, qualified, text};
 use super::session::{Duty, Host, Session};
 use super::waits;
-use crate::connector::guard::GUARDS;
+use crate::connector::guard::{GUARDS, Gate, Gates};
 use crate::connector::{GuardWork, Guardable, Others, Place, Result, Role, WatchWork};
 use crate::faults;
 
@@ -376,10 +376,37 @@ async fn disarm(host: &Host, work: &GuardWork) -> Result<()> {
     Ok(())
 }
 
+/// Every role can read the catalogs that this needs.
+async fn list_gates(host: &Host, role: Role) -> Result<Gates> {
+    #[derive(Deserialize)]
+    struct GateRow {
+        job: String,
+        is_open: bool,
+        tables: Option<Vec<TableRef>>,
+    }
+    let mut session = host.open(role, Duty::Read).await?;
+    let sql = "SELECT substring(p.proname::text, '^sterna_gate_(.*)') AS job, p.prosrc ~ '^-- (open|writable)' \
+               AS is_open, (SELECT json_agg(json_build_object('schema', n.nspname, 'name', c.relname)) FROM \
+               pg_catalog.pg_trigger g JOIN pg_catalog.pg_class c ON c.oid = g.tgrelid JOIN \
+               pg_catalog.pg_namespace n ON n.oid = c.relnamespace WHERE g.tgfoid = p.oid) AS tables FROM \
+               pg_catalog.pg_proc p WHERE p.proname ~ '^sterna_gate_'";
+    let rows: Vec<GateRow> = ask(&mut session, sql).await?;
+    let gates = rows.into_iter().map(|row| Gate {
+        job: row.job,
+        is_open: row.is_open,
+        tables: row.tables.unwrap_or_default(),
+    });
+    Ok(Gates::Known(gates.collect()))
+}
+
 #[async_trait]
 impl Guardable for Postgres {
     async fn findings(&self, work: &GuardWork, place: Place) -> Vec<Check> {
         findings::run(&self.host, work, place).await
+    }
+
+    async fn gates(&self, role: Role) -> Result<Gates> {
+        list_gates(&self.host, role).await
     }
 
     async fn arm(&self, work: &GuardWork, closed: bool) -> Result<()> {

@@ -17,7 +17,7 @@ use super::session::{Access, Row, Session, args, cell, literal, quote};
 use super::virtuals::is_virtual;
 use super::{Sqlite, ddl, inspect};
 use crate::connector::answers::{listed, unasked};
-use crate::connector::guard::GUARDS;
+use crate::connector::guard::{GUARDS, Gate, Gates};
 use crate::connector::{GuardWork, Guardable, Others, Place, Result, Role};
 
 /// The table of gates, one row a job. `closed` is 2 while a session of ours writes: nobody sees that.
@@ -321,6 +321,32 @@ async fn raise(path: &Path, work: &GuardWork, numbers: &[Number]) -> Result<()> 
     raised
 }
 
+async fn list_gates(session: &mut Session) -> Result<Vec<Gate>> {
+    let mut gates = Vec::new();
+    if !has_gates(session).await? {
+        return Ok(gates);
+    }
+    let sql = format!("SELECT job, closed FROM {GATES}");
+    for row in session.rows(&sql, args([])).await? {
+        let (job, closed): (String, i64) = (cell(&row, 0)?, cell(&row, 1)?);
+        let sql = "SELECT DISTINCT tbl_name FROM sqlite_master WHERE type = 'trigger' AND instr(name, ?) = 1";
+        let prefix = format!("{GUARDS}{job}_");
+        let mut tables = Vec::new();
+        for table in session.rows(sql, args([&prefix])).await? {
+            tables.push(TableRef {
+                schema: None,
+                name: cell(&table, 0)?,
+            });
+        }
+        gates.push(Gate {
+            job,
+            is_open: closed == 0,
+            tables,
+        });
+    }
+    Ok(gates)
+}
+
 #[async_trait]
 impl Guardable for Sqlite {
     async fn findings(&self, work: &GuardWork, place: Place) -> Vec<Check> {
@@ -351,6 +377,13 @@ impl Guardable for Sqlite {
             checks.push(Check::passed("write-stop-cost", work.end, cost));
         }
         checks
+    }
+
+    async fn gates(&self, role: Role) -> Result<Gates> {
+        let mut session = Session::open(&self.path, role, Access::Read, 2).await?;
+        let gates = list_gates(&mut session).await;
+        session.close().await;
+        gates.map(Gates::Known)
     }
 
     async fn arm(&self, work: &GuardWork, closed: bool) -> Result<()> {

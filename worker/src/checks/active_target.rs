@@ -1,0 +1,152 @@
+//! Refuses `recreate` and `truncate` where a cutover made the target the active side.
+//!
+//! The evidence is in the databases, so it survives the loss of the job's state: the active side has an open
+//! gate until `complete`, and the retired side has a closed gate until `complete --lift`.
+
+use std::collections::BTreeSet;
+
+use common::check::{Check, End};
+use common::code::Code;
+use common::job::{Endpoint, JobSpec};
+use common::naming;
+use common::schema::{EndpointFacts, TableRef, TableSchema};
+
+use crate::connector::guard::{Gate, Gates};
+use crate::connector::{Connector, Occupied, Result, Role, listed};
+
+const NAME: &str = "target-active";
+
+/// An existing target table that the job would drop or truncate.
+pub struct AtRisk {
+    source: TableRef,
+    target: TableRef,
+    has_rows: bool,
+}
+
+/// Which of `tables`, given by source and target name, the job would drop or truncate.
+pub async fn at_risk(
+    target: &dyn Connector,
+    spec: &JobSpec,
+    tables: Vec<(TableRef, TableRef)>,
+) -> Result<Vec<AtRisk>> {
+    if !spec.is_destructive() {
+        return Ok(Vec::new());
+    }
+    let names: Vec<TableRef> = tables.iter().map(|(_, name)| name.clone()).collect();
+    let states = target.writable()?.occupied(&names).await?;
+    let existing = tables
+        .into_iter()
+        .zip(states)
+        .filter(|(_, state)| *state != Occupied::Absent);
+    let at_risk = existing.map(|((source, target), state)| AtRisk {
+        source,
+        target,
+        has_rows: state == Occupied::HoldsRows,
+    });
+    Ok(at_risk.collect())
+}
+
+/// The preflight check for the source's `tables`. None if there is nothing to report.
+pub async fn check(
+    (source, from): (&dyn Connector, &EndpointFacts),
+    (target, to): (&dyn Connector, &EndpointFacts),
+    spec: &JobSpec,
+    tables: &[TableSchema],
+) -> Option<Check> {
+    if !spec.is_destructive() {
+        return None;
+    }
+    let names = |table: &TableSchema| {
+        (
+            table.place(),
+            naming::target(spec, table, from.engine, to.engine),
+        )
+    };
+    let names = tables.iter().map(names).collect();
+    let checking = Box::pin(async {
+        let at_risk = at_risk(target, spec, names).await?;
+        find_cutover(source, target, spec, &at_risk).await
+    });
+    checking
+        .await
+        .unwrap_or_else(|error| Some(super::failed(NAME, End::Target, &error)))
+}
+
+/// Looks in both databases for a cutover that involved `tables`.
+pub async fn find_cutover(
+    source: &dyn Connector,
+    target: &dyn Connector,
+    spec: &JobSpec,
+    tables: &[AtRisk],
+) -> Result<Option<Check>> {
+    if tables.is_empty() || spec.overwrite_active_target {
+        return Ok(None);
+    }
+    let has_rows = tables.iter().any(|table| table.has_rows);
+    match target.guardable()?.gates(Role::Target).await? {
+        Gates::Known(gates) => {
+            for gate in gates.iter().filter(|gate| gate.is_open) {
+                // An empty table without guards may be from an earlier attempt of this job.
+                let tables = tables
+                    .iter()
+                    .filter(|table| table.has_rows || !gate.tables.is_empty());
+                if let Some(names) = covered(gate, &spec.target, tables.map(|table| &table.target))
+                {
+                    let found = format!(
+                        "the cutover of job {} left the target as the active side for {names}",
+                        gate.job
+                    );
+                    return Ok(Some(refusal(Code::TargetActive, found)));
+                }
+            }
+        }
+        Gates::Unknown(why) if has_rows => {
+            let found = format!(
+                "cannot tell whether a cutover made the target the active side: {}",
+                why.what
+            );
+            let fix = "-- or grant the account SELECT on the whole target database";
+            return Ok(Some(refusal(why.code, found).fix(fix)));
+        }
+        Gates::Unknown(_) => {}
+    }
+    if !has_rows || spec.source.is_archive() {
+        return Ok(None);
+    }
+    Ok(match source.guardable()?.gates(Role::Source).await? {
+        Gates::Known(gates) => gates.iter().filter(|gate| !gate.is_open).find_map(|gate| {
+            let tables = tables.iter().filter(|table| table.has_rows);
+            let names = covered(gate, &spec.source, tables.map(|table| &table.source))?;
+            let found = format!("the cutover of job {} retired the source, so the target may hold newer rows of {names}", gate.job);
+            Some(refusal(Code::TargetActive, found))
+        }),
+        // Table-level privileges must suffice to read a source.
+        Gates::Unknown(why) => {
+            let means = "cannot tell whether a completed cutover retired this source";
+            Some(Check::warning(NAME, End::Source, why.code, why.what).means(means))
+        }
+    })
+}
+
+/// Lists the `tables` that `gate` covers. Ignores case, because some servers do.
+fn covered<'a>(
+    gate: &Gate,
+    endpoint: &Endpoint,
+    tables: impl Iterator<Item = &'a TableRef>,
+) -> Option<String> {
+    let default = naming::default_schema(endpoint).unwrap_or_default();
+    let key = |table: &TableRef| {
+        let schema = table.schema.as_ref().unwrap_or(&default);
+        (schema.to_lowercase(), table.name.to_lowercase())
+    };
+    let guarded: BTreeSet<_> = gate.tables.iter().map(key).collect();
+    let covered = tables.filter(|table| guarded.is_empty() || guarded.contains(&key(table)));
+    let names: Vec<String> = covered.map(ToString::to_string).collect();
+    (!names.is_empty()).then(|| listed(&names))
+}
+
+fn refusal(code: Code, found: String) -> Check {
+    Check::failed(NAME, End::Target, code, found)
+        .means("rows that applications wrote since the cutover would be lost")
+        .fix(format!("-- {}", Code::TargetActive.fix()))
+}
