@@ -7,6 +7,7 @@ mod manifest;
 mod moment;
 mod name;
 pub mod retain;
+mod scope;
 
 pub use self::manifest::{
     DataObject, FORMAT, GivenUp, Kind, Manifest, Source, Stored, Table, given_up,
@@ -15,6 +16,20 @@ pub use self::moment::Moment;
 pub use self::name::{
     MANIFEST, SCHEMA, SCHEMES, backup_name, is_archive, is_backup_name, is_of_job, taken_at,
 };
+pub use self::scope::{Scope, Selection};
+
+/// The largest manifest, schema or job record. A manifest of this size lists about 800,000 data files.
+pub const METADATA_BYTES_MAX: u64 = 256 << 20;
+/// The largest data file, which is the most that S3 accepts in one request.
+pub const FILE_BYTES_MAX: u64 = 5 << 30;
+
+/// Shortens text that may quote an archive's content, since error messages are stored in the Raft log.
+pub fn excerpt(text: &str) -> String {
+    match text.char_indices().nth(400) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text.to_owned(),
+    }
+}
 
 /// An unfinished backup to which nothing was written for so long isn't being made any more.
 pub const ABANDONED_MS: u64 = 86_400_000;

@@ -105,7 +105,7 @@ pub struct BackupArgs {
 
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
-Ends with 0 when nothing is damaged, else with 12; what is damaged is named, and what can still be \
+Ends with 0 when nothing is damaged, with 6 when the archive holds no backup, else with 12; what is damaged is named, and what can still be \
 restored. Manifests and the sizes of all objects are always looked at.
 
 Examples:
@@ -127,6 +127,9 @@ pub struct BackupCheckArgs {
 Each rule keeps the newest backup of each of the latest N hours, days, … that have one; a backup stays if \
 any rule keeps it, or if one that stays is based on it. Times are in UTC. Without a rule no whole backup \
 goes, only what was never finished. The one with the latest changes always stays.
+
+Rules apply separately to each source and table selection, and damaged backups do not count. Before a backup \
+is removed, the file sizes of all backups are checked, and the checksums of the next and the latest backup kept.
 
 An unfinished backup stays while its job may go on: if it was begun from this account or is a job of the \
 cluster named with -C, or if anything of it was written within --unfinished-after.
@@ -155,15 +158,35 @@ pub struct PruneArgs {
     /// … of the latest N years
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     pub keep_yearly: u32,
-    /// Keep all that are no older than this before the newest one, as in 30d
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
-    pub keep_within: Option<Duration>,
+    /// Keep all that are no older than this before the newest one, as in 30d or 6months (6m is 6 minutes)
+    #[arg(long, value_name = "DURATION", value_parser = parse_keep_within)]
+    pub keep_within: Option<KeepWithin>,
+    /// Verify the checksums of every kept backup before removing any
+    #[arg(long)]
+    pub verify_all: bool,
     /// Show what would go, remove nothing
     #[arg(short = 'n', long)]
     pub dry_run: bool,
     /// A backup that isn't finished goes when nothing of it was written for so long
     #[arg(long, value_name = "DURATION", default_value = ABANDONED, value_parser = parse_duration)]
     pub unfinished_after: Duration,
+}
+
+/// The value of `--keep-within`.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct KeepWithin {
+    pub duration: Duration,
+    /// Written with the unit `m`, which means minutes here and months in restic.
+    pub is_ambiguous: bool,
+}
+
+fn parse_keep_within(text: &str) -> Result<KeepWithin, String> {
+    Ok(KeepWithin {
+        duration: parse_duration(text)?,
+        is_ambiguous: text
+            .split(|c: char| !c.is_alphabetic())
+            .any(|unit| unit == "m"),
+    })
 }
 
 #[cfg(test)]

@@ -4,12 +4,17 @@
 //! Its last field is the SHA-256 of all text before that field's line, and it holds the SHA-256 of
 //! every object: one digest vouches for the whole. `head -n -2 manifest.json | sha256sum` checks it.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
-use super::{Moment, sha256};
+use super::{
+    FILE_BYTES_MAX, METADATA_BYTES_MAX, Moment, Scope, Selection, excerpt, is_backup_name, sha256,
+};
 use crate::change::Position;
 use crate::code::{Code, Failure};
 use crate::digest::Digest;
+use crate::limits::MESSAGE_BYTES_MAX;
 use crate::schema::Engine;
 
 /// The newest format that this version reads; it writes [`Kind::format`].
@@ -17,6 +22,9 @@ pub const FORMAT: u32 = 2;
 
 /// How the seal's line begins.
 const SEAL: &str = "  \"sha256\": \"";
+
+/// The longest job id, version, server identity or file path.
+const FIELD_BYTES_MAX: usize = 4_096;
 
 /// One whole backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,6 +91,21 @@ pub struct Source {
     /// What the database is called at its server.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub database: Option<String>,
+    /// None in backups of versions that did not record it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scope: Option<Scope>,
+}
+
+impl Source {
+    /// None if the backup does not record its selection.
+    pub fn selection(&self) -> Option<&Selection> {
+        self.scope.as_ref().map(|scope| &scope.selection)
+    }
+
+    /// Whether the backup is known to have been made with table patterns or rules.
+    pub fn is_partial(&self) -> bool {
+        self.selection().is_some_and(Selection::is_partial)
+    }
 }
 
 /// A table's rows; in an incremental backup its changes, in their order.
@@ -161,9 +184,14 @@ impl Manifest {
     /// Reads the file of backup `name`.
     pub fn parse(name: &str, text: &[u8]) -> Result<Manifest, Failure> {
         let damaged = |what: String| {
-            let what = format!("the manifest of backup {name} {what}");
+            let what = format!("the manifest of backup {name} {}", excerpt(&what));
             Failure::new(Code::ArchiveDamaged, what)
         };
+        if text.len() as u64 > METADATA_BYTES_MAX {
+            return Err(damaged(format!(
+                "is larger than {METADATA_BYTES_MAX} bytes"
+            )));
+        }
         if let Some(given_up) = given_up(text) {
             let what = format!(
                 "backup {name} was never finished, and given up on {}",
@@ -176,7 +204,8 @@ impl Manifest {
         if head.format > FORMAT {
             let what = format!(
                 "backup {name} has format {}, written by sterna {}; this version reads up to {FORMAT}",
-                head.format, head.sterna
+                head.format,
+                excerpt(&head.sterna)
             );
             return Err(Failure::new(Code::ArchiveNewer, what));
         }
@@ -191,7 +220,59 @@ impl Manifest {
                 "isn't as it was written: its digest differs".to_owned(),
             ));
         }
-        serde_json::from_slice(text).map_err(|error| damaged(format!("can't be read: {error}")))
+        let manifest: Manifest = serde_json::from_slice(text)
+            .map_err(|error| damaged(format!("can't be read: {error}")))?;
+        manifest.validate().map_err(damaged)?;
+        Ok(manifest)
+    }
+
+    /// The checksum detects accidents only. Readers rely on these properties, whoever wrote the file.
+    fn validate(&self) -> Result<(), String> {
+        match (self.kind, self.parent.as_deref()) {
+            (Kind::Full, None) => {}
+            (Kind::Incremental, Some(parent)) if is_backup_name(parent) => {}
+            _ => return Err("has an invalid parent".to_owned()),
+        }
+        let fields = [&self.sterna, &self.job, &self.source.version].into_iter();
+        let mut fields = fields
+            .chain(&self.source.identity)
+            .chain(&self.source.database);
+        // A position can list a GTID set, or a digest for each table.
+        let mut positions = self.from.iter().chain(&self.to);
+        if fields.any(|field| field.len() > FIELD_BYTES_MAX)
+            || positions.any(|at| at.text.len() > MESSAGE_BYTES_MAX / 8)
+        {
+            return Err("has an oversized field".to_owned());
+        }
+        if self.schema.bytes > METADATA_BYTES_MAX {
+            return Err(format!("lists a schema of {} bytes", self.schema.bytes));
+        }
+        let mut paths = BTreeSet::new();
+        for Stored { path, bytes, .. } in self.objects() {
+            let escapes = path.split('/').any(|part| matches!(part, "" | "." | ".."));
+            if escapes || path.len() > FIELD_BYTES_MAX || !paths.insert(path) {
+                return Err(format!("has an invalid or repeated path: {path:?}"));
+            }
+            if *bytes > FILE_BYTES_MAX {
+                return Err(format!("lists a file of {bytes} bytes: {path:?}"));
+            }
+        }
+        let rows =
+            |files: &[DataObject]| files.iter().map(|file| u128::from(file.rows)).sum::<u128>();
+        let mut total = rows(&self.transactions);
+        for table in &self.tables {
+            total += u128::from(table.rows);
+            if rows(&table.objects) != u128::from(table.rows) {
+                return Err(format!(
+                    "has inconsistent row counts for table {:?}",
+                    table.name
+                ));
+            }
+        }
+        if i64::try_from(total).is_err() {
+            return Err(format!("lists {total} rows"));
+        }
+        Ok(())
     }
 
     /// Every object beside the manifest itself.
@@ -266,6 +347,7 @@ mod tests {
                 version: "10.11.19-MariaDB".to_owned(),
                 identity: None,
                 database: None,
+                scope: None,
             },
             from: None,
             to: Some(Position {
@@ -323,7 +405,9 @@ mod tests {
         let mut next = full.clone();
         next.kind = Kind::Incremental;
         next.format = next.kind.format();
+        next.parent = Some("2026-12-18T170000Z-7f3a9c01".to_owned());
         next.transactions.clone_from(&next.tables[0].objects);
+        next.transactions[0].stored.path = "changes/transactions/1.parquet".to_owned();
         // Versions that know the first format alone refuse any that is higher.
         assert!(next.format > full.format);
         assert_eq!(

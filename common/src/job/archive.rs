@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{DriftMode, Endpoint, FollowMode, JobSpec, Purpose, TargetMode};
+use crate::archive::{Scope, Selection, sha256};
 use crate::engine::archive::{self, Until};
 use crate::id::JobUid;
 use crate::schema::EndpointFacts;
@@ -31,6 +32,23 @@ impl JobSpec {
         match &self.chain {
             Some(Chain::Since(since)) => Some(since),
             _ => None,
+        }
+    }
+
+    /// The scope that a backup made by this job records.
+    pub fn backup_scope(&self) -> Scope {
+        let rules = serde_json::to_vec(&self.rules).unwrap_or_default();
+        let mut selection = Selection {
+            include: self.include.iter().cloned().collect(),
+            exclude: self.exclude.iter().cloned().collect(),
+            rules: (!self.rules.is_empty()).then(|| sha256(&rules)),
+        };
+        if selection.include.contains("*") {
+            selection.include.clear();
+        }
+        Scope {
+            location: location(&self.source),
+            selection,
         }
     }
 
@@ -84,6 +102,26 @@ impl JobSpec {
     }
 }
 
+/// The parts of a URL that identify a database: no scheme, account or connection options.
+fn location(source: &Endpoint) -> String {
+    const IDENTIFYING: [&str; 4] = ["host=", "port=", "socket=", "schema="];
+    let url = if source.is_archive() {
+        archive::place(&source.url)
+    } else {
+        &source.url
+    };
+    let (base, query) = url.split_once('?').unwrap_or((url, ""));
+    let address = base.split_once(':').map_or(base, |(_, rest)| rest);
+    let address = address.strip_prefix("//").map_or(address, |rest| {
+        let authority = rest.split('/').next().unwrap_or_default();
+        &rest[authority.rfind('@').map_or(0, |at| at + 1)..]
+    });
+    let options = query
+        .split('&')
+        .filter(|option| IDENTIFYING.iter().any(|key| option.starts_with(key)));
+    Vec::from_iter(std::iter::once(address).chain(options)).join(" ")
+}
+
 /// Where in a job file, and why.
 pub fn problems(spec: &JobSpec) -> Vec<(&'static str, &'static str)> {
     let mut problems = Vec::new();
@@ -97,6 +135,10 @@ pub fn problems(spec: &JobSpec) -> Vec<(&'static str, &'static str)> {
     if (source || target) && spec.follow == FollowMode::Live {
         let why = "an archive can't be followed, nor be one that follows: it is of one moment";
         problems.push(("follow.mode", why));
+    }
+    if (source || target) && spec.large_objects {
+        let why = "archives do not store large objects: omit --large-objects, and back them up with pg_dump";
+        problems.push(("large_objects", why));
     }
     if target && spec.drift == DriftMode::Apply {
         let why = "a backup is of one moment, and no table of it is copied again: leave it out";

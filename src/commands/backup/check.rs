@@ -279,6 +279,14 @@ fn line(looked: &Looked) -> Value {
 
 /// Everything that is damaged in one error, with the ways that are left.
 fn refusal(all: &[Looked], url: &str) -> Option<Failure> {
+    if all.is_empty() {
+        let what = format!(
+            "{} holds no restorable backup",
+            crate::endpoint::redact(url)
+        );
+        let fix = "check the URL and the mount; `sterna backup list` also shows backups without a manifest";
+        return Some(Failure::new(Code::NoSuchBackup, what).fix(fix));
+    }
     let damaged: Vec<&Looked> = all.iter().filter(|looked| !looked.is_well()).collect();
     let first = damaged.first()?;
     let code_of = |looked: &&Looked| match &looked.found {

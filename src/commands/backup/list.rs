@@ -38,6 +38,14 @@ pub async fn list(args: ArchiveArgs, global: &Global) -> Result<u8> {
             row.push(parent(found).unwrap_or("-").to_owned());
         }
     }
+    let is_partial =
+        |found: &Shelved| matches!(&found.state, State::Whole(one) if one.source.is_partial());
+    if found.iter().any(is_partial) {
+        headers.push("PARTIAL");
+        for (row, found) in rows.iter_mut().zip(&found) {
+            row.push(if is_partial(found) { "yes" } else { "-" }.to_owned());
+        }
+    }
     output::line(&output::table(&headers, rows))?;
     Ok(0)
 }
@@ -97,6 +105,7 @@ fn line(found: &Shelved) -> Value {
             "parent": summary.parent, "began": summary.began, "ended": summary.ended,
             "engine": summary.source.engine, "version": summary.source.version,
             "position": summary.to.as_ref().map(|to| to.shown()),
+            "scope": summary.source.scope,
             "tables": summary.tables, "rows": summary.rows, "bytes": summary.bytes,
         }),
         State::Unfinished(rest) | State::GivenUp(_, rest) => json!({

@@ -4,6 +4,7 @@
 mod check;
 mod list;
 mod prune;
+mod retention;
 pub mod since;
 
 use std::pin::Pin;

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use common::archive::retain::{Candidate, Keep, hold, kept};
+use common::archive::retain::Keep;
 use common::archive::{is_of_job, taken_at};
 use common::id::{JobUid, Millis};
 use common::state::Phase;
@@ -15,9 +15,11 @@ use worker::connector::archive::shelf::{Remnant, Shelved, State};
 use worker::connector::archive::{Bucket, shelf};
 
 use super::open;
+use super::retention::{Inventory, Reasons};
 use crate::cli::{CLUSTER, Global, Output, PruneArgs};
 use crate::client::Client;
 use crate::error::Result;
+use crate::run::consent;
 use crate::{output, state_dir};
 
 /// The note that a backup was given up stays for so long, for a job that may still know of it.
@@ -46,22 +48,42 @@ struct Decided {
 
 pub async fn run(args: PruneArgs, global: &Global) -> Result<u8> {
     let archive = open(&args.archive)?;
-    let found = async {
-        archive.reach(Role::Source).await?;
-        shelf::backups(&archive).await
-    };
-    let found = found.await.map_err(|error| error.failure)?;
+    archive
+        .reach(Role::Source)
+        .await
+        .map_err(|error| error.failure)?;
+    let found = shelf::backups(&archive)
+        .await
+        .map_err(|error| error.failure)?;
     let owners = owners(&found, global).await?;
     let now = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default();
     let now = Millis(u64::try_from(now.as_millis()).unwrap_or(u64::MAX));
-    let mut decided = decide(&found, &keep(&args), &owners, now, args.unfinished_after);
+    let (keep, mut inventory) = (keep(&args), Inventory::new(&found));
+    if !keep.is_empty() {
+        inventory.inspect(&archive, &keep, args.verify_all).await?;
+    }
+    for name in inventory.unrestorable() {
+        output::note(
+            false,
+            &format!("warning: backup {name} is damaged; see `sterna backup check`"),
+        );
+    }
+    let mut decided = decide(
+        &found,
+        &keep,
+        &inventory.reasons(&keep),
+        &owners,
+        now,
+        args.unfinished_after,
+    );
     for (found, one) in found.iter().zip(&mut decided) {
         if one.fate == Fate::Stays && matches!(found.state, State::Whole(_)) {
             find_strays(&archive, one, now, args.unfinished_after).await?;
         }
     }
+    confirm_minutes(&args, &decided).await?;
     if !args.dry_run {
         // The newest first; the notes of those that were given up stay.
         for one in decided.iter().rev() {
@@ -72,8 +94,29 @@ pub async fn run(args: PruneArgs, global: &Global) -> Result<u8> {
     Ok(0)
 }
 
+/// Warns that `6m` means minutes, and asks at a terminal before that removes a backup.
+async fn confirm_minutes(args: &PruneArgs, decided: &[Decided]) -> Result<()> {
+    let Some(within) = args.keep_within.filter(|within| within.is_ambiguous) else {
+        return Ok(());
+    };
+    let warning = format!(
+        "warning: --keep-within keeps {} minutes: `m` means minutes, not months. Write `months` or `min` to be explicit",
+        within.duration.as_secs() / 60
+    );
+    output::note(false, &warning);
+    let removed = decided.iter().filter(|one| one.fate == Fate::Goes).count();
+    if args.dry_run || removed == 0 {
+        return Ok(());
+    }
+    consent::agreed(&format!(
+        "Remove {removed} of {} backups? Type yes:",
+        decided.len()
+    ))
+    .await
+}
+
 fn keep(args: &PruneArgs) -> Keep {
-    let within = args.keep_within.unwrap_or_default().as_millis();
+    let within = args.keep_within.unwrap_or_default().duration.as_millis();
     Keep {
         last: args.keep_last,
         hourly: args.keep_hourly,
@@ -126,49 +169,14 @@ async fn owners(found: &[Shelved], global: &Global) -> Result<BTreeMap<String, S
     Ok(owners)
 }
 
-/// Why whole backups stay, by name.
-fn reasons(found: &[Shelved], keep: &Keep) -> BTreeMap<String, Vec<String>> {
-    let candidates: Vec<Candidate> = { found.iter() }
-        .filter_map(|found| match &found.state {
-            State::Whole(summary) => Some(Candidate {
-                name: found.name.clone(),
-                at: taken_at(&found.name).unwrap_or(summary.began.0),
-                parent: summary.parent.clone(),
-            }),
-            _ => None,
-        })
-        .collect();
-    let mut reasons = kept(&candidates, keep);
-    for unfinished in found {
-        if let State::Unfinished(rest) = &unfinished.state
-            && let Some(parent) = &rest.parent
-        {
-            let why = format!("{} is being made from it", unfinished.name);
-            hold(&candidates, &mut reasons, (parent, why));
-        }
-    }
-    // Rules go by when a backup began, and it may have ended after one that began later.
-    let whole = found.iter().filter_map(|found| match &found.state {
-        State::Whole(summary) => Some((found.name.as_str(), &**summary)),
-        _ => None,
-    });
-    if let Some(newest) = shelf::latest(whole)
-        && !reasons.contains_key(newest)
-    {
-        let why = "it has the latest changes".to_owned();
-        hold(&candidates, &mut reasons, (newest, why));
-    }
-    reasons
-}
-
 fn decide(
     found: &[Shelved],
     keep: &Keep,
+    reasons: &Reasons,
     owners: &BTreeMap<String, String>,
     now: Millis,
     unfinished_after: Duration,
 ) -> Vec<Decided> {
-    let reasons = reasons(found, keep);
     // One that can't be read may be based on any that is older.
     let is_unreadable = |found: &&Shelved| matches!(found.state, State::Unreadable(_));
     let unreadable = found
@@ -353,6 +361,7 @@ mod tests {
                 version: "3".to_owned(),
                 identity: None,
                 database: None,
+                scope: None,
             },
             to: None,
             tables: 1,
@@ -372,7 +381,14 @@ mod tests {
             .map(|name| (name.clone(), "somebody".to_owned()))
             .collect();
         let day = Duration::from_secs(86_400);
-        let decided = decide(found, keep, &owners, now.0, day);
+        let decided = decide(
+            found,
+            keep,
+            &Inventory::new(found).reasons(keep),
+            &owners,
+            now.0,
+            day,
+        );
         decided.iter().map(|one| one.fate).collect()
     }
 

@@ -31,18 +31,18 @@ pub async fn add(args: &BackupCreateArgs, spec: &mut JobSpec, secrets: &Secrets)
 }
 
 async fn since(asked: &str, spec: &JobSpec, secrets: &Secrets) -> Result<Since> {
-    let name = match asked {
-        // As restic has it.
-        "latest" => "",
-        name => {
-            checked_name(name)?;
-            name
-        }
-    };
     let found = async {
         let archive = Bucket::open(&spec.target, secrets)?;
-        shelf::chain(&archive, name).await
+        let name = match asked {
+            // As restic has it.
+            "latest" => shelf::choice::in_series(&archive, &spec.backup_scope()).await?,
+            name => name.to_owned(),
+        };
+        shelf::chain(&archive, &name).await
     };
+    if asked != "latest" {
+        checked_name(asked)?;
+    }
     let chain = found.await.map_err(|error| match error.failure.code {
         Code::NoSuchBackup | Code::ArchiveDamaged => error.failure.fix(spec.full_backup()),
         _ => error.failure,

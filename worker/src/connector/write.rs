@@ -3,7 +3,7 @@
 
 use async_trait::async_trait;
 use common::change::Mark;
-use common::code::Failure;
+use common::code::{Code, Failure};
 use common::epoch::{Epoch, TxnId};
 use common::id::{JobUid, TaskNo};
 use common::job::JobSpec;
@@ -39,7 +39,8 @@ pub trait Writable: Send + Sync {
     /// Writes pieces of what is kept beside tables where this target has others; whether it had.
     async fn put_pieces(&self, work: &DefineWork, pieces: &[Piece]) -> Result<bool> {
         let _ = (work, pieces);
-        Ok(false)
+        let what = "this target cannot store large objects: omit --large-objects";
+        Err(Error::permanent(Code::Usage, what))
     }
 
     /// Foreign keys of a table that rows of the source break, and what became of each at this target.

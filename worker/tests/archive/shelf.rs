@@ -49,6 +49,7 @@ async fn written(archive: &Bucket, day: u64) -> (Bucket, Manifest) {
             version: "3".to_owned(),
             identity: None,
             database: None,
+            scope: None,
         },
         from: None,
         to: None,

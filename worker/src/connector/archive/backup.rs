@@ -1,18 +1,20 @@
 //! One backup as it is read: by its manifest if it is whole; while its job is at work, by what that has
 //! noted.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use common::archive::{DataObject, Manifest};
+use common::archive::{DataObject, Manifest, Stored};
 use common::code::Code;
 use common::engine::archive::{self, Named};
 use common::id::{JobUid, PartitionNo, TableNo};
+use common::job::JobSpec;
 use common::task::Part;
 
 use super::apply;
 use super::books::Books;
 use super::bucket::Bucket;
+use super::check::{Level, require_intact};
 use super::kept::{Schema, Table};
 use super::later::{self, File, Later};
 use super::noted::{self, REMEMBERED_MAX};
@@ -96,6 +98,43 @@ impl Backup {
         Ok(backup)
     }
 
+    /// Checks the data files of the job's tables, in every backup of the chain.
+    pub async fn check_files(&self, spec: &JobSpec, level: Level) -> Result<()> {
+        let Some(full) = &self.manifest else {
+            let what = format!("backup {} is unfinished", self.name);
+            return Err(Error::permanent(Code::NoSuchBackup, what));
+        };
+        let chosen = spec.choose(
+            self.schema.engine,
+            self.schema.tables.iter().map(|table| &table.schema),
+        );
+        require_intact(&self.folder, self.files_of(full, &chosen)?, level).await?;
+        for link in self.later.iter() {
+            let folder = folder_of(&self.folder, &link.name);
+            require_intact(&folder, self.files_of(&link.manifest, &chosen)?, level).await?;
+        }
+        Ok(())
+    }
+
+    fn files_of(&self, manifest: &Manifest, tables: &BTreeSet<String>) -> Result<Vec<Stored>> {
+        let listed: BTreeMap<_, _> = manifest
+            .tables
+            .iter()
+            .map(|table| (&table.name, &table.objects))
+            .collect();
+        let mut files = Vec::new();
+        for name in tables {
+            let objects = listed.get(name).ok_or_else(|| self.missing_table(name))?;
+            files.extend(objects.iter().map(|object| object.stored.clone()));
+        }
+        Ok(files)
+    }
+
+    fn missing_table(&self, name: &str) -> Error {
+        let what = format!("the manifest of backup {} has no table {name}", self.name);
+        Error::permanent(Code::ArchiveDamaged, what)
+    }
+
     /// What people are told of a backup that isn't whole in itself.
     pub fn note(&self) -> Option<String> {
         let full = self.folder.name().filter(|_| !self.later.is_empty())?;
@@ -135,11 +174,10 @@ impl Backup {
         if let Some(manifest) = &self.manifest {
             let name = table.schema.full_name();
             let found = manifest.tables.iter().find(|found| found.name == name);
-            let missing = || {
-                let what = format!("the manifest of backup {} has no table {name}", self.name);
-                Error::permanent(Code::ArchiveDamaged, what)
-            };
-            return Ok(found.ok_or_else(missing)?.objects.clone());
+            return Ok(found
+                .ok_or_else(|| self.missing_table(&name))?
+                .objects
+                .clone());
         }
         let books = Books(self.folder.clone());
         let is_this = |other: &Table| other.folder == table.folder;

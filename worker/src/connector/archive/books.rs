@@ -15,7 +15,7 @@
 //! it began.
 
 use bytes::Bytes;
-use common::archive::{DataObject, Moment, Stored};
+use common::archive::{DataObject, Moment, Scope, Stored};
 use common::code::Code;
 use common::epoch::Epoch;
 use common::id::PartitionNo;
@@ -46,6 +46,8 @@ pub struct Opened {
     /// What the database is called at its server.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub database: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scope: Option<Scope>,
 }
 
 /// What a partition's rows are in.

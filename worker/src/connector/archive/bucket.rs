@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use common::archive::{Stored, sha256};
+use common::archive::{METADATA_BYTES_MAX, Stored, sha256};
 use common::code::Code;
 use common::id::Millis;
 use common::job::Endpoint;
@@ -147,24 +147,33 @@ impl Bucket {
 
     /// Reads what [`Bucket::write`] wrote; anything else is damage, and named.
     pub async fn read(&self, wanted: &Stored) -> Result<Bytes> {
+        let data = self.read_raw(wanted).await?;
+        if wanted.path.ends_with(SUFFIX) {
+            self.turned(&wanted.path, data, false).await
+        } else {
+            Ok(data)
+        }
+    }
+
+    /// Reads a file and verifies its size and checksum, without decrypting it.
+    pub(super) async fn read_raw(&self, wanted: &Stored) -> Result<Bytes> {
         let damaged = |what: String| {
             let place = self.shown(&self.at(&wanted.path));
             Error::permanent(Code::ArchiveDamaged, format!("{place} {what}"))
         };
-        let Some(data) = self.get(&wanted.path).await? else {
+        let Some(data) = self.found(&self.at(&wanted.path), wanted.bytes).await? else {
             return Err(damaged("is missing".to_owned()));
         };
         if data.len() as u64 != wanted.bytes {
             let what = format!("has {} bytes, not {}", data.len(), wanted.bytes);
             return Err(damaged(what));
         }
-        match stored(&wanted.path, data.clone()).await? == *wanted {
-            true if wanted.path.ends_with(SUFFIX) => self.turned(&wanted.path, data, false).await,
-            true => Ok(data),
-            false => Err(damaged(
+        if stored(&wanted.path, data.clone()).await? != *wanted {
+            return Err(damaged(
                 "isn't as it was written: its digest differs".to_owned(),
-            )),
+            ));
         }
+        Ok(data)
     }
 
     /// Encrypted, or decrypted: off the async threads.
@@ -194,7 +203,8 @@ impl Bucket {
                 Err(Store::AlreadyExists { .. }) => None,
                 Err(error) => Some(self.wrong(Doing::Writing, &at, &error)),
             };
-            match (self.found(&at).await, refused) {
+            let bytes_max = METADATA_BYTES_MAX.max(data.len() as u64);
+            match (self.found(&at, bytes_max).await, refused) {
                 (Ok(Some(found)), _) if found == data => return Ok(Created::New),
                 (Ok(Some(found)), None) => return Ok(Created::There(found)),
                 (_, Some(refused)) => return Err(refused),
@@ -206,14 +216,17 @@ impl Bucket {
         Err(Error::transient(Code::TargetRejected, what))
     }
 
-    /// The object's content; None = there is no such object.
+    /// Reads a manifest or job record of at most [`METADATA_BYTES_MAX`] bytes. None if it does not exist.
     pub async fn get(&self, path: &str) -> Result<Option<Bytes>> {
-        self.found(&self.at(path)).await
+        self.found(&self.at(path), METADATA_BYTES_MAX).await
     }
 
-    async fn found(&self, at: &Path) -> Result<Option<Bytes>> {
+    async fn found(&self, at: &Path, bytes_max: u64) -> Result<Option<Bytes>> {
         let got = match self.place.store.get(at).await {
-            Ok(got) => got.bytes().await,
+            Ok(got) => {
+                self.check_size(at, got.meta.size, bytes_max)?;
+                got.bytes().await
+            }
             Err(error) => Err(error),
         };
         match got {
@@ -221,6 +234,28 @@ impl Bucket {
             Err(error @ Store::NotFound { .. }) if !is_no_bucket(&error) => Ok(None),
             Err(error) => Err(self.wrong(Doing::Reading, at, &error)),
         }
+    }
+
+    /// The store allocates a file's full size at once, and a failed allocation aborts the process.
+    fn check_size(&self, at: &Path, bytes: u64, bytes_max: u64) -> Result<()> {
+        if bytes > bytes_max {
+            let what = format!(
+                "{} has {bytes} bytes, expected at most {bytes_max}",
+                self.shown(at)
+            );
+            return Err(Error::permanent(Code::ArchiveDamaged, what));
+        }
+        let mut trial = Vec::<u8>::new();
+        let reserved = trial.try_reserve_exact(usize::try_from(bytes).unwrap_or(usize::MAX));
+        // The optimizer would otherwise remove the allocation.
+        std::hint::black_box(&trial);
+        reserved.map_err(|_| {
+            let what = format!(
+                "{}: not enough memory to read {bytes} bytes",
+                self.shown(at)
+            );
+            Error::permanent(Code::SourceFailed, what)
+        })
     }
 
     /// Every object below `folder`, by path.

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use common::archive::{Kind, Moment, is_backup_name};
+use common::archive::{Kind, Moment, Selection, is_backup_name};
 use common::change::{LogOrder, Position};
 use common::code::Code;
 use common::engine::archive::{Named, Part, Until};
@@ -76,7 +76,7 @@ impl Asked {
 }
 
 /// The backup to read, as a plan names it.
-pub async fn as_of(archive: &Bucket, until: &Until) -> Result<String> {
+pub async fn as_of(archive: &Bucket, until: &Until, wanted: &Selection) -> Result<String> {
     if archive.name().is_some_and(is_backup_name) {
         let links = shelf::chain(archive, "").await?;
         let asked = Asked::of(until, engine_of(&links))?;
@@ -91,9 +91,11 @@ pub async fn as_of(archive: &Bucket, until: &Until) -> Result<String> {
             _ => None,
         })
         .collect();
+    let whole = shelf::choice::covering(archive, &whole, wanted).await?;
     let Some((_, newest)) = whole.last_key_value() else {
-        // An error that says so.
-        return shelf::choose(archive).await.map(|(_, name, _)| name);
+        // Fails with the reason why no backup qualifies.
+        shelf::choice::for_restore(archive, wanted).await?;
+        return Err(outside(archive, until, &[]));
     };
     let asked = Asked::of(until, newest.source.engine)?;
     let mut candidate = None;
@@ -283,6 +285,7 @@ pub mod tests {
                 version: String::new(),
                 identity: None,
                 database: None,
+                scope: None,
             },
             from: parent.map(|_| Position::default()),
             to: Some(Position::default()),
@@ -303,7 +306,7 @@ pub mod tests {
         make(&archive, NEXT, Some(FULL), "2026-12-18 16:00").await;
         for (asked, is_known) in [("14:59", false), ("15:30", true), ("16:01", false)] {
             let until = Until::Time(time(&format!("2026-12-18 {asked}")));
-            let found = as_of(&archive, &until).await;
+            let found = as_of(&archive, &until, &Selection::default()).await;
             let found = found.map_err(|error| error.failure.code);
             let expected = if is_known {
                 Ok(NEXT.to_owned())

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 
 use common::archive::{Manifest, Stored, sha256};
 use common::code::Code;
-use futures::StreamExt;
+use futures::{StreamExt, TryStreamExt};
 
 use super::bucket::Bucket;
 use super::shelf;
-use crate::connector::Result;
+use crate::connector::{Error, Result, listed};
 
 /// Objects read at a time, each whole in memory.
 const READS: usize = 4;
@@ -54,14 +54,7 @@ pub async fn check(backup: &Bucket, manifest: &Manifest, depth: Depth) -> Result
     let mut to_read = Vec::new();
     for (table, stored) in objects(manifest) {
         checked.objects += 1;
-        let wrong = match sizes.get(stored.path.as_str()) {
-            None => Some("is missing".to_owned()),
-            Some(bytes) if *bytes != stored.bytes => {
-                Some(format!("has {bytes} bytes, not {}", stored.bytes))
-            }
-            Some(_) => None,
-        };
-        match wrong {
+        match size_mismatch(&sizes, stored) {
             Some(what) => checked.damages.push(damage(table, stored, what)),
             None if is_chosen(&stored.path, depth) => to_read.push((table, stored)),
             None => {}
@@ -94,6 +87,48 @@ pub async fn check(backup: &Bucket, manifest: &Manifest, depth: Depth) -> Result
     }
     checked.damages.sort_by(|a, b| a.path.cmp(&b.path));
     Ok(checked)
+}
+
+fn size_mismatch(sizes: &BTreeMap<&str, u64>, stored: &Stored) -> Option<String> {
+    match sizes.get(stored.path.as_str()) {
+        None => Some("is missing".to_owned()),
+        Some(bytes) if *bytes != stored.bytes => {
+            Some(format!("has {bytes} bytes, not {}", stored.bytes))
+        }
+        Some(_) => None,
+    }
+}
+
+/// How thoroughly [`require_intact`] checks files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Level {
+    /// One listing: every file exists and has its recorded size.
+    Sizes,
+    /// Reads every file. Needs no decryption key.
+    Checksums,
+}
+
+/// Fails with [`Code::ArchiveDamaged`] unless all `files` in the folder `backup` are intact.
+pub async fn require_intact(backup: &Bucket, files: Vec<Stored>, level: Level) -> Result<()> {
+    if level == Level::Checksums {
+        let reads = files
+            .into_iter()
+            .map(|file| async move { backup.read_raw(&file).await.map(drop) });
+        let reads = futures::stream::iter(reads).buffer_unordered(READS);
+        return reads.try_collect().await;
+    }
+    let entries = backup.list("").await?;
+    let sizes = entries
+        .iter()
+        .map(|entry| (entry.path.as_str(), entry.bytes))
+        .collect();
+    let describe = |file: &Stored| Some(format!("{} {}", file.path, size_mismatch(&sizes, file)?));
+    let damaged: Vec<String> = files.iter().filter_map(describe).collect();
+    if damaged.is_empty() {
+        return Ok(());
+    }
+    let what = format!("{}: {}", backup.url(), listed(&damaged));
+    Err(Error::permanent(Code::ArchiveDamaged, what))
 }
 
 fn objects(manifest: &Manifest) -> impl Iterator<Item = (Option<&str>, &Stored)> {

@@ -30,6 +30,7 @@ use super::backup::{self, Backup};
 use super::books::{BOOKS, Books, OBJECTS, Opened};
 use super::bucket::Bucket;
 use super::chain;
+use super::check::Level;
 use super::decode::Wanted;
 use super::fit;
 use super::kept::{Schema, Table, objects_of};
@@ -37,7 +38,8 @@ use super::layout::Layout;
 use super::merge;
 use super::parent;
 use super::resolve;
-use super::shelf::now;
+use super::shelf::choice::{self, Chosen};
+use super::shelf::{self, now};
 use super::source::{Files, Reader};
 use super::writer::Writer;
 use crate::connector::answers::unasked;
@@ -59,7 +61,7 @@ pub struct Archive {
     /// As of when it is to be read.
     until: Option<Until>,
     /// What that came to, or the newest one: the same for all that is asked of this connector.
-    chosen: OnceCell<String>,
+    chosen: OnceCell<Chosen>,
 }
 
 impl Archive {
@@ -89,16 +91,46 @@ impl Archive {
     }
 
     async fn open(&self) -> Result<Backup> {
+        self.open_for(None).await
+    }
+
+    /// The first call chooses the backup, by the tables that `spec` asks for.
+    async fn open_for(&self, spec: Option<&JobSpec>) -> Result<Backup> {
         if !self.backup.is_empty() {
             return Backup::open(&self.bucket, &self.backup).await;
         }
-        let choosing = self.chosen.get_or_try_init(|| async {
-            match &self.until {
-                Some(until) => chain::as_of(&self.bucket, until).await,
-                None => Ok(Backup::open(&self.bucket, "").await?.name),
+        let choosing = self.chosen.get_or_try_init(|| Box::pin(self.choose(spec)));
+        Backup::open(&self.bucket, &choosing.await?.name).await
+    }
+
+    async fn choose(&self, spec: Option<&JobSpec>) -> Result<Chosen> {
+        let wanted = spec
+            .map(|spec| spec.backup_scope().selection)
+            .unwrap_or_default();
+        let name = match (&self.until, spec) {
+            (Some(until), _) => chain::as_of(&self.bucket, until, &wanted).await?,
+            // A comparison under rules needs the backup that was made with those rules.
+            (None, Some(spec)) if !spec.source.is_archive() && wanted.rules.is_some() => {
+                choice::in_series(&self.bucket, &spec.backup_scope()).await?
             }
-        });
-        Backup::open(&self.bucket, choosing.await?).await
+            (None, _) => {
+                let chosen = choice::for_restore(&self.bucket, &wanted).await?;
+                // The URL may name a backup that is unfinished.
+                shelf::choose(&shelf::folder_of(&self.bucket, &chosen.name)).await?;
+                return Ok(chosen);
+            }
+        };
+        Ok(Chosen {
+            name,
+            skipped: None,
+        })
+    }
+
+    async fn check_files(&self, spec: &JobSpec, level: Level) -> Result<()> {
+        self.open_for(Some(spec))
+            .await?
+            .check_files(spec, level)
+            .await
     }
 
     /// The folder of the backup that is being made.
@@ -140,7 +172,7 @@ impl Archive {
     }
 
     async fn inspect_source(&self, spec: &JobSpec) -> Result<Inspection> {
-        let backup = self.open().await?;
+        let backup = self.open_for(Some(spec)).await?;
         let schema = &backup.schema;
         let facts = schema.facts(&backup.name);
         let mut tables: Vec<TableSchema> = schema
@@ -149,6 +181,24 @@ impl Archive {
             .map(|table| table.schema.clone())
             .collect();
         let mut notes: Vec<String> = backup.note().into_iter().collect();
+        if let Some(Chosen {
+            name,
+            skipped: Some(skipped),
+        }) = self.chosen.get()
+        {
+            notes.push(format!(
+                "using backup {name}, because the newer backup {skipped} is partial"
+            ));
+        }
+        if backup
+            .manifest
+            .as_ref()
+            .is_some_and(|manifest| manifest.source.is_partial())
+        {
+            notes.push(
+                "this backup is partial: it was made with table patterns or rules".to_owned(),
+            );
+        }
         if matches!(self.until, Some(Until::Time(_))) {
             let said = (archived(schema.engine).moments)(&schema.version);
             notes.extend(said.map(str::to_owned));
@@ -238,6 +288,7 @@ impl Archive {
             began: now(),
             parent,
             database: archive::database(&work.spec.source.url),
+            scope: Some(work.spec.backup_scope()),
         };
         books.open(&opened).await?;
         faults::point(Fault::CreateAfterBooks).await
@@ -329,7 +380,10 @@ impl Connector for Archive {
 
     async fn check(&self, request: CheckRequest) -> Vec<Check> {
         let (end, tried) = match request.role {
-            Role::Source => (End::Source, self.open().await.map(drop)),
+            Role::Source => (
+                End::Source,
+                self.check_files(&request.spec, Level::Sizes).await,
+            ),
             Role::Target => {
                 let probe = format!(".sterna-check-{}", crate::connector::identity::lock_name());
                 (End::Target, self.bucket.prove_create(&probe).await)
@@ -338,8 +392,20 @@ impl Connector for Archive {
         let name = "archive";
         vec![match tried {
             Ok(()) => Check::passed(name, end, self.bucket.url()),
+            // A named backup can be restored without the permission to list its files.
+            Err(error) if end == End::Source && error.failure.code == Code::Privileges => {
+                Check::warning(name, end, Code::Privileges, error.failure.what)
+                    .means("cannot tell in advance whether files are missing")
+            }
+            Err(error) if error.failure.code == Code::ArchiveDamaged => {
+                unasked(name, end, error).means("the backup cannot be restored in full")
+            }
             Err(error) => unasked(name, end, error),
         }]
+    }
+
+    async fn verify_checksums(&self, spec: &JobSpec) -> Result<()> {
+        self.check_files(spec, Level::Checksums).await
     }
 
     async fn signs(&self) -> Result<Signs> {

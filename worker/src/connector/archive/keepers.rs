@@ -13,6 +13,7 @@ use common::job::Endpoint;
 use super::bucket::Bucket;
 use super::chain::first;
 use super::parent;
+use super::shelf::choice::STALE_MS;
 use super::shelf::{self, State, Summary};
 use crate::connector::Result;
 use crate::secret::Secrets;
@@ -77,9 +78,28 @@ impl Keepers {
         }
         let begin = |name: &str| first(&whole, name).filter(|begin| kept.contains(&begin.job));
         let theirs = whole.iter().map(|(name, one)| (*name, *one));
-        let latest = shelf::latest(theirs.filter(|one| begin(one.0).is_some()));
-        if let Some(begin) = latest.and_then(begin) {
-            jobs.remove(&begin.job);
+        let theirs = theirs.filter(|one| begin(one.0).is_some());
+        let newest = theirs
+            .clone()
+            .map(|(_, one)| one.until)
+            .max()
+            .unwrap_or_default();
+        // Each table selection has its own chain. A discontinued one must not retain WAL forever.
+        let selections: BTreeSet<_> = theirs
+            .clone()
+            .map(|(_, one)| one.source.selection())
+            .collect();
+        for selection in selections {
+            // A chain that records no selection is superseded by any backup that has all tables.
+            let series = theirs.clone().filter(|(_, one)| {
+                one.source.selection() == selection
+                    || (selection.is_none() && !one.source.is_partial())
+            });
+            let latest = shelf::latest(series)
+                .filter(|name| newest.0.since(whole[name].until.0) <= STALE_MS);
+            if let Some(begin) = latest.and_then(begin) {
+                jobs.remove(&begin.job);
+            }
         }
         Ok(jobs)
     }
@@ -122,6 +142,7 @@ mod tests {
             began: Moment::default(),
             parent: Some(old.clone()),
             database: None,
+            scope: None,
         };
         let books = Books(archive.within(next));
         books.open(&opened).await.expect("noted");

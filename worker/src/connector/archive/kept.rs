@@ -3,9 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use common::archive::sha256;
+use common::archive::{excerpt, sha256};
 use common::code::Code;
 use common::job::JobSpec;
+use common::limits::MESSAGE_BYTES_MAX;
 use common::naming;
 use common::plan::TablePlan;
 use common::schema::{CellForm, EndpointFacts, Engine, SchemaObject, TableSchema, needs};
@@ -15,6 +16,8 @@ use crate::connector::{DefineWork, Error, Result};
 
 /// Characters of a table's name in that of its folder: any may be followed by an escape of three.
 const SHOWN_MAX: usize = 40;
+/// Caps the row and byte estimates of a table, so that the planner can add them without overflow.
+const ESTIMATE_MAX: u64 = 1 << 45;
 
 /// See the module.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -73,10 +76,23 @@ impl Schema {
     }
 
     pub fn parse(path: &str, text: &[u8]) -> Result<Schema> {
-        serde_json::from_slice(text).map_err(|error| {
-            let what = format!("{path} can't be read: {error}");
+        let damaged = |why: &str| {
+            let what = format!("{path} can't be read: {}", excerpt(why));
             Error::permanent(Code::ArchiveDamaged, what)
-        })
+        };
+        let mut schema: Schema =
+            serde_json::from_slice(text).map_err(|error| damaged(&error.to_string()))?;
+        // The schema came from a plan, which fit into one message, and a restore sends it to the Raft log.
+        if text.len() > MESSAGE_BYTES_MAX
+            && serde_json::to_vec(&schema).is_ok_and(|compact| compact.len() > MESSAGE_BYTES_MAX)
+        {
+            return Err(damaged("it is larger than any plan"));
+        }
+        for Table { schema, .. } in &mut schema.tables {
+            schema.rows_estimate = schema.rows_estimate.min(ESTIMATE_MAX);
+            schema.bytes_estimate = schema.bytes_estimate.min(ESTIMATE_MAX);
+        }
+        Ok(schema)
     }
 
     pub fn facts(&self, backup: &str) -> EndpointFacts {

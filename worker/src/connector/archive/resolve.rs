@@ -229,6 +229,7 @@ async fn manifest(books: &Books, work: &ResolveWork) -> Result<Manifest> {
             version: schema.version.clone(),
             identity,
             database: opened.database,
+            scope: opened.scope,
         },
         from: None,
         to,
@@ -310,6 +311,7 @@ mod tests {
             began: Moment::default(),
             parent: None,
             database: None,
+            scope: None,
         };
         let books = Books(folder.clone());
         books.open(&opened).await.expect("noted");
@@ -356,6 +358,7 @@ mod tests {
             began: Moment::default(),
             parent: None,
             database: None,
+            scope: None,
         };
         let books = Books(folder.clone());
         books.open(&opened).await.expect("noted");
@@ -452,6 +455,7 @@ mod tests {
                 version: "3".to_owned(),
                 identity: None,
                 database: None,
+                scope: None,
             },
             from: None,
             to: None,
@@ -475,6 +479,7 @@ mod tests {
             began: Moment::default(),
             parent: None,
             database: None,
+            scope: None,
         };
         books.open(&opened).await.expect("noted");
 

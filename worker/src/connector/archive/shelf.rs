@@ -6,12 +6,13 @@
 //!
 //! A *chain* is a full backup and the incremental ones that go on from it, one from the other.
 
+pub mod choice;
+
 use std::collections::BTreeSet;
-use std::pin::pin;
 
 use bytes::Bytes;
 use common::archive::{
-    GivenUp, Kind, MANIFEST, Manifest, Moment, Source, given_up, is_backup_name, taken_at,
+    GivenUp, Kind, MANIFEST, Manifest, Moment, Selection, Source, given_up, is_backup_name,
 };
 use common::change::Position;
 use common::code::{Code, Failure};
@@ -26,8 +27,6 @@ use crate::meter::now_ms;
 
 /// Manifests read at a time.
 const READS: usize = 16;
-/// No backup takes longer: one that began so long before another ended isn't asked whether it is the newer.
-const LONGEST_MS: u64 = 31 * 86_400_000;
 
 /// The time of this machine, for people.
 pub fn now() -> Moment {
@@ -119,7 +118,7 @@ pub async fn backups(archive: &Bucket) -> Result<Vec<Shelved>> {
 
 async fn look(archive: &Bucket, name: String) -> Result<Shelved> {
     let folder = archive.within(&name);
-    let state = match folder.get(MANIFEST).await? {
+    let state = match read_manifest(&folder).await? {
         None => {
             let mut rest = remnant(&folder).await?;
             // Its job may be tidying up in this moment.
@@ -127,7 +126,8 @@ async fn look(archive: &Bucket, name: String) -> Result<Shelved> {
             rest.parent = opened.and_then(|opened| opened.parent);
             State::Unfinished(rest)
         }
-        Some(text) => match (given_up(&text), Manifest::parse(&name, &text)) {
+        Some(Err(failure)) => State::Unreadable(failure),
+        Some(Ok(text)) => match (given_up(&text), Manifest::parse(&name, &text)) {
             (Some(note), _) => State::GivenUp(note.given_up, remnant(&folder).await?),
             (None, Ok(manifest)) => State::Whole(Box::new(Summary::of(&manifest))),
             (None, Err(failure)) => State::Unreadable(failure),
@@ -167,10 +167,9 @@ pub async fn choose(archive: &Bucket) -> Result<(Bucket, String, Manifest)> {
         let manifest = finished(archive).await?.ok_or_else(missing)?;
         return Ok((archive.clone(), name.to_owned(), manifest));
     }
-    let name = newest(archive).await?.ok_or_else(|| {
-        let what = format!("{} holds no whole backup", archive.url());
-        Error::permanent(Code::NoSuchBackup, what)
-    })?;
+    let name = choice::for_restore(archive, &Selection::default())
+        .await?
+        .name;
     let manifest = manifest(archive, &name).await?;
     Ok((archive.within(&name), name, manifest))
 }
@@ -186,52 +185,35 @@ pub fn latest<'a>(whole: impl Iterator<Item = (&'a str, &'a Summary)> + Clone) -
     latest.map(|(name, _)| name)
 }
 
-async fn newest(archive: &Bucket) -> Result<Option<String>> {
-    let mut names = archive.folders().await?;
-    names.retain(|name| is_backup_name(name));
-    let reads = names.into_iter().rev().map(|name| sealed(archive, name));
-    let mut reads = pin!(futures::stream::iter(reads).buffered(READS));
-    let (mut whole, mut until) = (Vec::new(), Moment::default());
-    while let Some((name, text)) = reads.try_next().await? {
-        let began = taken_at(&name).unwrap_or_default();
-        if until.0.since(began) > LONGEST_MS {
-            break;
-        }
-        let Some(text) = text.filter(|text| given_up(text).is_none()) else {
-            continue;
-        };
-        match Manifest::parse(&name, &text) {
-            Ok(manifest) => {
-                until = until.max(manifest.until());
-                whole.push((name, Summary::of(&manifest)));
-            }
-            // A damaged one isn't passed over in silence for an older one.
-            Err(failure) if whole.is_empty() => return Err(Error::refused(failure)),
-            Err(_) => {}
-        }
-    }
-    let whole = whole.iter().map(|(name, one)| (name.as_str(), one));
-    Ok(latest(whole).map(str::to_owned))
-}
-
 /// Whose backups these are, as the newest one says that can be read; None = it doesn't say.
 pub async fn database(archive: &Bucket) -> Result<Option<String>> {
     let mut names = archive.folders().await?;
     names.retain(|name| is_backup_name(name));
     for name in names.into_iter().rev() {
-        let (name, text) = sealed(archive, name).await?;
-        let manifest = text.map(|text| Manifest::parse(&name, &text));
-        if let Some(Ok(manifest)) = manifest {
+        if let (_, Some(Ok(manifest))) = parsed(archive, name).await? {
             return Ok(manifest.source.database);
         }
     }
     Ok(None)
 }
 
-/// What stands in place of a backup's manifest.
-async fn sealed(archive: &Bucket, name: String) -> Result<(String, Option<Bytes>)> {
-    let text = archive.within(&name).get(MANIFEST).await?;
-    Ok((name, text))
+/// A manifest file: None if there is none, an error if this one backup is unreadable.
+type ManifestFile<T> = Option<std::result::Result<T, Failure>>;
+
+async fn read_manifest(folder: &Bucket) -> Result<ManifestFile<Bytes>> {
+    match folder.get(MANIFEST).await {
+        Err(error) if error.failure.code == Code::ArchiveDamaged => Ok(Some(Err(error.failure))),
+        text => Ok(text?.map(Ok)),
+    }
+}
+
+/// The manifest of backup `name`; an unfinished or abandoned backup has none.
+async fn parsed(archive: &Bucket, name: String) -> Result<(String, ManifestFile<Manifest>)> {
+    let manifest = match read_manifest(&archive.within(&name)).await? {
+        Some(Ok(text)) if given_up(&text).is_some() => None,
+        text => text.map(|text| Manifest::parse(&name, &text?)),
+    };
+    Ok((name, manifest))
 }
 
 /// The folder of one of an archive's backups; the URL may lead to another.
@@ -339,13 +321,12 @@ pub async fn publish(backup: &Bucket, manifest: &Manifest) -> Result<Manifest> {
         let what = format!("{}/{} was written and is gone", backup.url(), lost.path);
         return Err(Error::permanent(Code::ArchiveDamaged, what));
     }
-    match backup
-        .create(MANIFEST, Bytes::from(manifest.to_text()))
-        .await?
-    {
+    let (name, text) = (backup.name().unwrap_or_default(), manifest.to_text());
+    // A backup that a restore would reject must not count as finished.
+    Manifest::parse(name, text.as_bytes()).map_err(Error::refused)?;
+    match backup.create(MANIFEST, Bytes::from(text)).await? {
         Created::New => Ok(manifest.clone()),
         Created::There(text) => {
-            let name = backup.name().unwrap_or_default();
             let found = Manifest::parse(name, &text).map_err(Error::refused)?;
             if found.job == manifest.job {
                 return Ok(found);

@@ -292,7 +292,9 @@ pub async fn not_carried(
         .cell("SELECT count(*)::text FROM pg_largeobject_metadata")
         .await?;
     if let Some(count) = objects.filter(|count| count != "0") {
-        let what = if spec.large_objects {
+        let what = if spec.target.is_archive() {
+            "not in the backup, which stores only the columns that hold their OIDs"
+        } else if spec.large_objects {
             "copied when all else is there: the source's log doesn't tell of them"
         } else {
             "not copied without --large-objects: columns that hold their numbers are, as numbers"
