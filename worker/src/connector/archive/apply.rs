@@ -363,6 +363,7 @@ mod tests {
             began: Moment::default(),
             parent: None,
             database: None,
+            scope: None,
         };
         books.open(&opened).await.expect("noted");
         let (mut old, mut new) = (applier(&books, 1), applier(&books, 2));

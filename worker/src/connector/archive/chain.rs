@@ -91,7 +91,13 @@ pub async fn as_of(archive: &Bucket, until: &Until, wanted: &Selection) -> Resul
             _ => None,
         })
         .collect();
-    let whole = shelf::choice::covering(archive, &whole, wanted).await?;
+    let covering = shelf::choice::covering(archive, &whole, wanted).await?;
+    let skipped = whole
+        .iter()
+        .rev()
+        .find(|(name, one)| one.kind == Kind::Incremental && !covering.contains_key(*name));
+    let skipped = skipped.map(|(name, _)| *name);
+    let whole = covering;
     let Some((_, newest)) = whole.last_key_value() else {
         // Fails with the reason why no backup qualifies.
         shelf::choice::for_restore(archive, wanted).await?;
@@ -115,6 +121,12 @@ pub async fn as_of(archive: &Bucket, until: &Until, wanted: &Selection) -> Resul
         && let Some(found) = cut(&shelf::chain(archive, name).await?, asked).await?
     {
         return Ok(found);
+    }
+    if let Some(name) = skipped {
+        let what = format!(
+            "no chain with all requested data covers {until}; the chain of {name} is partial"
+        );
+        return Err(Error::permanent(Code::AmbiguousBackup, what));
     }
     let mut spans = Vec::new();
     for (name, summary) in whole.iter().rev() {
