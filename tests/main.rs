@@ -22,6 +22,7 @@ mod compat;
 mod connections;
 mod cutover;
 mod defaults;
+mod destructive;
 mod faults;
 mod follow;
 mod foreseen;

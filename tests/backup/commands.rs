@@ -10,7 +10,7 @@ use crate::harness::oracle::assert_equal;
 use crate::harness::wait::{secs, until};
 
 /// The files of a table's rows.
-fn files_of(scene: &Scene, backup: &str, table: &str) -> Vec<PathBuf> {
+pub fn files_of(scene: &Scene, backup: &str, table: &str) -> Vec<PathBuf> {
     let data = PathBuf::from(scene.dir.file("archive"))
         .join(backup)
         .join("data");

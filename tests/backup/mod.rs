@@ -4,14 +4,18 @@
 mod bucket;
 mod chain;
 mod commands;
+mod damaged;
 mod encrypted;
 mod increments;
 mod living;
 mod lost;
+mod manifest_fuzz;
 mod moved;
 mod others;
 mod read_back;
+mod replay;
 mod ruled;
+mod series;
 mod some;
 
 use crate::harness::dataset::sqlite_exec;
@@ -56,6 +60,32 @@ impl Scene {
     fn copy(&self, words: &[&str]) -> Sterna {
         self.sterna(words)
             .args(&["--progress", "none", "-o", "json"])
+    }
+
+    /// Makes a backup of `source` and renames it to `day` of January 2020, which fixes the order of names.
+    async fn back_up_on(&self, day: u32, source: &str, options: &[&str]) -> String {
+        let create = self.copy(&["backup", "create", source, &self.archive]);
+        let made = create.args(options).ok().await.json();
+        let made = made["report"]["backup"].as_str().expect("a name");
+        let name = format!("2020-01-{day:02}T000000Z-00000001");
+        let archive = self.dir.path().join("archive");
+        std::fs::rename(archive.join(made), archive.join(&name)).expect("renamed");
+        name
+    }
+
+    fn manifest_path(&self, backup: &str) -> String {
+        self.dir.file(&format!("archive/{backup}/manifest.json"))
+    }
+
+    /// The backups that `prune` removes with these options.
+    async fn pruned(&self, options: &[&str]) -> Vec<String> {
+        let prune = self.sterna(&["backup", "prune", &self.archive, "-o", "json"]);
+        let report = prune.args(options).ok().await.json();
+        let backups = report["backups"].as_array().expect("a list").iter();
+        backups
+            .filter(|one| one["removed"] == true)
+            .map(|one| one["backup"].as_str().expect("a name").to_owned())
+            .collect()
     }
 
     /// Makes a backup; its name.

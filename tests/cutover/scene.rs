@@ -101,7 +101,14 @@ impl Scene {
 
     /// Ends the job; both sides take writes, and what lies in the directory stays as long as that.
     pub async fn complete(self) -> Dir {
-        self.ask(&["complete", "--lift", "--yes"]).await.expect_ok();
+        self.complete_with(&["--lift"]).await
+    }
+
+    /// Runs `complete` with these options and waits for the job to end.
+    pub async fn complete_with(self, options: &[&str]) -> Dir {
+        self.ask(&[&["complete", "--yes"], options].concat())
+            .await
+            .expect_ok();
         self.running.finish(soon()).await.expect_ok();
         self.dir
     }

@@ -1,0 +1,100 @@
+//! A job does not destroy rows that applications or other jobs wrote to its target.
+
+use crate::cutover::scene::Scene;
+use crate::harness::lab::{Database, Kind, Lab};
+use crate::harness::process::{Dir, soon};
+
+const ITEM: &str = "CREATE TABLE item (id integer NOT NULL PRIMARY KEY)";
+const HAS_NEW_ROW: &str = "SELECT count(*) = 1 FROM item WHERE id = 2";
+
+/// Each run has a new state directory, so it knows nothing about the cutover.
+async fn assert_refused(lab: &Lab, source: &Database, target: &Database, mode: &str) {
+    let refused = lab
+        .clone(source, target, &["--target-mode", mode, "--yes"])
+        .run()
+        .await;
+    assert!(
+        refused.code == 8 && refused.stderr.contains("ST3009"),
+        "{refused}"
+    );
+    assert_eq!(target.says(HAS_NEW_ROW).await, Ok(true));
+}
+
+async fn active_side_is_protected(kind: Kind) {
+    let lab = Lab::new(&[kind]).await.expect("never off");
+    let source = lab.database(kind, "retired").await;
+    let target = lab.database(kind, "active").await;
+    let unrelated = lab.database(kind, "unrelated").await;
+    source.exec(&[ITEM, "INSERT INTO item VALUES (1)"]).await;
+    let extra = [
+        "CREATE TABLE extra (id integer PRIMARY KEY)",
+        "INSERT INTO extra VALUES (1)",
+    ];
+    unrelated.exec(&[ITEM, extra[0]]).await;
+    let scene = Scene::follow(Dir::new(), &source.url, &target.url, "reverse = false", &[]).await;
+    scene.lead("cutover").await;
+    target
+        .exec(&["INSERT INTO item VALUES (2)", extra[0], extra[1]])
+        .await;
+
+    // The target's open gate protects the tables of the cutover, and only those.
+    assert_refused(&lab, &unrelated, &target, "truncate").await;
+    lab.clone(
+        &unrelated,
+        &target,
+        &["--target-mode", "recreate", "-t", "extra"],
+    )
+    .ok()
+    .await;
+
+    // After completion, only the source's closed gate is left.
+    scene.complete_with(&[]).await;
+    assert_refused(&lab, &source, &target, "recreate").await;
+    lab.clone(
+        &source,
+        &target,
+        &["--target-mode", "recreate", "--overwrite-active-target"],
+    )
+    .ok()
+    .await;
+    assert_eq!(target.says(HAS_NEW_ROW).await, Ok(false));
+    if kind.is_mysql() {
+        // The next test on this server expects no gate.
+        source.exec(&["DROP TABLE item, sterna_gate"]).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_active_side_is_protected_in_sqlite() {
+    active_side_is_protected(Kind::Sqlite).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_active_side_is_protected_in_mariadb() {
+    active_side_is_protected(Kind::Mariadb).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_active_side_is_protected_in_postgres() {
+    active_side_is_protected(Kind::Postgres).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_source_truncate_keeps_the_rows_of_other_sources() {
+    let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
+    let shard = lab.database(Kind::Postgres, "shard").await;
+    let merged = lab.database(Kind::Postgres, "merged").await;
+    shard.exec(&[ITEM, "INSERT INTO item VALUES (1)"]).await;
+    merged.exec(&[ITEM, "INSERT INTO item VALUES (2)"]).await;
+    let append = ["--target-mode", "append", "--verify", "none"];
+    lab.follow_a_while(&shard, &merged, &append).await;
+    shard.exec(&["TRUNCATE item"]).await;
+    let job = || lab.follow(&shard, &merged, &append);
+    let stopped = job().args(&["--complete"]).spawn().finish(soon()).await;
+    assert_eq!(merged.says(HAS_NEW_ROW).await, Ok(true));
+    assert!(
+        stopped.code == 1 && stopped.stderr.contains("ST3010"),
+        "{stopped}"
+    );
+    job().args(&["--cancel"]).ok().await;
+}
