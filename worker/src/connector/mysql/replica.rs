@@ -53,7 +53,10 @@ pub async fn is_replica(session: &mut Session) -> Result<Probed<bool>> {
 
 /// Whether a global status variable is above zero.
 pub async fn is_nonzero(session: &mut Session, variable: &str) -> Result<bool> {
-    let sql = format!("SHOW GLOBAL STATUS LIKE {}", text(variable));
+    let sql = format!(
+        "SHOW GLOBAL STATUS WHERE Variable_name = {}",
+        text(variable)
+    );
     let row = session.row(&sql).await?;
     let value = row.and_then(|row| row.into_iter().nth(1)??.parse::<f64>().ok());
     Ok(value.is_some_and(|value| value > 0.0))

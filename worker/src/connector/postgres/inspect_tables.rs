@@ -99,7 +99,6 @@ pub async fn tables(
                 .filter_map(|heir| reordered(heir, &columns)),
         );
     }
-    let version_num = session.facts.version_num;
     let mut found = Vec::with_capacity(relations.len());
     for relation in in_order(relations) {
         let columns = columns.remove(&relation.oid).unwrap_or_default();
@@ -110,7 +109,7 @@ pub async fn tables(
             columns: &columns,
             constraints: &constraints,
             parents: parents.map(String::as_str).collect(),
-            version_num,
+            version_num: session.facts.version_num,
         };
         let mut table = table(&parts, &labels, default_schema);
         if whole {

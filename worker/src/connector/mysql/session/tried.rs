@@ -48,7 +48,10 @@ fn tried_mariadb(purpose: Duty) -> &'static [&'static str] {
 fn tried(purpose: Duty) -> &'static [&'static str] {
     match purpose {
         // A key that the log has and the catalogue hides would look like an altered table.
-        Duty::Read => &["show_gipk_in_create_table_and_information_schema = 1"],
+        Duty::Read => &[
+            "show_gipk_in_create_table_and_information_schema = 1",
+            "show_create_table_verbosity = 0",
+        ],
         Duty::Load => &["max_error_count = 1024"],
         Duty::Define => &[
             "show_gipk_in_create_table_and_information_schema = 1",
