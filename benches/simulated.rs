@@ -145,6 +145,7 @@ fn result(task: &TaskKind, partitions: u32) -> TaskResult {
         | TaskKind::Drop { .. }
         | TaskKind::LargeObjects { .. }
         | TaskKind::TakeBack
+        | TaskKind::Snapshot(_)
         | TaskKind::Objects => TaskResult::Done,
     }
 }

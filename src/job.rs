@@ -121,6 +121,8 @@ pub fn add_options(args: &JobArgs, spec: &mut JobSpec) {
     spec.set_replica_identity |= args.set_replica_identity;
     spec.grants |= args.grants;
     spec.allow_changing_source |= args.allow_changing_source;
+    spec.snapshot.always |= args.snapshot;
+    spec.snapshot.lock |= args.snapshot_lock;
     if args.follow {
         spec.follow = FollowMode::Live;
     }

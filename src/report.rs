@@ -143,6 +143,7 @@ fn verified(table: &TableStatus) -> &'static str {
         (TableProof::Compared, _) => "compared",
         (TableProof::Unchanged, _) => "unchanged",
         (TableProof::AsCopied, _) => "as copied",
+        (TableProof::Snapshot, _) => "snapshot",
         (TableProof::None, true) => "written since",
         (TableProof::None, false) => "no",
     }
@@ -159,6 +160,10 @@ fn legend(status: &JobStatus) -> Option<String> {
             TableProof::Unchanged,
             "unchanged: the target has what was copied, and the source's server says that its rows are \
              still those",
+        ),
+        (
+            TableProof::Snapshot,
+            "snapshot: the target has the rows of the snapshot, as many as the source counted in it",
         ),
         (
             TableProof::AsCopied,
@@ -193,6 +198,9 @@ fn proof_of_all_columns(status: &JobStatus, verify: VerifyMode) -> &'static str 
         {
             "verified as copied: every row was read back and is the one that was read at the source"
         }
+        (true, _) if status.source_proof == SourceProof::Snapshot => {
+            "verified: every row was read back and is equal to the snapshot's"
+        }
         (true, _) => "verified: every row was read back and is equal to the source's",
         (false, _) if status.tables.iter().any(|table| table.written_since) => {
             "NOT verified where the source was written to since (see the notes): `sterna verify` \
@@ -209,6 +217,9 @@ fn source(proof: SourceProof) -> &'static str {
         SourceProof::Reread => "was read again and still equal: the copy shows one moment",
         SourceProof::Waived => "may have been written to meanwhile, as allowed",
         SourceProof::Replayed => "was followed: what was written meanwhile is in the target",
+        SourceProof::Snapshot => {
+            "was read in one consistent snapshot: changes committed after it are NOT in the copy"
+        }
         SourceProof::Open => "not checked for changes",
     }
 }

@@ -51,6 +51,7 @@ mod selftest;
 mod server_settings;
 mod settings;
 mod shared;
+mod snapshot;
 mod spellings;
 mod storm;
 mod switch;

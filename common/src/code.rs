@@ -79,6 +79,7 @@ codes! {
     NothingToCopy = "ST2017", 8, "the source holds nothing that can be copied", "nothing was changed", "check the database's name in the URL, and its schema: ?schema=";
     TlsFailed = "ST2018", 5, "a secure connection to the database could not be established", "nothing was lost; what was committed stays", "correct the TLS options in the URL or the server's TLS configuration, then run the same command to resume";
     NotVisible = "ST2019", 4, "the server does not show something that the job depends on", "what is not visible is neither copied nor checked", "run the statement named above, then run the same command";
+    SnapshotLost = "ST2021", 1, "the consistent snapshot of the source was lost repeatedly", "nothing was lost; copied partitions are checked against a new snapshot when the job resumes", "stop what ends long transactions on the source (on a standby: set hot_standby_feedback = on), then run the same command to resume";
     TargetNotEmpty = "ST3001", 8, "the target already holds tables of these names", "nothing was changed", "name an empty database, or choose --target-mode append, truncate or recreate";
     TargetReadOnly = "ST3002", 8, "the target can't be written to", "what was committed stays; nothing else was changed", "make it writable and run the same command to resume, or name another target";
     TargetRejected = "ST3003", 1, "the target rejected a statement", "the partition was rolled back; what was committed stays", "mend the cause and run the same command to resume";

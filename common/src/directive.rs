@@ -215,6 +215,10 @@ pub fn directives(state: &State, worker: WorkerId) -> Vec<Directive> {
                     *pace = job.pace(state.slots());
                 }
                 TaskKind::CountRows(count) => count.spec = job.coverage_spec(count.table),
+                TaskKind::Snapshot(task) => {
+                    let slots = state.worker(worker).map_or(1, |record| record.hello.slots);
+                    job.complete_snapshot_task(task, slots);
+                }
                 TaskKind::Repair { range, spec } => *spec = job.range(*range).map(Box::new),
                 TaskKind::Verify { part, spec, .. } | TaskKind::Compare { part, spec, .. } => {
                     *spec = part.and_then(|part| job.spec_of(part)).map(Box::new);

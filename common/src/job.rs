@@ -21,6 +21,7 @@ use crate::limits;
 pub use crate::rules::SecretRef;
 use crate::rules::{TableRule, TypeCast};
 use crate::schema::TableSchema;
+use crate::snapshot::SnapshotOptions;
 use crate::throttle::Throttle;
 use crate::verify::{RepairOptions, VerifyOptions};
 
@@ -47,7 +48,7 @@ pub enum TargetMode {
 #[serde(rename_all = "kebab-case")]
 pub enum FollowMode {
     /// As the user left it: [`FollowMode::PointInTime`] where the log is usable, else
-    /// [`FollowMode::Off`].
+    /// snapshot mode.
     #[default]
     Auto,
     /// Copy only; the source must stand still, or the job fails.
@@ -239,6 +240,8 @@ pub struct JobSpec {
     pub verify: VerifyMode,
     #[serde(default)]
     pub allow_changing_source: bool,
+    #[serde(default, skip_serializing_if = "SnapshotOptions::is_default")]
+    pub snapshot: SnapshotOptions,
     /// Size of a partition and of a bucket, in bytes of the source's estimate.
     #[serde(default = "partition_bytes")]
     pub partition_bytes: u64,
@@ -323,6 +326,7 @@ impl JobSpec {
             overwrite_active_target: false,
             verify: VerifyMode::default(),
             allow_changing_source: false,
+            snapshot: SnapshotOptions::default(),
             partition_bytes: partition_bytes(),
             bucket_bytes: bucket_bytes(),
             split_bytes_min: split_bytes_min(),

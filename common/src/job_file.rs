@@ -108,7 +108,7 @@ struct Check {
 }
 
 /// What a job file may have at its top.
-const JOB_KEYS: [&str; 19] = [
+const JOB_KEYS: [&str; 20] = [
     "version",
     "name",
     "source",
@@ -116,6 +116,7 @@ const JOB_KEYS: [&str; 19] = [
     "tables",
     "verify",
     "allow_changing_source",
+    "snapshot",
     "follow",
     "cutover",
     "chunk",
@@ -266,6 +267,9 @@ impl Check {
         if let Some(node) = fields.get("cutover") {
             spec.cutover = self.cutover(node);
         }
+        if let Some(node) = fields.get("snapshot") {
+            self.snapshot(node, &mut spec);
+        }
         if let Some(node) = fields.get("chunk") {
             self.chunk(node, &mut spec);
         }
@@ -297,6 +301,12 @@ impl Check {
         if spec.from.is_some() && !has_target_mode {
             spec.target_mode = TargetMode::Append;
         }
+    }
+
+    fn snapshot(&mut self, node: &Node, spec: &mut JobSpec) {
+        let snapshot = self.fields(node, "snapshot", &["always", "lock"]);
+        spec.snapshot.always = self.flag(&snapshot, "snapshot.always");
+        spec.snapshot.lock = self.flag(&snapshot, "snapshot.lock");
     }
 
     fn chunk(&mut self, node: &Node, spec: &mut JobSpec) {

@@ -61,6 +61,7 @@ pub mod schedule;
 pub mod schema;
 pub mod shape;
 pub mod size;
+pub mod snapshot;
 pub mod state;
 pub mod status;
 pub mod task;

@@ -99,6 +99,15 @@ pub const FOLLOW_UNREAD_MS: u64 = 2_000;
 pub const FOLLOW_UNHEARD_MS: u64 = 3 * FOLLOW_LOG_STATE_MS;
 /// Attempts of one unit that fail in a row before the job stops.
 pub const ATTEMPTS_MAX: u16 = 8;
+/// A job may keep as many snapshot sessions as its target takes writers, and at least this many.
+pub const SNAPSHOT_SESSIONS_MIN: u32 = 16;
+/// How often an idle snapshot session is used, to notice its loss and to keep idle timeouts from ending it.
+pub const SNAPSHOT_KEEPALIVE_MS: u64 = 5_000;
+/// A source counts as idle after a snapshot copy if nothing is committed for this fraction of the copy's duration,
+/// within the bounds below: the longer the copy, the more a needless second pass costs.
+pub const SNAPSHOT_WATCH_DIVISOR: u64 = 20;
+pub const SNAPSHOT_WATCH_MS_MIN: u64 = 100;
+pub const SNAPSHOT_WATCH_MS_MAX: u64 = 300_000;
 /// Of a follow task: a server that is away for five minutes is a night's maintenance, no reason to
 /// stop (the wait between two attempts is at most some ten seconds).
 pub const FOLLOW_ATTEMPTS_MAX: u16 = 35;

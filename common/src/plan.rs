@@ -51,6 +51,9 @@ pub struct Plan {
     /// when they are applied again, know tasks by their numbers.
     #[serde(default)]
     pub surveyed: bool,
+    /// The job reads one consistent snapshot of the source; `follow` is `Off`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub snapshot: bool,
 }
 
 fn not_followed() -> FollowMode {
@@ -114,6 +117,11 @@ impl TablePlan {
             .collect()
     }
 
+    /// Whether the job's rule leaves rows out.
+    pub fn has_filter(&self) -> bool {
+        self.rule.as_ref().is_some_and(|rule| rule.filter.is_some())
+    }
+
     fn note_generated(&mut self, names: &[String]) {
         for verdict in self.columns.iter_mut().filter(|_| !names.is_empty()) {
             let behind = { self.rule.as_ref() }.and_then(|rule| rule.behind(&verdict.column));
@@ -174,7 +182,14 @@ impl Plan {
             follow: self.follow,
             schema_differences: self.schema_differences.clone(),
             surveyed: self.surveyed,
+            snapshot: self.snapshot,
         }
+    }
+
+    /// What snapshot mode costs the source; None if the job does not use it.
+    pub fn snapshot_cost(&self) -> Option<&'static str> {
+        self.snapshot
+            .then(|| self.source.engine.dialect().snapshot_cost())
     }
 
     /// Marks the losses that the job's options accept as they are now.
@@ -202,6 +217,12 @@ impl Plan {
     pub fn table(&self, table: TableNo) -> &TablePlan {
         &self.tables[table.0 as usize]
     }
+}
+
+/// Snapshot mode replaces CDC where the user left the choice open and wants a consistent copy.
+fn reads_snapshot(spec: &JobSpec, log: Option<&LogFacts>) -> bool {
+    let lacks_cdc = log.is_some_and(|log| *log != LogFacts::Usable);
+    spec.follow == FollowMode::Auto && lacks_cdc && !spec.allow_changing_source
 }
 
 /// What is done about changes: what the user asked for, as far as the source's log allows.
@@ -268,6 +289,7 @@ pub fn plan_among(
     for table in &mut catalog.tables {
         notes.extend(mapping::as_read(&mut table.schema, spec, from, to));
     }
+    let snapshot = reads_snapshot(spec, catalog.log.as_ref());
     let follow = followed(spec, catalog.log.take(), &mut notes)?;
     let sources: Vec<&TableSchema> = { catalog.tables.iter() }
         .map(|table| &table.schema)
@@ -314,6 +336,7 @@ pub fn plan_among(
         follow,
         schema_differences: Vec::new(),
         surveyed: true,
+        snapshot,
     })))
 }
 

@@ -85,10 +85,15 @@ fn assign_tasks(
             continue;
         }
         let endless = task.kind.is_endless();
-        let worker = free.take(endless);
+        let is_pinned = task.kind.reads_snapshot() && room.holders.is_some();
+        let worker = if is_pinned {
+            room.take_reader(free)
+        } else {
+            free.take(endless)
+        };
         let Some(worker) = worker.or_else(|| free.beyond(&task.kind)) else {
             // There may be room for what ends, though none for what doesn't.
-            if endless || job.is_cutting_over() {
+            if endless || job.is_cutting_over() || (is_pinned && !free.is_empty()) {
                 continue;
             } else {
                 return;
@@ -105,13 +110,15 @@ fn assign_tasks(
 }
 
 /// How many more connections a job may have at either end, and what its limits let through.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 struct Room {
     source: u32,
     target: u32,
     /// Partitions, and tasks that obey as they do.
     streams: u32,
     gate: Gate,
+    /// In snapshot mode: the workers that can read, and how many more reads each can serve.
+    holders: Option<BTreeMap<WorkerId, u32>>,
 }
 
 impl Room {
@@ -123,6 +130,7 @@ impl Room {
             target: parallel.max_target_connections.unwrap_or(u32::MAX),
             streams: gate.streams.saturating_sub(partitions),
             gate,
+            holders: job.snapshot_capacity(),
         };
         room.take((partitions, partitions));
         for (_, task) in job.leased_tasks() {
@@ -130,6 +138,26 @@ impl Room {
             room.begin(&task.kind);
         }
         room
+    }
+
+    /// Takes a slot of a worker that can read the job's source.
+    fn take_reader(&mut self, free: &mut FreeSlots) -> Option<WorkerId> {
+        let Some(holders) = &mut self.holders else {
+            return free.take(false);
+        };
+        let worker = free.take_among(false, |worker| {
+            holders.get(&worker).is_some_and(|reads| *reads > 0)
+        })?;
+        *holders.get_mut(&worker)? -= 1;
+        Some(worker)
+    }
+
+    /// How many more reads the snapshot can serve.
+    fn reads(&self) -> u32 {
+        let sum = |holders: &BTreeMap<WorkerId, u32>| {
+            holders.values().copied().fold(0, u32::saturating_add)
+        };
+        self.holders.as_ref().map_or(u32::MAX, sum)
     }
 
     fn lets(&self, kind: &TaskKind) -> bool {
@@ -187,18 +215,20 @@ fn assign_partitions(
     job: &Job,
     view: &ClusterView,
     limits: &Limits,
-    connections: Room,
+    mut connections: Room,
     free: &mut FreeSlots,
     commands: &mut Vec<Command>,
 ) {
     if job.phase != Phase::Copying || job.ending.is_some() || job.intent != Intent::Run {
         return;
     }
-    let Some(plan) = &job.plan else { return };
+    let Some(plan) = job.plan.as_ref().filter(|_| job.snapshot_allows_copying()) else {
+        return;
+    };
     let room = limits.partitions_in_flight_max.min(plan.target.writers_max);
     let room = room.saturating_sub(job.in_flight());
     let room = room.min(connections.source).min(connections.target);
-    let mut room = room.min(connections.streams);
+    let mut room = room.min(connections.streams).min(connections.reads());
     let mut waiting = job.index.waiting.len() as u32;
     let pace = view.paces.get(&id).copied();
     let pace = pace.into_iter().chain(connections.gate.pace).min();
@@ -214,7 +244,7 @@ fn assign_partitions(
         };
         let Some((no, extent)) = found else { return };
         let slots = free.total.min(room);
-        let Some(worker) = free.take(false) else {
+        let Some(worker) = connections.take_reader(free) else {
             return;
         };
         let keep = |extent| job.buckets_to_keep(extent, pace, (waiting, slots));
@@ -293,8 +323,8 @@ impl FreeSlots {
             for (worker, load) in &mut by_worker {
                 let held = job.index.by_worker.get(worker);
                 load.units += held.map_or(0, |set| set.len() as u32);
-                for (no, _) in job.tasks_of_worker(*worker) {
-                    if job.task(no).is_some_and(|task| task.kind.is_endless()) {
+                for kind in job.tasks_in_slots(*worker) {
+                    if kind.is_endless() {
                         load.endless += 1
                     } else {
                         load.units += 1
@@ -332,9 +362,17 @@ impl FreeSlots {
     }
 
     fn take(&mut self, endless: bool) -> Option<WorkerId> {
+        self.take_among(endless, |_| true)
+    }
+
+    fn take_among(
+        &mut self,
+        endless: bool,
+        is_eligible: impl Fn(WorkerId) -> bool,
+    ) -> Option<WorkerId> {
         let fits = |(_, worker): &&(u32, std::cmp::Reverse<WorkerId>)| {
             let load = self.by_worker.get(&worker.0);
-            load.is_some_and(|load| load.has_room_for(endless))
+            is_eligible(worker.0) && load.is_some_and(|load| load.has_room_for(endless))
         };
         let place = *self.order.iter().rev().find(fits)?;
         self.order.remove(&place);

@@ -263,7 +263,7 @@ pub fn workers_status(state: &State, view: Option<&ClusterView>) -> WorkersStatu
             None => "unknown",
         };
         let held =
-            |job: &Job| job.partitions_of_worker(id).count() + job.tasks_of_worker(id).count();
+            |job: &Job| job.partitions_of_worker(id).count() + job.tasks_in_slots(id).count();
         WorkerStatus {
             id,
             name: worker.hello.name.clone(),

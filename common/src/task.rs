@@ -13,6 +13,7 @@ use crate::epoch::Epoch;
 use crate::id::{JobId, JobUid, PartitionNo, TableNo};
 use crate::plan::PartitionSpec;
 use crate::schema::{Catalog, KeyRange, KeySample, SourceMark};
+use crate::snapshot::{SnapshotResult, SnapshotTask};
 use crate::verify::{Counts, Difference, Examined, Repaired, SchemaDifference, TableRange};
 
 /// What is to be done. A task must be repeatable: a second run, by another worker, after the first
@@ -50,6 +51,8 @@ pub enum TaskKind {
     Drain(Box<Drain>),
     /// At the source: remove what `Secure` made.
     Release,
+    /// A step of a job in snapshot mode.
+    Snapshot(Box<SnapshotTask>),
     /// Has the source moved since `mark`?
     Settle { mark: Option<SourceMark> },
     /// The primary key of one table whose rows are all there, where it wasn't made before.
@@ -225,6 +228,7 @@ impl TaskKind {
             TaskKind::Cutover(step) => step.act.name(),
             TaskKind::Drain(_) => "drain",
             TaskKind::Release => "release",
+            TaskKind::Snapshot(task) => task.name(),
             TaskKind::Settle { .. } => "settle",
             TaskKind::Key { .. } => "key",
             TaskKind::Index { .. } => "index",
@@ -250,7 +254,32 @@ impl TaskKind {
 
     /// Works at the source alone: no target is kept busy by it.
     pub fn is_at_source(&self) -> bool {
-        matches!(self, TaskKind::Secure | TaskKind::Release)
+        match self {
+            TaskKind::Snapshot(task) => !matches!(**task, SnapshotTask::Discard { .. }),
+            kind => matches!(kind, TaskKind::Secure | TaskKind::Release),
+        }
+    }
+
+    /// The step of snapshot mode that this task is.
+    pub fn snapshot(&self) -> Option<&SnapshotTask> {
+        match self {
+            TaskKind::Snapshot(task) => Some(task),
+            _ => None,
+        }
+    }
+
+    /// In snapshot mode, runs only on a worker that holds the snapshot.
+    pub(crate) fn reads_snapshot(&self) -> bool {
+        matches!(self, TaskKind::LargeObjects { .. })
+            || self.snapshot().is_some_and(SnapshotTask::reads_rows)
+    }
+
+    /// False for the tasks that only keep a snapshot open for a worker's other units.
+    pub(crate) fn takes_slot(&self) -> bool {
+        !matches!(
+            self.snapshot(),
+            Some(SnapshotTask::Import(_) | SnapshotTask::Hold(_))
+        )
     }
 
     /// How many connections it needs at the source and at the target.
@@ -271,6 +300,7 @@ impl TaskKind {
             | TaskKind::Verify { .. }
             | TaskKind::Drain(_)
             | TaskKind::Resolve { .. } => (0, 1),
+            TaskKind::Snapshot(task) => task.connections(),
             TaskKind::Join(_) => (2, 2),
             TaskKind::Inspect { .. }
             | TaskKind::Cutover(_)
@@ -358,6 +388,7 @@ pub enum TaskResult {
     Noted(Vec<String>),
     Inspected(Box<Catalog>),
     Settled(Settled),
+    Snapshot(SnapshotResult),
     Secured(Secured),
     /// The same, with what the source's server said of being written to right after.
     SecuredAt(Secured, Option<SourceMark>),

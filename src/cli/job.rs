@@ -64,6 +64,13 @@ pub struct JobArgs {
     /// Copy only, though the source's log could be replayed: the source must stand still then
     #[arg(long, conflicts_with = "follow")]
     pub no_replay: bool,
+    /// Read one consistent snapshot even if the binlog or WAL could be replayed
+    #[arg(long, conflicts_with_all = ["follow", "no_replay", "allow_changing_source"])]
+    pub snapshot: bool,
+    /// Allow blocking writes on a MySQL or MariaDB source for up to two seconds, so that several sessions can read
+    /// its snapshot
+    #[arg(long)]
+    pub snapshot_lock: bool,
     /// What to do when a table of the source is altered while it is followed [default: stop]
     #[arg(long, value_enum)]
     pub drift: Option<Drift>,

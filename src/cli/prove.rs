@@ -35,6 +35,7 @@ pub struct CheckArgs {
 #[command(mut_arg("target", |arg| arg.required_unless_present("of")))]
 // They say how to copy, which `verify` refuses.
 #[command(mut_args(|arg| match arg.get_id().as_str() {
+    "snapshot" | "snapshot_lock" => arg.hide(true),
     "follow" | "no_replay" | "drift" | "dropped" | "target_mode" | "verify" | "allow_changing_source" => {
         arg.hide(true)
     }

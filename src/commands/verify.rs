@@ -72,6 +72,7 @@ fn as_verify(spec: JobSpec, options: VerifyOptions) -> JobSpec {
         target_mode: TargetMode::default(),
         verify: VerifyMode::default(),
         allow_changing_source: false,
+        snapshot: Default::default(),
         follow: FollowMode::Off,
         drift: DriftMode::default(),
         dropped: Dropped::default(),
@@ -105,6 +106,8 @@ fn refuse_options_of_a_copy(args: &VerifyArgs) -> Result<()> {
     let given = [
         (job.follow, "--follow"),
         (job.no_replay, "--no-replay"),
+        (job.snapshot, "--snapshot"),
+        (job.snapshot_lock, "--snapshot-lock"),
         (job.drift.is_some(), "--drift"),
         (job.dropped.is_some(), "--dropped"),
         (job.target_mode.is_some(), "--target-mode"),

@@ -25,6 +25,7 @@ mod session;
 #[cfg(test)]
 mod session_tests;
 pub mod slots;
+mod snapshots;
 mod task;
 mod unit;
 mod waits;
@@ -171,6 +172,7 @@ async fn start_with(config: WorkerConfig, run: RunUnit) -> Result<WorkerHandle, 
         metrics: Metrics::new(),
         fresh: Freshness::new(),
         attending: Attending::default(),
+        snapshots: snapshots::Snapshots::default(),
         paces: Paces::default(),
         watching: Watching::new(config.asks),
         exec_hooks: config.asks.commands,

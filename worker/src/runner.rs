@@ -130,6 +130,7 @@ impl Runner {
         if steps.start.len() + steps.stop.len() > 0 {
             tracing::debug!(%steps, "directives");
         }
+        self.shared.snapshots.keep_only(&wanted);
         let mut news = false;
         for lease in steps.stop {
             self.revoke(lease);
@@ -219,6 +220,7 @@ impl Runner {
         for unit in self.units.values_mut().filter(|unit| unit.running) {
             tell_to_stop(unit, stop);
         }
+        self.shared.snapshots.keep_only(&[]);
     }
 
     /// From now on new work is given back at once.

@@ -14,6 +14,7 @@ use common::throttle::End;
 use tokio::sync::{mpsc, watch};
 
 use crate::attend::Attending;
+use crate::connector::snapshot::Snapshot;
 use crate::connector::{Connector, Current, DefineWork, Error, Result, Role};
 use crate::context::Contexts;
 use crate::fresh::Freshness;
@@ -22,6 +23,7 @@ use crate::metrics::Metrics;
 use crate::pace::{Paces, UnitPace};
 use crate::pins::ServerPins;
 use crate::secret::Secrets;
+use crate::snapshots::Snapshots;
 use crate::watching::Watching;
 use crate::word::Word;
 
@@ -33,6 +35,7 @@ pub struct Shared {
     /// Whether the leader can have given our leases away.
     pub fresh: Freshness,
     pub attending: Attending,
+    pub snapshots: Snapshots,
     /// What limits leave to units here, and what this worker asks of databases for all.
     pub paces: Paces,
     pub watching: Watching,
@@ -98,6 +101,14 @@ impl TaskContext {
     pub fn plan(&self) -> Result<&Plan> {
         let missing = || Error::transient(Code::Internal, "the job has no plan yet");
         self.job.plan.as_ref().ok_or_else(missing)
+    }
+
+    /// The snapshot in which the source must be read; None unless the job is in snapshot mode.
+    pub fn snapshot(&self) -> Result<Option<Arc<dyn Snapshot>>> {
+        self.plan()?
+            .snapshot
+            .then(|| self.shared.snapshots.of_job(self.lease.job))
+            .transpose()
     }
 
     /// One table of the plan.

@@ -108,9 +108,11 @@ pub fn obstacle(
         columns.all(|column| !is_among(&column.name, names) || is_found_alike(column))
     };
     if spec.target.is_archive() {
-        // A backup fails only if such a key does act meanwhile. Later ones would, at the first parent that goes.
-        let goes_on = spec.chain.is_some() && action(&key.on_delete).is_some();
-        (goes_on || spec.allow_changing_source).then_some("an archive can't do the same")
+        // Parent rows are deleted routinely, so such a backup reads a snapshot and starts no chain. Keys are rarely
+        // updated: with ON UPDATE alone the binlog stays usable, and with it incremental backups.
+        let must_not_fail = spec.chain.is_some() || spec.follow == super::FollowMode::Auto;
+        let deletes = must_not_fail && action(&key.on_delete).is_some();
+        (deletes || spec.allow_changing_source).then_some("an archive can't do the same")
     } else if spec.shares_tables() {
         Some("the target's table has rows of others too")
     } else if [&key.on_delete, &key.on_update].contains(&&"SET DEFAULT".to_owned()) {

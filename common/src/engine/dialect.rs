@@ -319,6 +319,11 @@ pub trait Dialect: Sync {
         let _ = table;
         true
     }
+
+    /// What snapshot mode costs a source of this engine, for `sterna plan`.
+    fn snapshot_cost(&self) -> &'static str {
+        "a read transaction stays open during the copy"
+    }
 }
 
 /// See [`Dialect::kin`]. Names are SQL.

@@ -50,7 +50,7 @@ pub fn changes(before: &JobSpec, after: &JobSpec) -> Vec<Change> {
         .collect()
 }
 
-fn fixed_by_plan(one: &JobSpec, two: &JobSpec) -> [Compared; 17] {
+fn fixed_by_plan(one: &JobSpec, two: &JobSpec) -> [Compared; 18] {
     let sizes = |spec: &JobSpec| {
         (
             spec.partition_bytes,
@@ -84,6 +84,11 @@ fn fixed_by_plan(one: &JobSpec, two: &JobSpec) -> [Compared; 17] {
         ("tables.include", "--table", one.include != two.include),
         ("tables.exclude", "--exclude", one.exclude != two.exclude),
         ("follow.mode", follow, one.follow != two.follow),
+        (
+            "snapshot.always",
+            "--snapshot",
+            one.snapshot.always != two.snapshot.always,
+        ),
         ("follow.from", "--from", one.from != two.from),
         ("chain", "--since, --keep-log", one.chain != two.chain),
         ("chunk", "--partition-size", sizes(one) != sizes(two)),
@@ -108,7 +113,7 @@ fn fixed_by_plan(one: &JobSpec, two: &JobSpec) -> [Compared; 17] {
     ]
 }
 
-fn free(one: &JobSpec, two: &JobSpec) -> [Compared; 14] {
+fn free(one: &JobSpec, two: &JobSpec) -> [Compared; 15] {
     let tls =
         |one: &Endpoint, two: &Endpoint| one.url != two.url && is_same_place(&one.url, &two.url);
     let changing = one.allow_changing_source != two.allow_changing_source;
@@ -130,6 +135,11 @@ fn free(one: &JobSpec, two: &JobSpec) -> [Compared; 14] {
             "target.overwrite_active",
             "--overwrite-active-target",
             one.overwrite_active_target != two.overwrite_active_target,
+        ),
+        (
+            "snapshot.lock",
+            "--snapshot-lock",
+            one.snapshot.lock != two.snapshot.lock,
         ),
         ("verify", "--verify", one.verify != two.verify),
         ("allow_changing_source", "--allow-changing-source", changing),
@@ -195,6 +205,7 @@ mod tests {
             "accept": [{"loss": "zero-date", "column": "*"}], "casts": [{"from": "a", "to": "b"}],
             "schema_map": [["a", "b"]], "large_objects": true, "follow": "live", "drift": "apply",
             "dropped": "drop", "overwrite_active_target": true,
+            "snapshot": {"lock": true},
             "from": "1", "chain": "begins", "throttle": {"governor": false}
         });
         let all = text.as_object().expect("a map");

@@ -30,6 +30,13 @@ impl JobSpec {
                 "with the mode append a table may hold others' rows too: it isn't the job's to drop",
             ),
             (
+                self.snapshot.always
+                    && (self.follow != FollowMode::Auto || self.allow_changing_source),
+                "snapshot.always",
+                "--snapshot cannot be combined with a follow mode, --no-replay, --keep-log, --since or \
+                 --allow-changing-source",
+            ),
+            (
                 self.grants && self.source.engine() != self.target.engine(),
                 "grants",
                 "accounts and rights are carried between servers of one engine only",

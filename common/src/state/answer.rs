@@ -73,6 +73,7 @@ impl Job {
             | (TaskKind::CountRows(_), TaskResult::Done) => {}
             (TaskKind::Drain(_), TaskResult::Followed(mark)) => return Ok(self.take_mark(*mark)),
             (TaskKind::Cutover(step), result) => return self.take_step(step, result),
+            (TaskKind::Snapshot(task), result) if self.take_snapshot_result(task, &result) => {}
             (kind, result) => return Err(no_answer(kind, &result)),
         }
         Ok(Ok(()))

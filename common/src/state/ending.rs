@@ -2,9 +2,9 @@
 
 use crate::code::Failure;
 use crate::epoch::Epoch;
-use crate::id::JobId;
+use crate::id::{JobId, Millis};
 use crate::job::Chain;
-use crate::state::{Ending, EventKind, Intent, Phase, Stage, State};
+use crate::state::{Ending, EventKind, Intent, Job, Phase, Stage, State};
 use crate::task::{ResolveUnit, TaskKind};
 
 impl State {
@@ -71,25 +71,7 @@ impl State {
         }
         job.drop_tasks();
         job.unfinished = None;
-        let mut units = Vec::new();
-        for no in (0..job.partitions.len() as u32).map(crate::id::PartitionNo) {
-            let partition = &job.partitions[no.0 as usize];
-            if partition.epoch == Epoch(0) || matches!(partition.stage, Stage::Committed { .. }) {
-                continue;
-            }
-            job.give_up(no, now);
-            let partition = &mut job.partitions[no.0 as usize];
-            partition.epoch = partition.epoch.next();
-            let decided = match &partition.stage {
-                Stage::Committing { decided, .. } => Some(decided.txn),
-                _ => None,
-            };
-            units.push(ResolveUnit {
-                partition: no,
-                fence: partition.epoch,
-                decided,
-            });
-        }
+        let units = job.revoke_partitions(now);
         if touched {
             let partitions = job.partitions.len() as u32;
             job.ending = Some(ending);
@@ -154,5 +136,31 @@ impl State {
         }
         self.enter(id, phase);
         self.advance(id);
+    }
+}
+
+impl Job {
+    /// Takes back the partitions that were begun and are not committed, and mints epochs that no worker holds.
+    pub(super) fn revoke_partitions(&mut self, now: Millis) -> Vec<ResolveUnit> {
+        let mut units = Vec::new();
+        for no in (0..self.partitions.len() as u32).map(crate::id::PartitionNo) {
+            let partition = &self.partitions[no.0 as usize];
+            if partition.epoch == Epoch(0) || matches!(partition.stage, Stage::Committed { .. }) {
+                continue;
+            }
+            self.give_up(no, now);
+            let partition = &mut self.partitions[no.0 as usize];
+            partition.epoch = partition.epoch.next();
+            let decided = match &partition.stage {
+                Stage::Committing { decided, .. } => Some(decided.txn),
+                _ => None,
+            };
+            units.push(ResolveUnit {
+                partition: no,
+                fence: partition.epoch,
+                decided,
+            });
+        }
+        units
     }
 }

@@ -16,9 +16,11 @@ use crate::id::{JobId, JobUid, Millis, PartitionNo, TableNo, TaskNo, WorkerId};
 use crate::job::JobSpec;
 use crate::plan::Plan;
 use crate::schema::{Catalog, SourceMark};
+use crate::state::snapshot::SnapshotState;
 use crate::state::stage::CutOff;
 use crate::state::task::{OpenTasks, flip};
 use crate::state::{Cutover, Ending, Intent, Partition, Phase, Stage, Task};
+use crate::task::TaskKind;
 use crate::throttle::Throttled;
 use crate::verify::{DifferingRange, SchemaDifference, TableVerdict};
 
@@ -36,6 +38,8 @@ pub enum SourceProof {
     Waived,
     /// What was written meanwhile was replayed from its log: [`Job::followed`] says up to where.
     Replayed,
+    /// The copy is of one consistent snapshot, after which the source may have been written to.
+    Snapshot,
 }
 
 /// What was copied of one table.
@@ -89,6 +93,8 @@ pub struct Job {
     pub plan: Option<Arc<Plan>>,
     pub mark: Option<SourceMark>,
     pub source_proof: SourceProof,
+    #[serde(default, skip_serializing_if = "SnapshotState::is_unused")]
+    pub(crate) snapshot: SnapshotState,
     /// P0, once the source keeps its log for us. Set by the secure task's result.
     #[serde(default)]
     pub secured: Option<Secured>,
@@ -254,6 +260,7 @@ impl Job {
             plan: None,
             mark: None,
             source_proof: SourceProof::Open,
+            snapshot: SnapshotState::default(),
             secured: None,
             followed: None,
             complete: false,
@@ -333,6 +340,14 @@ impl Job {
         held.map(|no| (*no, self.tasks[no.0 as usize].epoch))
     }
 
+    /// The kinds of the tasks that occupy slots of `worker`.
+    pub(crate) fn tasks_in_slots(&self, worker: WorkerId) -> impl Iterator<Item = &TaskKind> {
+        let kinds = self
+            .tasks_of_worker(worker)
+            .map(|(no, _)| &self.tasks[no.0 as usize].kind);
+        kinds.filter(|kind| kind.takes_slot())
+    }
+
     /// Tasks nobody has, by their tables' turns.
     pub fn waiting_tasks(&self) -> impl Iterator<Item = (TaskNo, &Task)> {
         { self.index.tasks.waiting.iter() }.map(|(_, no)| (*no, &self.tasks[no.0 as usize]))
@@ -406,7 +421,6 @@ mod shared {
 mod tests {
     use super::*;
     use crate::job::Endpoint;
-    use crate::task::TaskKind;
 
     #[test]
     fn the_largest_of_a_thousand_tables_comes_first() {

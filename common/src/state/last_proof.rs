@@ -99,7 +99,7 @@ impl Job {
             .as_deref()
             .expect("there is nothing to survey before");
         let lost = since::lost(&self.changed, plan, &self.spec);
-        if lost.is_empty() {
+        if lost.is_empty() || self.snapshot_has_planned_schema() {
             self.take_missing_keys(found.missing_keys)
         } else {
             let missed: Vec<&str> = lost.iter().map(|one| one.object.as_str()).collect();

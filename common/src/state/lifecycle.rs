@@ -8,6 +8,7 @@ use crate::epoch::{Epoch, Lease, Unit};
 use crate::id::{JobId, JobUid, TableNo, TaskNo, WorkerId};
 use crate::job::JobSpec;
 use crate::plan::Plan;
+use crate::snapshot::SnapshotResult;
 use crate::state::partition::check_runs;
 use crate::state::{
     Applied, Ending, EventKind, Intent, Job, Partition, Phase, Rejected, SourceProof, State,
@@ -103,6 +104,9 @@ impl State {
         if !matches!(task.stage, TaskStage::Waiting { .. }) {
             return Err(Rejected::WrongState(format!("{no} is {:?}", task.stage)));
         }
+        if task.kind.reads_snapshot() {
+            job.check_holds_snapshot(worker)?;
+        }
         let is_again = task.epoch > Epoch(0);
         let seals = matches!(&task.kind, TaskKind::Drain(drain) if drain.seal);
         if seals && is_again && self.drain_anew(id) {
@@ -158,6 +162,9 @@ impl State {
         let Unit::Task(no) = lease.unit else {
             unreachable!("held_task checked the unit")
         };
+        if let TaskResult::Snapshot(SnapshotResult::Opened(opened)) = result {
+            return self.record_opened(lease.job, no, opened);
+        }
         let kind = job.tasks[no.0 as usize].kind.clone();
         let outcome = job.take_result(&kind, result)?;
         job.restage_task(no, TaskStage::Done);
@@ -242,7 +249,7 @@ impl State {
     pub(super) fn advance(&mut self, id: JobId) {
         loop {
             let job = self.jobs.get_mut(&id).expect("callers hold the id");
-            if job.phase.is_ended() || !job.step_is_done() {
+            if job.phase.is_ended() || !job.step_is_done() || job.is_copying_snapshot() {
                 return;
             }
             if let Some(ending) = job.ending {
@@ -329,6 +336,7 @@ impl Job {
             Phase::Copying => {
                 // An answer from before a stop may be out of date.
                 self.source_proof = SourceProof::Open;
+                self.snapshot.restart();
                 (0..self.totals.len() as u32).for_each(|table| self.add_key(TableNo(table)));
             }
             Phase::Indexing => self.add_indexes(),

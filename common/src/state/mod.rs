@@ -34,6 +34,7 @@ mod reload;
 mod round;
 mod row_count;
 mod servers;
+mod snapshot;
 mod stage;
 mod task;
 mod tasks;
@@ -77,7 +78,7 @@ impl State {
         entry
             .commands
             .into_iter()
-            .map(|command| self.apply(command))
+            .map(|command| self.apply(command).inspect(|_| self.step_snapshots()))
             .collect()
     }
 

@@ -22,6 +22,10 @@ impl State {
         self.check_takes_work(worker)?;
         let job = self.job_mut(id)?;
         check_runs(job, Phase::Copying)?;
+        job.check_holds_snapshot(worker)?;
+        if !job.snapshot_allows_copying() {
+            return Err(Rejected::WrongState("the snapshot is not ready".to_owned()));
+        }
         let partition = job
             .partition(no)
             .ok_or_else(|| Rejected::UnknownUnit(no.to_string()))?;
@@ -176,6 +180,7 @@ impl State {
         let mut attempts_max = crate::limits::ATTEMPTS_MAX;
         let now = self.now;
         let mut reload = None;
+        let holder = self.job_mut(lease.job)?.failed_holder(lease, &failure);
         let (attempt, unit) = match lease.unit {
             Unit::Partition(no) => {
                 let (job, _) = self.held_partition(lease)?;
@@ -214,10 +219,13 @@ impl State {
         self.log(Some(lease.job), kind);
         // An owner whose lease is the newest and who is fenced all the same met an epoch that this log
         // never gave out: somebody edited the fence. Going on for ever would hide that.
-        let stop = match class {
+        let mut stop = match class {
             ErrorClass::Permanent => true,
             ErrorClass::Transient | ErrorClass::Fenced => attempt >= attempts_max,
         };
+        if let Some(worker) = holder {
+            stop |= self.job_mut(lease.job)?.lose_holder(worker, &failure);
+        }
         if stop && self.leave_out(lease, &failure) {
             return Ok(Applied::Done);
         }

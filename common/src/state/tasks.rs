@@ -207,17 +207,21 @@ impl Job {
         let plan = self.plan.as_ref().expect("indexing follows planning");
         let none = !self.spec.grants
             && !{ plan.objects.iter() }.any(|object| object.stage == ObjectStage::AfterData);
-        if self.live_tasks().any(|task| task.kind.makes_objects()) {
+        // In snapshot mode the large objects were copied with the rows.
+        let large_objects = self.spec.large_objects && !plan.snapshot;
+        let is_added =
+            |kind: &TaskKind| kind.makes_objects() && (large_objects || *kind == TaskKind::Objects);
+        if self.live_tasks().any(|task| is_added(&task.kind)) {
             return false;
         }
         if !none {
             self.add_task(TaskKind::Objects);
         }
-        if self.spec.large_objects {
+        if large_objects {
             let last = !self.is_cutting_over();
             self.add_task(TaskKind::LargeObjects { last });
         }
-        !none || self.spec.large_objects
+        !none || large_objects
     }
 
     pub(super) fn live_tasks(&self) -> impl Iterator<Item = &Task> {

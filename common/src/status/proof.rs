@@ -21,6 +21,8 @@ pub enum TableProof {
     Unchanged,
     /// The rows that were copied; whether the source still has them was not to be asked.
     AsCopied,
+    /// The rows of a consistent snapshot, after which the source may have been written to.
+    Snapshot,
 }
 
 pub(super) fn of(job: &Job, table: TableNo, totals: &TableTotals) -> TableProof {
@@ -31,6 +33,8 @@ pub(super) fn of(job: &Job, table: TableNo, totals: &TableTotals) -> TableProof 
         SourceProof::Replayed if !job.is_as_copied(table) => TableProof::Compared,
         SourceProof::Replayed | SourceProof::Unmoved => TableProof::Unchanged,
         SourceProof::Reread => TableProof::Compared,
+        SourceProof::Snapshot if job.unstable_tables().contains(&table) => TableProof::AsCopied,
+        SourceProof::Snapshot => TableProof::Snapshot,
         SourceProof::Waived | SourceProof::Open => TableProof::AsCopied,
     }
 }
@@ -55,6 +59,17 @@ pub(super) fn notes(job: &Job) -> Vec<String> {
         format!(
             "{}: not verified: rows of it were written to at the source after the position the \
              target stands for; all others are equal",
+            table.source.full_name()
+        )
+    }));
+    let unstable = job
+        .unstable_tables()
+        .iter()
+        .filter_map(|no| Some(job.plan.as_ref()?.table(*no)));
+    notes.extend(unstable.map(|table| {
+        format!(
+            "{}: may be inconsistent: snapshots do not cover non-transactional tables or foreign partitions, and \
+             this table was written to during the copy",
             table.source.full_name()
         )
     }));

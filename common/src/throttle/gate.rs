@@ -64,6 +64,7 @@ pub fn obeys(kind: &TaskKind) -> Obeys {
         | TaskKind::CountRows(_)
         | TaskKind::Examine { .. }
         | TaskKind::Repair { .. } => Obeys::AsWork,
+        TaskKind::Snapshot(task) if task.reads_rows() || !kind.is_at_source() => Obeys::AsWork,
         TaskKind::Follow { .. } | TaskKind::Join(_) => Obeys::AsFollowing,
         TaskKind::Inspect { .. }
         | TaskKind::Cutover(_)
@@ -71,6 +72,7 @@ pub fn obeys(kind: &TaskKind) -> Obeys {
         | TaskKind::Create
         | TaskKind::Secure
         | TaskKind::Release
+        | TaskKind::Snapshot(_)
         | TaskKind::Settle { .. }
         | TaskKind::Drop { .. }
         | TaskKind::Catalogue { .. }

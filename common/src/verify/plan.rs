@@ -317,7 +317,7 @@ fn without_unpaired(table: &mut TablePlan, pairs: &[Option<Column>]) -> Result<(
 
 /// Tables may be cut by the engine's own number of a row; where a column stands for it, the other end
 /// knows that one.
-fn by_row_number_s_name(table: &mut TablePlan, engine: Engine) {
+pub(crate) fn by_row_number_s_name(table: &mut TablePlan, engine: Engine) {
     let [key] = table.source.primary_key.as_slice() else {
         return;
     };

@@ -266,6 +266,7 @@ impl Model {
             | TaskKind::Drop { .. }
             | TaskKind::LargeObjects { .. }
             | TaskKind::TakeBack
+            | TaskKind::Snapshot(_)
             | TaskKind::Objects => TaskResult::Done,
         }
     }

@@ -187,6 +187,7 @@ impl Errand {
             | TaskKind::ForeignKeys { .. }
             | TaskKind::LargeObjects { .. }
             | TaskKind::TakeBack
+            | TaskKind::Snapshot(_)
             | TaskKind::Objects => TaskResult::Done,
             kind @ TaskKind::Verify { .. } => read_back(&kind, wire, session, tables)?,
             TaskKind::Resolve {

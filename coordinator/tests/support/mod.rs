@@ -340,6 +340,7 @@ fn outcome(manner: &Manner, directive: &Directive) -> Option<Outcome> {
             | TaskKind::Drop { .. }
             | TaskKind::LargeObjects { .. }
             | TaskKind::TakeBack
+            | TaskKind::Snapshot(_)
             | TaskKind::Objects => TaskResult::Done,
         }),
     })

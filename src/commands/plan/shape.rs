@@ -24,6 +24,7 @@ pub fn json(outcome: &Outcome, spec: &JobSpec) -> Value {
         "source": end(&spec.source, facts(|plan| &plan.source)),
         "target": end(&spec.target, facts(|plan| &plan.target)),
         "tables": tables,
+        "snapshot": plan.and_then(common::plan::Plan::snapshot_cost),
         "unplanned": outcome.unplanned,
         "not_carried": outcome.not_carried,
         "notes": outcome.notes(),

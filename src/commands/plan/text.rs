@@ -24,7 +24,10 @@ pub fn text(outcome: &Outcome, spec: &JobSpec, all_columns: bool) -> String {
             page.item("source", &end(&spec.source, &plan.source));
             page.item("target", &end(&spec.target, &plan.target));
             page.item("", &transactions(&plan.target));
-            page.item("changes", changes(plan.follow));
+            page.item("changes", changes(plan));
+            if let Some(cost) = plan.snapshot_cost() {
+                page.item("snapshot", cost);
+            }
             page.block(&tables(plan, spec));
             columns(plan, all_columns, &mut page);
         }
@@ -85,8 +88,9 @@ fn end(endpoint: &Endpoint, facts: &EndpointFacts) -> String {
 }
 
 /// What becomes of rows that are written while the job runs.
-fn changes(follow: FollowMode) -> &'static str {
-    match follow {
+fn changes(plan: &Plan) -> &'static str {
+    match plan.follow {
+        _ if plan.snapshot => "snapshot mode: the copy is consistent and lacks later changes",
         FollowMode::Auto | FollowMode::Off => "not replayed: the source must not be written to",
         FollowMode::PointInTime => "replayed from the source's log: the copy shows one moment",
         FollowMode::Live => "applied from the source's log, until `sterna complete`",

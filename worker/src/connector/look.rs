@@ -22,6 +22,7 @@ use super::pieces::{Piece, Read};
 use super::probe::Unknown;
 use super::read::{ReadRequest, SourceReader};
 use super::row_count::Coverage;
+use super::snapshot::{Snapshot, SnapshotRequest};
 use super::write::Writable;
 
 /// What `inspect` found at one end.
@@ -88,6 +89,14 @@ pub trait Connector: Send + Sync {
 
     /// A stream over the rows of `request`, one pass, in no particular order.
     async fn read(&self, request: ReadRequest) -> Result<Box<dyn SourceReader>>;
+
+    /// Opens a consistent snapshot, which needs no privilege beyond reading the tables.
+    async fn snapshot(&self, _: &SnapshotRequest) -> Result<Box<dyn Snapshot>> {
+        Err(Error::permanent(
+            Code::NotBuilt,
+            "a database of this kind has no snapshots",
+        ))
+    }
 
     /// What isn't in the log, as it is now, in place of that in `objects`: values of sequences, labels of
     /// enum types.

@@ -40,6 +40,7 @@ mod room;
 mod row_count;
 mod scan;
 pub mod search;
+pub mod snapshot;
 mod spelling;
 pub(crate) mod spool;
 pub mod sqlite;

@@ -10,11 +10,13 @@
 //! | `books` | fence, ledger and marks |
 //! | `writer` | the order of a partition's steps |
 //! | `applier` | the order of steps of what follows the source |
+//! | `discard` | deleting committed partitions that are outdated |
 //! | `resolve` | the end of a job |
 //! | `turn` | the session that makes a job's tables, before the fence knows it |
 
 pub mod applier;
 pub mod books;
+pub mod discard;
 pub mod resolve;
 pub mod turn;
 pub mod writer;

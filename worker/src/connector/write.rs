@@ -9,13 +9,14 @@ use common::id::{JobUid, TaskNo};
 use common::job::JobSpec;
 use common::plan::{Loaded, Plan, TablePlan};
 use common::schema::{SchemaObject, TableRef, TableSchema};
+use common::snapshot::Outdated;
 use common::task::{ResolveUnit, TaskKind};
 use common::value::RowBatch;
 
 use super::changes::{ApplyWork, TargetApplier};
 use super::error::{Error, Result};
 use super::pieces::Piece;
-use super::read::Portion;
+use super::read::{Portion, ReadRequest};
 use crate::fresh::Current;
 
 /// An endpoint that can be a target.
@@ -55,6 +56,21 @@ pub trait Writable: Send + Sync {
 
     /// Opens a target for the partitions of a job; touches nothing.
     async fn writer(&self, txn: TxnId, table: TablePlan) -> Result<Box<dyn TargetWriter>>;
+
+    /// Deletes committed partitions, whose rows are `rows`, together with their ledger rows. Repeatable: it never
+    /// deletes a later copy of them.
+    async fn discard_partitions(
+        &self,
+        work: &DefineWork,
+        outdated: &Outdated,
+        rows: &ReadRequest,
+    ) -> Result<()> {
+        let _ = (work, outdated, rows);
+        Err(Error::permanent(
+            Code::NotBuilt,
+            "a target of this kind cannot discard partitions",
+        ))
+    }
 
     /// See [`TaskKind::Resolve`]. Returns (committed, rolled back).
     async fn resolve(&self, work: ResolveWork) -> Result<(u32, u32)>;

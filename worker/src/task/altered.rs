@@ -68,6 +68,20 @@ pub async fn if_changed(
     Error::refused(failure)
 }
 
+/// Like [`if_changed`], for a step of snapshot mode that may have failed at any table.
+pub async fn if_any_changed(ctx: &TaskContext, error: Error) -> Error {
+    let (Ok(source), ErrorClass::Permanent) = (ctx.source(), error.class) else {
+        return error;
+    };
+    let Ok(seen) = source.inspect(Role::Source, &ctx.job.spec).await else {
+        return error;
+    };
+    match refuse_other_columns(ctx, &seen.tables, false) {
+        Ok(()) => refuse_retyped(ctx, &seen.tables).err().unwrap_or(error),
+        Err(changed) => Error::refused(changed.failure.fix(PLAN_ANEW)),
+    }
+}
+
 /// The planned tables but `name` that are gone or have other columns, in a job that would stop for each in turn.
 fn others_changed(ctx: &TaskContext, name: &str, tables: &[TableSchema]) -> Vec<String> {
     let spec = &ctx.job.spec;
@@ -103,14 +117,23 @@ fn declares_alike(one: &TableSchema, two: &TableSchema) -> bool {
     one.columns.len() == two.columns.len() && one.columns.iter().zip(&two.columns).all(same)
 }
 
-/// An error that names a table whose columns aren't those of the plan any more.
-pub fn refuse_other_columns(ctx: &TaskContext, tables: &[TableSchema]) -> Result<()> {
+/// An error that names a table whose columns aren't those of the plan any more. `after_snapshot` allows what cannot
+/// have affected a read of the snapshot: appended columns, and tables that are gone.
+pub fn refuse_other_columns(
+    ctx: &TaskContext,
+    tables: &[TableSchema],
+    after_snapshot: bool,
+) -> Result<()> {
     let names = |table: &TableSchema| -> Vec<String> {
         { table.columns.iter().map(|column| column.name.clone()) }.collect()
     };
     for planned in ctx.plan()?.tables.iter().map(|table| &table.source) {
         let same = |now: &&TableSchema| now.name == planned.name && now.schema == planned.schema;
-        if tables.iter().find(same).map(names) != Some(names(planned)) {
+        let fits = match tables.iter().find(same).map(names) {
+            now if after_snapshot => now.is_none_or(|now| now.starts_with(&names(planned))),
+            now => now == Some(names(planned)),
+        };
+        if !fits {
             let what = format!(
                 "table {} was altered at the source while it was copied: its columns are not those of the plan",
                 planned.full_name()

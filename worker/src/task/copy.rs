@@ -13,7 +13,7 @@ use common::directive::Outcome;
 use common::epoch::{Epoch, Unit};
 use common::fault::Fault;
 use common::id::TableNo;
-use common::plan::{Loaded, PartitionSpec};
+use common::plan::{Loaded, PartitionSpec, Plan, TablePlan};
 use common::value::RowBatch;
 use common::{limits, retry};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -155,14 +155,15 @@ async fn load(
     request.room = room;
     writer.keep_to(ctx.pace.portion.clone());
     request.pinned = ctx.plan()?.follow != FollowMode::Off && table.change_key().is_empty();
+    request.counted = needs_count(ctx.plan()?, &table);
     let transform = shaped::transform(ctx, &table)?;
     let (shared, pace) = (Arc::clone(&ctx.shared), Arc::clone(&ctx.pace));
     let left_out = move |(rows, bytes)| {
         shared.metrics.add_rows(Side::LeftOut, rows, 0);
         pace.left_out(rows, bytes);
     };
-    let (source, portion) = (ctx.source()?, request.portion.clone());
-    let opening = async move { shaped::read(&*source, request, transform, left_out).await };
+    let portion = request.portion.clone();
+    let opening = shaped::read_for_copy(ctx, request, transform, left_out)?;
     let (sender, mut batches) = mpsc::channel(limits::BATCH_QUEUE);
     let mut reading = JoinSet::new();
     reading.spawn(read(opening, portion, fingerprint, sender));
@@ -189,6 +190,13 @@ async fn load(
         }
         _ => Err(Error::transient(Code::Internal, "the reader was cut short")),
     }
+}
+
+/// Whether the server counts each partition as it is read. With CDC, verification counts the rows; in snapshot mode
+/// whole tables are counted, which shows nothing if rows are filtered.
+fn needs_count(plan: &Plan, table: &TablePlan) -> bool {
+    let is_transactional = plan.source.engine.dialect().marks(&table.source);
+    plan.follow == FollowMode::Off && (!plan.snapshot || table.has_filter()) && is_transactional
 }
 
 /// Loads every batch; false = told to stop.

@@ -25,7 +25,7 @@ pub async fn run(ctx: &TaskContext, table: TableNo) -> Result<TaskResult> {
     let plan = ctx.plan()?;
     let mut tables = plan.tables.clone();
     if let Some(planned) = tables.get_mut(table.0 as usize)
-        && plan.follow != FollowMode::Off
+        && (plan.follow != FollowMode::Off || plan.snapshot)
     {
         refresh(ctx, planned).await?;
     }

@@ -4,6 +4,7 @@
 //! a crash has therefore lost ledger rows, which shows without verification.
 
 use common::code::Code;
+use common::snapshot::SnapshotTask;
 use common::task::TaskKind;
 
 use crate::connector::{Error, Result};
@@ -18,6 +19,7 @@ pub async fn check_before(ctx: &TaskContext, task: &TaskKind) -> Result<()> {
         | TaskKind::Resolve {
             completes: true, ..
         } => true,
+        TaskKind::Snapshot(task) => matches!(**task, SnapshotTask::Probe { .. }),
         // A job that accepted a new target may resume after the copy.
         TaskKind::Index { .. } | TaskKind::ForeignKeys { .. } | TaskKind::Objects => ctx
             .job

@@ -27,6 +27,7 @@ mod resolve;
 mod secure;
 mod settle;
 mod shaped;
+mod snapshot;
 mod verify;
 
 use std::sync::Arc;
@@ -162,6 +163,7 @@ async fn dispatch(ctx: &TaskContext, kind: TaskKind) -> Result<TaskResult> {
         TaskKind::Join(join) => join::run(ctx, *join).boxed().await,
         TaskKind::Release => release::run(ctx).await,
         TaskKind::Settle { mark } => settle::run(ctx, mark).await,
+        TaskKind::Snapshot(task) => snapshot::run(ctx, *task).boxed().await,
         TaskKind::Create => create::run(ctx).await,
         TaskKind::Key { table } => index::key(ctx, table).boxed().await,
         TaskKind::Index { table } => index::run(ctx, table).await,
@@ -270,6 +272,7 @@ fn needs_plan(kind: &TaskKind) -> bool {
         | TaskKind::Cutover(_)
         | TaskKind::Drain(_)
         | TaskKind::Settle { .. }
+        | TaskKind::Snapshot(_)
         | TaskKind::Key { .. }
         | TaskKind::Index { .. }
         | TaskKind::ForeignKeys { .. }

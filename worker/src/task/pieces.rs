@@ -30,12 +30,15 @@ pub async fn run(ctx: &TaskContext, last: bool) -> Result<TaskResult> {
 
 /// Reads all of them, and writes those that the target has otherwise; whether there were any.
 async fn look(ctx: &TaskContext, pace: &UnitPace) -> Result<bool> {
-    let (source, target) = (ctx.source()?, ctx.target()?);
+    let (source, snapshot, target) = (ctx.source()?, ctx.snapshot()?, ctx.target()?);
     let work = ctx.work(TaskKind::Objects, Vec::new(), Vec::new())?;
     let (mut read, mut changed) = (Read::default(), false);
     loop {
         let began = Instant::now();
-        let pieces = ctx.meter.timed(Wait::Source, source.pieces(read)).await?;
+        let reading = snapshot
+            .as_ref()
+            .map_or_else(|| source.pieces(read), |snapshot| snapshot.pieces(read));
+        let pieces = ctx.meter.timed(Wait::Source, reading).await?;
         let Some(last) = pieces.last() else {
             return Ok(changed);
         };

@@ -26,7 +26,7 @@ pub async fn run(ctx: &TaskContext, before: Option<SourceMark>) -> Result<TaskRe
     }
     let found = source.inspect(Role::Source, &ctx.job.spec).await?.tables;
     if !ctx.job.spec.allow_changing_source {
-        altered::refuse_other_columns(ctx, &found)?;
+        altered::refuse_other_columns(ctx, &found, false)?;
     }
     altered::refuse_retyped(ctx, &found)?;
     Ok(TaskResult::Settled(Settled::Unknown))

@@ -60,15 +60,78 @@ pub async fn read(
     transform: Option<Transform>,
     left_out: impl Fn((u64, u64)) + Send + 'static,
 ) -> Result<Box<dyn SourceReader>> {
-    let reader = source.read(request).await?;
-    Ok(match transform {
+    Ok(with_rules(source.read(request).await?, transform, left_out))
+}
+
+/// Like [`read`], for a copy of the rows: in the job's snapshot if it has one, and failing at the end if the server
+/// counted other rows than it sent.
+pub fn read_for_copy<F: Fn((u64, u64)) + Send + 'static>(
+    ctx: &TaskContext,
+    request: ReadRequest,
+    transform: Option<Transform>,
+    left_out: F,
+) -> Result<impl Future<Output = Result<Box<dyn SourceReader>>> + use<F>> {
+    let (source, snapshot) = (ctx.source()?, ctx.snapshot()?);
+    Ok(async move {
+        let table = request.table.full_name();
+        let reader = match snapshot {
+            Some(snapshot) => snapshot.read(request).await?,
+            None => source.read(request).await?,
+        };
+        Ok(with_rules(
+            Box::new(CountChecked {
+                reader,
+                table,
+                rows: 0,
+            }),
+            transform,
+            left_out,
+        ))
+    })
+}
+
+struct CountChecked {
+    reader: Box<dyn SourceReader>,
+    table: String,
+    rows: u64,
+}
+
+#[async_trait]
+impl SourceReader for CountChecked {
+    fn snapshot(&self) -> Option<String> {
+        self.reader.snapshot()
+    }
+
+    async fn next(&mut self) -> Result<Option<RowBatch>> {
+        let batch = self.reader.next().await?;
+        match (&batch, self.reader.server_count()) {
+            (Some(batch), _) => self.rows += batch.rows() as u64,
+            (None, Some(counted)) if counted != self.rows => {
+                let (table, rows) = (&self.table, self.rows);
+                let what = format!(
+                    "table {table}: {rows} rows were read from a range in which the source counts {counted}"
+                );
+                return Err(Error::permanent(Code::RowCountMismatch, what));
+            }
+            (None, _) => {}
+        }
+        Ok(batch)
+    }
+}
+
+fn with_rules(
+    reader: Box<dyn SourceReader>,
+    transform: Option<Transform>,
+    left_out: impl Fn((u64, u64)) + Send + 'static,
+) -> Box<dyn SourceReader> {
+    match transform {
         None => reader,
         Some(transform) => Box::new(Shaped {
             reader,
             transform: Some(transform),
             left_out: Box::new(left_out),
         }),
-    })
+    }
 }
 
 struct Shaped {

@@ -112,11 +112,10 @@ async fn digest_of(
     request.room = Room::for_rows_of(&table.source);
     let mut reader = if at_source {
         let transform = shaped::transform(ctx, table)?;
-        let source = ctx.source()?;
         // How many are left out was told when they were copied.
         let pace = Arc::clone(&ctx.pace);
         let left_out = move |(rows, bytes)| pace.left_out(rows, bytes);
-        let opening = shaped::read(&*source, request, transform, left_out);
+        let opening = shaped::read_for_copy(ctx, request, transform, left_out)?;
         ctx.meter.timed(wait, opening).await?
     } else {
         let target = ctx.target()?;

@@ -365,4 +365,9 @@ impl Dialect for Mysql {
     fn marks(&self, table: &TableSchema) -> bool {
         table.native_options.starts_with("ENGINE=InnoDB")
     }
+
+    fn snapshot_cost(&self) -> &'static str {
+        "until the copy ends, InnoDB cannot purge undo logs; a source that is being written to is read by one \
+         session unless you allow --snapshot-lock; only InnoDB tables are covered"
+    }
 }

@@ -409,4 +409,9 @@ impl Dialect for Postgres {
         };
         BINARY.contains(&bare.as_str())
     }
+
+    fn snapshot_cost(&self) -> &'static str {
+        "all workers share it; until the copy ends, VACUUM cannot remove newer dead rows, and a standby needs \
+         hot_standby_feedback = on"
+    }
 }

@@ -272,4 +272,9 @@ impl Dialect for Sqlite {
     fn without_key(&self, options: &mut String) {
         options.clear();
     }
+
+    fn snapshot_cost(&self) -> &'static str {
+        "until the copy ends, the WAL cannot be reset; without journal_mode = WAL, writers are blocked after \
+         the first concurrent write"
+    }
 }

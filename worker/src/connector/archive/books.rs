@@ -7,12 +7,15 @@
 //! `job/00017-e3.ended`: what became of it: committed with the same record, or given up. That decides it, so a
 //! fence at epoch 4 is that all before 4 have ended; a zombie that comes later finds its own end. No partition
 //! has a folder of its own: to make one durable takes a disk as long as two notes.
+//! `job/00017-e3.discarded`: the epoch was committed, is outdated by a newer snapshot, and counts as given up.
 //!
 //! `job/merged/…`, `job/next/…`, `job/objects`: what came of a table's replay, the next value of its counter,
 //! and what else the source has by then.
 //!
 //! Epochs end in their order: who ends one has ended those before it, or is its owner, who has done so when
 //! it began.
+
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use common::archive::{DataObject, Moment, Scope, Stored};
@@ -80,6 +83,10 @@ fn prepared(partition: PartitionNo, epoch: Epoch) -> String {
 
 fn ended(partition: PartitionNo, epoch: Epoch) -> String {
     format!("{BOOKS}/{:05}-e{}.ended", partition.0, epoch.0)
+}
+
+fn discarded(partition: PartitionNo, epoch: Epoch) -> String {
+    format!("{BOOKS}/{:05}-e{}.discarded", partition.0, epoch.0)
 }
 
 fn merged(table: &str) -> String {
@@ -192,9 +199,11 @@ impl Books {
             return Ok(None);
         };
         match self.get(&ended(partition, Epoch(last))).await? {
-            Some(End::Committed(_)) => return Ok(Some(Epoch(last))),
-            // And so are all before it.
-            Some(End::GivenUp) => return Ok(None),
+            Some(End::Committed(_)) if !self.is_discarded(partition, Epoch(last)).await? => {
+                return Ok(Some(Epoch(last)));
+            }
+            // It is given up, and so are all before it.
+            Some(_) => return Ok(None),
             None => {}
         }
         for older in (1..=last).map(Epoch) {
@@ -203,7 +212,9 @@ impl Books {
             } else {
                 End::GivenUp
             };
-            if let End::Committed(_) = self.end(partition, older, end).await? {
+            if let End::Committed(_) = self.end(partition, older, end).await?
+                && !self.is_discarded(partition, older).await?
+            {
                 return Ok(Some(older));
             }
         }
@@ -256,8 +267,28 @@ impl Books {
 
     /// Removes what an epoch that was given up has written.
     pub async fn sweep(&self, table: &str, partition: PartitionNo, epoch: Epoch) -> Result<()> {
+        self.remove_files(table, &[(partition, epoch)]).await
+    }
+
+    /// Takes committed epochs out of the backup, so that their partitions can be written again.
+    pub async fn discard(&self, table: &str, units: &[(PartitionNo, Epoch)]) -> Result<()> {
+        self.at_work().await?;
+        for (partition, epoch) in units {
+            self.put(&discarded(*partition, *epoch), &true).await?;
+        }
+        self.remove_files(table, units).await
+    }
+
+    async fn is_discarded(&self, partition: PartitionNo, epoch: Epoch) -> Result<bool> {
+        Ok(self
+            .get::<bool>(&discarded(partition, epoch))
+            .await?
+            .is_some())
+    }
+
+    async fn remove_files(&self, table: &str, units: &[(PartitionNo, Epoch)]) -> Result<()> {
         let entries = self.0.list(&format!("data/{table}")).await?;
-        let own = |path: &String| unit_of(path) == Some((partition, epoch));
+        let own = |path: &String| unit_of(path).is_some_and(|unit| units.contains(&unit));
         let paths = entries.into_iter().map(|entry| entry.path).filter(own);
         self.0.remove(paths.collect()).await
     }
@@ -265,9 +296,13 @@ impl Books {
     /// What is committed, by partition.
     pub async fn committed(&self) -> Result<Vec<(PartitionNo, Record)>> {
         let entries = self.0.list(BOOKS).await?;
+        let discarded: BTreeSet<_> = entries
+            .iter()
+            .filter_map(|entry| unit_of(entry.path.strip_suffix(".discarded")?))
+            .collect();
         let notes = entries.into_iter().filter_map(|entry| {
-            let (partition, _) = unit_of(entry.path.strip_suffix(".ended")?)?;
-            Some((partition, entry.path))
+            let unit = unit_of(entry.path.strip_suffix(".ended")?)?;
+            (!discarded.contains(&unit)).then_some((unit.0, entry.path))
         });
         self.committed_by(notes.collect()).await
     }

@@ -458,6 +458,18 @@ impl Writable for Archive {
         Ok(Box::new(Writer::new(books, txn, table, self.engine)))
     }
 
+    async fn discard_partitions(
+        &self,
+        _: &DefineWork,
+        outdated: &common::snapshot::Outdated,
+        rows: &ReadRequest,
+    ) -> Result<()> {
+        let table = super::kept::folder(&rows.table.full_name());
+        Books(self.folder()?)
+            .discard(&table, &outdated.partitions)
+            .await
+    }
+
     async fn resolve(&self, work: ResolveWork) -> Result<(u32, u32)> {
         let folder = if self.backup.is_empty() {
             backup::of_job(&self.bucket, &work.job).await?

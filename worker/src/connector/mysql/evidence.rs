@@ -23,6 +23,9 @@ use crate::connector::Result;
 /// MySQL renews what it says of its log this often (20 ms, measured), and a little more.
 const RENEWED: Duration = Duration::from_millis(30);
 
+/// Transaction numbers have 48 bits. MySQL shows a larger one for a transaction that has not written.
+const FIRST_READER_NUMBER: u64 = 1 << 48;
+
 pub async fn mark(session: &mut Session) -> Result<Option<SourceMark>> {
     let status = answered(session.row("SHOW ENGINE INNODB STATUS").await)?;
     let status = status.and_then(|row| row.into_iter().next_back().flatten());
@@ -47,7 +50,14 @@ fn next_number(status: &str) -> Option<&str> {
     let is_open = |line: &str| {
         let of = line.strip_prefix("---TRANSACTION ");
         // MariaDB has one without a number in parentheses.
-        of.is_some_and(|of| !of.starts_with('(') && !of.contains(", not started"))
+        let only_reads = |of: &str| {
+            let number = of
+                .split(',')
+                .next()
+                .and_then(|number| number.parse::<u64>().ok());
+            of.starts_with('(') || number.is_some_and(|number| number >= FIRST_READER_NUMBER)
+        };
+        of.is_some_and(|of| !only_reads(of) && !of.contains(", not started"))
     };
     let is_number = !next.is_empty() && next.bytes().all(|byte| byte.is_ascii_digit());
     (is_number && is_whole && !list.lines().any(is_open)).then_some(next)
@@ -104,6 +114,8 @@ mod tests {
         let idle =
             "---TRANSACTION 375866707290528, not started\n---TRANSACTION (0x7fba), ACTIVE 0 sec\n";
         assert_eq!(next_number(&status(idle)), Some("1546"));
+        let reader = "---TRANSACTION 375866707290528, ACTIVE 2 sec\n";
+        assert_eq!(next_number(&status(reader)), Some("1546"));
         for open in [
             "---TRANSACTION 1545, ACTIVE 3 sec\n",
             "---TRANSACTION 1545, ACTIVE (PREPARED) 3 sec\n",

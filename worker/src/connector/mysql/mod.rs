@@ -25,6 +25,7 @@ mod connect;
 mod ddl;
 mod define;
 mod definition;
+mod discard;
 mod error;
 mod evidence;
 mod fence;
@@ -52,6 +53,7 @@ mod rows;
 mod sample;
 mod service;
 mod session;
+mod snapshot;
 mod spelling;
 mod target;
 mod tls;
@@ -79,9 +81,11 @@ use common::job::{Endpoint, JobSpec};
 use common::plan::{Plan, TablePlan};
 use common::schema::SchemaObject;
 use common::schema::{Engine, InspectedTable, KeySample, SourceMark, TableRef, TableSchema};
+use common::snapshot::Outdated;
 use common::value::RowBatch;
 
 use self::session::{Duty, Host};
+use super::snapshot::{Snapshot, SnapshotRequest};
 use super::{
     Connector, DefineWork, Followable, Gauge, Guardable, Inspection, Kind, Occupied, ReadRequest,
     ResolveWork, Result, Role, Sign, Signs, SourceReader, TargetWriter, Writable, recovery,
@@ -190,6 +194,10 @@ impl Connector for Mysql {
         follow::machine(&self.host).await
     }
 
+    async fn snapshot(&self, request: &SnapshotRequest) -> Result<Box<dyn Snapshot>> {
+        Ok(Box::new(snapshot::open(&self.host, request).await?))
+    }
+
     async fn refresh(&self, objects: &mut Vec<SchemaObject>, _: &JobSpec) -> Result<()> {
         follow::refresh(&self.host, objects).await
     }
@@ -267,6 +275,15 @@ impl Writable for Mysql {
 
     async fn writer(&self, txn: TxnId, table: TablePlan) -> Result<Box<dyn TargetWriter>> {
         Ok(Box::new(writer::open(&self.host, txn, &table)))
+    }
+
+    async fn discard_partitions(
+        &self,
+        work: &DefineWork,
+        outdated: &Outdated,
+        rows: &ReadRequest,
+    ) -> Result<()> {
+        discard::run(&self.host, work, outdated, rows).await
     }
 
     async fn resolve(&self, work: ResolveWork) -> Result<(u32, u32)> {

@@ -11,12 +11,13 @@ use common::schema::{CellForm, KeyBound, KeyRange};
 use common::value::RowBatch;
 use mysql_async::Value;
 
+use super::error::Failed;
 use super::pinned;
 use super::quote::{hex, ident, table_name};
 use super::rows::Rows;
 use super::session::{Duty, Host, Session};
 use super::types;
-use crate::connector::{Error, Portion, ReadRequest, Result, Role, SourceReader};
+use crate::connector::{Error, Portion, ReadRequest, Result, Role, Room, SourceReader};
 
 /// Bytes of a value that an error shows.
 const SHOWN_BYTES: usize = 40;
@@ -31,6 +32,8 @@ pub struct Reader {
     server_count: Option<u64>,
     /// None once everything is read.
     link: Option<Link>,
+    /// The link is kept for [`Reader::into_link`].
+    is_borrowed: bool,
     /// Statements that are not started yet, last first.
     waiting: Vec<String>,
     running: bool,
@@ -41,10 +44,40 @@ pub struct Reader {
 }
 
 /// What reads.
-enum Link {
+pub enum Link {
     Rows(Box<Rows>),
     /// In a snapshot, or where [`Rows`] can't sign in.
     Driver(Session),
+}
+
+impl Link {
+    /// Runs a statement that returns no rows.
+    pub async fn run(&mut self, sql: &str) -> std::result::Result<(), Failed> {
+        match self {
+            Link::Rows(rows) => rows.start(sql).await,
+            Link::Driver(session) => session.run(sql).await.map(drop),
+        }
+    }
+
+    /// The server's count, if the request asks for it.
+    async fn count(&mut self, host: &Host, request: &ReadRequest) -> Result<Option<u64>> {
+        match self {
+            _ if !request.counted => Ok(None),
+            Link::Rows(rows) => count::on_bulk(rows, host, request).await.map(Some),
+            Link::Driver(session) => count::on_session(session, host, request).await.map(Some),
+        }
+    }
+
+    /// Long rows wait for this `room`.
+    async fn within(self, room: Room) -> Link {
+        match self {
+            Link::Rows(rows) => Link::Rows(Box::new(rows.within(room))),
+            driver => {
+                room.make_as_estimated().await;
+                driver
+            }
+        }
+    }
 }
 
 /// What is expected of the table's cells.
@@ -67,6 +100,7 @@ impl Reader {
         Ok(Reader {
             server_count: None,
             link: Some(link),
+            is_borrowed: false,
             waiting,
             running: false,
             expected,
@@ -91,23 +125,32 @@ impl Reader {
     /// Connects, and counts the rows of a counted read in the transaction that reads them.
     pub async fn open(host: &Host, request: &ReadRequest) -> Result<Reader> {
         let mut reader = Reader::connect(host, request).await?;
-        let begin: &[&str] = if request.pinned { &[] } else { &BEGIN_COUNTED };
-        reader.server_count = match &mut reader.link {
-            Some(Link::Rows(rows)) if request.counted => {
-                for sql in begin {
-                    rows.start(sql).await?;
+        if let Some(link) = &mut reader.link {
+            if request.counted && !request.pinned {
+                for sql in BEGIN_COUNTED {
+                    link.run(sql).await?;
                 }
-                Some(count::on_bulk(rows, host, request).await?)
             }
-            Some(Link::Driver(session)) if request.counted => {
-                for sql in begin {
-                    session.run(sql).await?;
-                }
-                Some(count::on_session(session, host, request).await?)
-            }
-            _ => None,
-        };
+            reader.server_count = link.count(host, request).await?;
+        }
         Ok(reader)
+    }
+
+    /// Reads in the open transaction of `link`.
+    pub async fn borrowing(link: Link, host: &Host, request: &ReadRequest) -> Result<Reader> {
+        let mut link = link.within(request.room.clone()).await;
+        Ok(Reader {
+            is_borrowed: true,
+            server_count: link.count(host, request).await?,
+            ..Reader::new(link, &host.database, request)?
+        })
+    }
+
+    /// Discards the rest of the running statement and returns a borrowed link; None if it broke.
+    pub async fn into_link(mut self) -> Option<Link> {
+        self.waiting.clear();
+        while self.next().await.ok()?.is_some() {}
+        Some(self.link?.within(Room::default()).await)
     }
 
     /// Connects, and takes the snapshot of a pinned read.
@@ -225,7 +268,7 @@ impl SourceReader for Reader {
         {
             if !self.running {
                 let Some(sql) = self.waiting.pop() else {
-                    if let Some(Link::Rows(rows)) = self.link.take() {
+                    if let Some(Link::Rows(rows)) = self.link.take_if(|_| !self.is_borrowed) {
                         rows.close().await;
                     }
                     break;

@@ -5,7 +5,7 @@ use common::code::Code;
 use common::limits;
 
 use super::define;
-use super::session::{Duty, Host};
+use super::session::{Duty, Host, Session};
 use crate::connector::pieces::{Piece, Read};
 use crate::connector::{DefineWork, Error, Result, Role};
 
@@ -16,8 +16,7 @@ const FIRST_COUNT: usize = 200;
 const PIECE_BYTES: usize = 2 << 20;
 
 /// See [`crate::connector::Connector::pieces`].
-pub async fn read(host: &Host, from: Read) -> Result<Vec<Piece>> {
-    let mut session = host.open(Role::Source, Duty::Read).await?;
+pub async fn read(session: &mut Session, from: Read) -> Result<Vec<Piece>> {
     let Read { number, bytes } = from;
     let (sql, asked) = match bytes {
         // Those whose beginnings fit together.

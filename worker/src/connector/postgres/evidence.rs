@@ -31,20 +31,25 @@ const RUN: &str = "extract(epoch FROM pg_catalog.pg_postmaster_start_time())::te
 const ELSEWHERE: &str = "(SELECT c.relname::text FROM pg_catalog.pg_inherits i JOIN pg_catalog.pg_class \
                          c ON c.oid = i.inhrelid WHERE c.relkind = 'f' LIMIT 1)";
 
+/// A standby's snapshot lists no open transactions, so their commits show only in the replay position. NULL = unknown.
+const REPLAYED: &str = "CASE WHEN pg_catalog.pg_is_in_recovery() THEN ' ' || \
+                        pg_catalog.pg_last_wal_replay_lsn()::text ELSE '' END";
+
 pub async fn mark(session: &mut Session) -> Result<Option<SourceMark>, Failed> {
-    let asked = format!("SELECT pg_catalog.pg_current_snapshot()::text, {RUN}, {ELSEWHERE}");
+    let asked =
+        format!("SELECT pg_catalog.pg_current_snapshot()::text, {RUN}, {ELSEWHERE}, {REPLAYED}");
     let row = match session.row(&asked).await {
         Ok(row) => row.unwrap_or_default(),
         // A connection that broke is an error, a function that may not be called is not.
         Err(failed) if failed.is_fatal() => return Err(failed),
         Err(_) => return Ok(None),
     };
-    let [Some(snapshot), Some(run), None] = row.as_slice() else {
+    let [Some(snapshot), Some(run), None, Some(replayed)] = row.as_slice() else {
         return Ok(None);
     };
     let own = OWN.lock().unwrap_or_else(PoisonError::into_inner);
     let seen = without(snapshot, |number| own.contains(&(run.clone(), number)));
-    Ok(Some(SourceMark(format!("{seen} {run}"))))
+    Ok(Some(SourceMark(format!("{seen} {run}{replayed}"))))
 }
 
 /// Puts a message into the log, in a transaction of its own, and says where it is.

@@ -30,6 +30,7 @@ mod copyin;
 pub mod copytext;
 mod ddl;
 mod define;
+mod discard;
 mod error;
 mod evidence;
 mod fence;
@@ -59,6 +60,7 @@ mod sequences;
 mod service;
 mod session;
 mod settings;
+mod snapshot;
 mod spelling;
 mod stream;
 mod tls;
@@ -85,9 +87,11 @@ use common::job::{Endpoint, JobSpec};
 use common::plan::{Plan, TablePlan};
 use common::schema::SchemaObject;
 use common::schema::{Engine, InspectedTable, KeySample, SourceMark, TableRef, TableSchema};
+use common::snapshot::Outdated;
 
 use self::session::{Duty, Host};
 use super::pieces::{Piece, Read};
+use super::snapshot::{Snapshot, SnapshotRequest};
 use super::{
     CheckRequest, Connector, DefineWork, Followable, Gauge, Guardable, Held, Inspection, Kind,
     Occupied, ReadRequest, ResolveWork, Result, Role, Sign, Signs, SourceReader, TargetWriter,
@@ -177,12 +181,17 @@ impl Connector for Postgres {
         follow::machine(&self.host).await
     }
 
+    async fn snapshot(&self, request: &SnapshotRequest) -> Result<Box<dyn Snapshot>> {
+        Ok(Box::new(snapshot::open(&self.host, request).await?))
+    }
+
     async fn refresh(&self, objects: &mut Vec<SchemaObject>, spec: &JobSpec) -> Result<()> {
         follow::refresh(&self.host, objects, spec).await
     }
 
     async fn pieces(&self, read: Read) -> Result<Vec<Piece>> {
-        blobs::read(&self.host, read).await
+        let mut session = self.host.open(Role::Source, Duty::Read).await?;
+        blobs::read(&mut session, read).await
     }
 
     async fn accounts(&self, _: &Plan, spec: &JobSpec) -> Result<Vec<SchemaObject>> {
@@ -278,6 +287,15 @@ impl Writable for Postgres {
 
     async fn writer(&self, txn: TxnId, table: TablePlan) -> Result<Box<dyn TargetWriter>> {
         Ok(Box::new(writer::open(&self.host, txn, &table)))
+    }
+
+    async fn discard_partitions(
+        &self,
+        work: &DefineWork,
+        outdated: &Outdated,
+        rows: &ReadRequest,
+    ) -> Result<()> {
+        discard::run(&self.host, work, outdated, rows).await
     }
 
     async fn resolve(&self, work: ResolveWork) -> Result<(u32, u32)> {

@@ -6,8 +6,8 @@
 
 pub mod count;
 
+use std::ops::DerefMut;
 use std::pin::Pin;
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -22,11 +22,11 @@ use super::quote::{ident, idents, qualified};
 use super::rows::{Filled, Rows};
 use super::session::{Duty, Host, Session};
 use super::types;
-use crate::connector::{Error, Portion, ReadRequest, Result, Role, SourceReader};
+use crate::connector::{Error, Portion, ReadRequest, Result, Role, SourceReader, row_count};
 
 /// How many digits of a `money` are behind the point is the database's own matter.
 pub const OWN_LOCALE: &str = "RESET lc_monetary";
-const BEGIN_PINNED: &str = "BEGIN TRANSACTION ISOLATION LEVEL REPEATABLE READ READ ONLY";
+pub const BEGIN_PINNED: &str = "BEGIN TRANSACTION ISOLATION LEVEL REPEATABLE READ READ ONLY";
 /// As the first statement it takes the snapshot of all.
 const SNAPSHOT: &str = "SELECT pg_catalog.pg_current_snapshot()::text";
 /// Of a row, until the first has come.
@@ -37,9 +37,10 @@ pub const WAY: Duration = Duration::from_millis(2);
 /// See [`SourceReader`].
 pub struct Reader {
     server_count: Option<u64>,
+    in_transaction: bool,
     /// None once everything is read.
     link: Option<Link>,
-    snapshot: Arc<OnceLock<String>>,
+    snapshot: Option<String>,
 }
 
 /// What reads.
@@ -73,10 +74,6 @@ struct Pump {
 struct Work {
     lines: Lines,
     selects: Vec<String>,
-    /// See [`OWN_LOCALE`].
-    own_locale: bool,
-    /// Where the snapshot goes that everything is read in.
-    pinned: Option<Arc<OnceLock<String>>>,
     portion: Portion,
 }
 
@@ -93,71 +90,94 @@ struct Lines {
 
 impl Reader {
     pub async fn open(host: &Host, request: &ReadRequest) -> Result<Reader> {
-        let ranges = request.ranges.iter();
-        let conditions = ranges.map(|range| condition(&request.key, range));
-        let conditions: Vec<Option<String>> = if request.ranges.is_empty() {
-            vec![None]
-        } else {
-            conditions.collect()
-        };
-        Reader::with(host, request, conditions).await
+        if let Some(rows) = Rows::open(host, Role::Source).await {
+            return Reader::on_bulk(rows, host, request, false).await;
+        }
+        let session = host.open(Role::Source, Duty::Read).await?;
+        Reader::on_session(Box::new(session), host, request, false).await
     }
 
-    async fn with(
+    /// `in_transaction`: the caller has begun the transaction to read in. The reader ends it.
+    pub async fn on_bulk(
+        rows: Rows,
         host: &Host,
         request: &ReadRequest,
-        conditions: Vec<Option<String>>,
+        in_transaction: bool,
     ) -> Result<Reader> {
-        let (lines, selects) = prepared(host, request, conditions);
-        let own_locale = request.form == CellForm::Canonical;
-        let snapshot = Arc::new(OnceLock::new());
-        let mut server_count = None;
-        if let Some(rows) = Rows::open(host, Role::Source).await {
-            tracing::debug!(table = %request.table.name, "reads in bulk");
-            let rows = rows.within(request.room.clone());
-            let mut copies = Copies::new(rows, lines, selects, own_locale).await?;
-            copies.portion = request.portion.clone();
-            if request.pinned {
-                // Nobody else sets it.
-                let _ = snapshot.set(copies.pin().await?);
-            }
-            if request.counted {
-                // In an open transaction of the same kind this only raises a warning.
-                copies.rows.run(BEGIN_PINNED).await?;
-                let counted = count::on_bulk(&mut copies.rows, host, request).await;
-                server_count = Some(counted.map_err(|error| about(&copies.lines.table, error))?);
-            }
-            return Ok(Reader {
-                server_count,
-                link: Some(Link::Rows(Box::new(copies))),
-                snapshot,
-            });
+        tracing::debug!(table = %request.table.name, "reads in bulk");
+        let (lines, selects) = prepared(host, request, conditions(request));
+        let rows = rows.within(request.room.clone());
+        let mut copies =
+            Copies::new(rows, lines, selects, request.form == CellForm::Canonical).await?;
+        copies.portion = request.portion.clone();
+        let mut snapshot = None;
+        if request.pinned {
+            snapshot = Some(copies.pin().await?);
+        } else if request.counted && !in_transaction {
+            copies.rows.run(BEGIN_PINNED).await?;
         }
+        let mut server_count = None;
+        if request.counted {
+            let counted = count::on_bulk(&mut copies.rows, host, request).await;
+            server_count = Some(counted.map_err(|error| about(&copies.lines.table, error))?);
+        }
+        Ok(Reader {
+            server_count,
+            in_transaction: in_transaction || request.pinned || request.counted,
+            link: Some(Link::Rows(Box::new(copies))),
+            snapshot,
+        })
+    }
+
+    /// The same through the driver. The transaction lasts as long as the session.
+    pub async fn on_session(
+        mut session: impl DerefMut<Target = Session> + Send + 'static,
+        host: &Host,
+        request: &ReadRequest,
+        in_transaction: bool,
+    ) -> Result<Reader> {
         tracing::debug!(table = %request.table.name, "reads through the driver");
         request.room.make_as_estimated().await;
-        let mut session = host.open(Role::Source, Duty::Read).await?;
-        if request.counted {
+        if request.form == CellForm::Canonical {
+            session.run(OWN_LOCALE).await?;
+        }
+        if (request.pinned || request.counted) && !in_transaction {
             session.run(BEGIN_PINNED).await?;
+        }
+        let (mut snapshot, mut server_count) = (None, None);
+        if request.pinned {
+            snapshot = session.cell(SNAPSHOT).await?;
+        }
+        if request.counted {
             server_count = Some(count::on_session(&mut session, host, request).await?);
         }
+        let (lines, selects) = prepared(host, request, conditions(request));
         let work = Work {
             lines,
             selects,
-            own_locale,
-            pinned: request.pinned.then(|| snapshot.clone()),
             portion: request.portion.clone(),
         };
         let (full, batches) = mpsc::channel(1);
         let pump = Pump {
-            pump: Some(Box::pin(pump(session, work, full))),
+            pump: Some(Box::pin(
+                async move { pump(&mut session, work, full).await },
+            )),
             batches,
         };
         Ok(Reader {
             server_count,
+            in_transaction,
             link: Some(Link::Driver(pump)),
             snapshot,
         })
     }
+}
+
+fn conditions(request: &ReadRequest) -> Vec<Option<String>> {
+    row_count::ranges(request)
+        .iter()
+        .map(|range| condition(&request.key, range))
+        .collect()
 }
 
 /// The rows of which one of `conditions` is true, read on a session that is in a transaction.
@@ -189,11 +209,10 @@ impl SourceReader for Reader {
             Some(Link::Rows(copies)) => copies.next().await?,
             Some(Link::Driver(pump)) => pump.next().await?,
         };
-        let in_transaction = self.snapshot.get().is_some() || self.server_count.is_some();
         if batch.is_none()
             && let Some(Link::Rows(mut copies)) = self.link.take()
             // All rows are there, whatever becomes of the session.
-            && (!in_transaction || copies.rows.run("COMMIT").await.is_ok())
+            && (!self.in_transaction || copies.rows.run("COMMIT").await.is_ok())
         {
             copies.rows.rest();
         }
@@ -205,7 +224,7 @@ impl SourceReader for Reader {
     }
 
     fn snapshot(&self) -> Option<String> {
-        self.snapshot.get().cloned()
+        self.snapshot.clone()
     }
 }
 
@@ -350,16 +369,7 @@ fn about(table: &str, mut error: Error) -> Error {
 }
 
 /// Runs the statements and sends their rows on. Dropped half way, it takes the connection with it.
-async fn pump(mut session: Session, mut work: Work, full: mpsc::Sender<RowBatch>) -> Result<()> {
-    if work.own_locale {
-        session.run(OWN_LOCALE).await?;
-    }
-    if let Some(pinned) = &work.pinned {
-        session.run(BEGIN_PINNED).await?;
-        let taken = session.cell(SNAPSHOT).await?.unwrap_or_default();
-        // Nobody else sets it.
-        let _ = pinned.set(taken);
-    }
+async fn pump(session: &mut Session, mut work: Work, full: mpsc::Sender<RowBatch>) -> Result<()> {
     let table = format!("table {}", work.lines.table);
     let named = |failed: super::error::Failed| failed.about(&table);
     let (columns, portion) = (work.lines.fields.len(), work.portion);

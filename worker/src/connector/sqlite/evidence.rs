@@ -15,7 +15,7 @@ use common::schema::SourceMark;
 
 use crate::connector::{Error, Result};
 
-/// Files whose header was read, by device and inode. They stay open until the process ends:
+/// Files whose header was read, by device and inode. They stay open until they are deleted:
 /// closing one would drop all POSIX locks the process holds on the file, so that another program
 /// could write in the middle of our transaction. One descriptor per file, so the number is small.
 static HEADERS: Mutex<BTreeMap<(u64, u64), File>> = Mutex::new(BTreeMap::new());
@@ -42,6 +42,8 @@ pub async fn mark(path: &Path) -> Result<SourceMark> {
 }
 
 fn settle(path: &Path) -> io::Result<String> {
+    // SQLite keeps the WAL beside the file, not beside a symbolic link to it.
+    let path = &std::fs::canonicalize(path)?;
     let mut text = String::new();
     for _ in 0..ATTEMPTS {
         let (seen, newest) = observe(path)?;
@@ -59,8 +61,7 @@ fn observe(path: &Path) -> io::Result<(String, SystemTime)> {
     let main = std::fs::metadata(path)?;
     let header = header_of(path, &main)?;
     let mut newest = main.modified()?;
-    let mut wal_path = PathBuf::from(path).into_os_string();
-    wal_path.push("-wal");
+    let wal_path = with_suffix(path, "-wal");
     // An empty log is as good as none: merely reading a file in WAL mode may make one.
     let wal = match std::fs::metadata(&wal_path) {
         Ok(wal) if wal.len() > 0 => {
@@ -68,7 +69,12 @@ fn observe(path: &Path) -> io::Result<(String, SystemTime)> {
             // SQLite keeps its locks elsewhere (-shm), so this file may be opened and closed.
             let mut salts = [0; 32];
             let read = File::open(&wal_path).and_then(|file| file.read_at(&mut salts, 0))?;
-            format!("{} {}", times(&wal), hex(&salts[..read]))
+            format!(
+                "{} {} {}",
+                times(&wal),
+                hex(&salts[..read]),
+                visible_frames(path)?
+            )
         }
         Ok(_) => "none".to_owned(),
         Err(error) if error.kind() == io::ErrorKind::NotFound => "none".to_owned(),
@@ -82,8 +88,25 @@ fn observe(path: &Path) -> io::Result<(String, SystemTime)> {
     Ok((format!("{counters} {} wal {wal}", times(&main)), newest))
 }
 
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(suffix);
+    name.into()
+}
+
+/// `mxFrame` of the WAL index. A commit becomes visible when this changes, which is a sync later than its write.
+fn visible_frames(path: &Path) -> io::Result<String> {
+    let index = with_suffix(path, "-shm");
+    match std::fs::metadata(&index).and_then(|known| header_of(&index, &known)) {
+        Ok(header) => Ok(hex(header.get(16..20).unwrap_or_default())),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
+        Err(error) => Err(error),
+    }
+}
+
 fn header_of(path: &Path, known: &Metadata) -> io::Result<Vec<u8>> {
     let mut headers = HEADERS.lock().unwrap_or_else(PoisonError::into_inner);
+    headers.retain(|_, file| !file.metadata().is_ok_and(|file| file.nlink() == 0));
     let file = match headers.entry((known.dev(), known.ino())) {
         std::collections::btree_map::Entry::Occupied(entry) => entry.into_mut(),
         std::collections::btree_map::Entry::Vacant(entry) => entry.insert(File::open(path)?),

@@ -9,6 +9,7 @@ mod check;
 mod clauses;
 mod ddl;
 pub mod demo;
+mod discard;
 mod error;
 mod evidence;
 mod fence;
@@ -26,6 +27,7 @@ mod rowid;
 mod sample;
 mod session;
 mod shapes;
+mod snapshot;
 mod spelling;
 mod survey;
 mod triggers;
@@ -51,9 +53,11 @@ use common::schema::SchemaObject;
 use common::schema::{
     EndpointFacts, Engine, InspectedTable, KeySample, SourceMark, TableRef, TableSchema,
 };
+use common::snapshot::Outdated;
 use common::task::TaskKind;
 
 use self::session::{Access, Session, args, cell, quote};
+use super::snapshot::{Snapshot, SnapshotRequest};
 use super::{
     CheckRequest, Connector, DefineWork, Error, Followable, Guardable, Inspection, Kind, Occupied,
     ReadRequest, ResolveWork, Result, Role, Sign, Signs, SourceReader, TargetWriter, Waiting,
@@ -312,6 +316,10 @@ impl Connector for Sqlite {
         ))
     }
 
+    async fn snapshot(&self, request: &SnapshotRequest) -> Result<Box<dyn Snapshot>> {
+        Ok(Box::new(snapshot::open(&self.path, request).await?))
+    }
+
     async fn refresh(&self, objects: &mut Vec<SchemaObject>, _: &JobSpec) -> Result<()> {
         follow::refresh(&self.path, objects).await
     }
@@ -399,6 +407,21 @@ impl Writable for Sqlite {
     async fn writer(&self, txn: TxnId, table: TablePlan) -> Result<Box<dyn TargetWriter>> {
         let writer = writer::Writer::new(self.path.clone(), txn, &table);
         Ok(Box::new(writer))
+    }
+
+    async fn discard_partitions(
+        &self,
+        work: &DefineWork,
+        outdated: &Outdated,
+        rows: &ReadRequest,
+    ) -> Result<()> {
+        discard::run(
+            self.open(Role::Target, Access::Write).await?,
+            &work.job,
+            outdated,
+            rows,
+        )
+        .await
     }
 
     async fn resolve(&self, work: ResolveWork) -> Result<(u32, u32)> {

@@ -15,6 +15,7 @@ use super::cells::read_any;
 use super::layout::Layout;
 use super::row::{Arguments, Stored, Value};
 use super::session::{Place, Session, quote};
+use crate::connector::snapshot::pool::Loan;
 use crate::connector::{Error, Portion, ReadRequest, Result, SourceReader, ahead};
 
 /// See [`SourceReader`]. The task dies with it.
@@ -42,12 +43,13 @@ impl Reader {
         if request.pinned {
             snapshot = Some(super::follow::snapshot(&mut session).await?);
         }
-        let mut server_count = None;
-        if request.counted {
-            server_count = Some(count::on_session(&mut session, &request).await?);
-        }
+        let server_count = count_if_asked(&mut session, &request).await?;
         let (sender, batches) = ahead::channel();
-        let task = tokio::spawn(read(session, plan, sender));
+        let task = tokio::spawn(async move {
+            read(&mut session, plan, sender).await?;
+            session.close().await;
+            Ok(())
+        });
         Ok(Reader {
             server_count,
             batches,
@@ -55,6 +57,32 @@ impl Reader {
             task: Some(AbortOnDropHandle::new(task)),
         })
     }
+
+    /// Starts reading in the open transaction of a snapshot's session.
+    pub async fn borrowing(
+        mut session: Loan<Session>,
+        request: ReadRequest,
+        wide_text: bool,
+    ) -> Result<Reader> {
+        let plan = Plan::new(&request, wide_text)?;
+        request.room.make_as_estimated().await;
+        let server_count = count_if_asked(&mut session, &request).await?;
+        let (sender, batches) = ahead::channel();
+        let task = tokio::spawn(async move { read(&mut session, plan, sender).await });
+        Ok(Reader {
+            server_count,
+            batches,
+            snapshot: None,
+            task: Some(AbortOnDropHandle::new(task)),
+        })
+    }
+}
+
+async fn count_if_asked(session: &mut Session, request: &ReadRequest) -> Result<Option<u64>> {
+    if !request.counted {
+        return Ok(None);
+    }
+    count::on_session(session, request).await.map(Some)
 }
 
 #[async_trait]
@@ -153,17 +181,19 @@ impl Plan {
     }
 }
 
-async fn read(mut session: Session, plan: Plan, mut sender: ahead::Sender) -> Result<()> {
+async fn read(session: &mut Session, plan: Plan, mut sender: ahead::Sender) -> Result<()> {
     let place = session.place();
     let read = session.call(move |conn| plan.pump(conn, &place, &mut sender));
-    read.await??;
-    session.close().await;
-    Ok(())
+    read.await?
 }
 
 /// The WHERE clause of a half-open range. The literals are compared as parameters: those have no
 /// affinity of their own, so the column's affinity and collation decide, as in the index.
-fn filter(table: &TableSchema, key: &[String], range: &KeyRange) -> Result<(String, Arguments)> {
+pub fn filter(
+    table: &TableSchema,
+    key: &[String],
+    range: &KeyRange,
+) -> Result<(String, Arguments)> {
     let mut arguments = Arguments::default();
     let mut terms = Vec::new();
     if let Some(from) = &range.from {

@@ -3,7 +3,7 @@
 
 use std::collections::BinaryHeap;
 
-use common::schema::{InspectedTable, KeyBound, KeySample, TableSchema};
+use common::schema::{Engine, InspectedTable, KeyBound, KeySample, TableSchema};
 
 use super::reader::{compare, to_literal};
 use super::row::Columns;
@@ -38,7 +38,9 @@ async fn cuts(
     };
     let mut key = KeySample::default();
     if wanted > 0 {
-        if let Some(rowid) = rowid {
+        if let Some(rowid) = rowid
+            && !has_false_alias(session, table).await?
+        {
             let bounds = rowid_bounds(session, &table.name, &rowid, wanted).await?;
             key.bounds = bounds.into_iter().collect();
             key.columns = vec![rowid];
@@ -52,6 +54,21 @@ async fn cuts(
         key = KeySample::default();
     }
     Ok(key)
+}
+
+/// `INTEGER PRIMARY KEY DESC` looks like an alias of the rowid but has an index of its own. Plans take rowid ranges for
+/// ranges of such a column, so the table is split by the column itself.
+async fn has_false_alias(session: &mut Session, table: &TableSchema) -> Result<bool> {
+    let dialect = Engine::Sqlite.dialect();
+    if !table
+        .primary_key
+        .iter()
+        .any(|key| dialect.is_row_number(table, key))
+    {
+        return Ok(false);
+    }
+    let sql = "SELECT 1 FROM pragma_index_list(?) WHERE origin = 'pk'";
+    Ok(session.number(sql, args([&table.name])).await?.is_some())
 }
 
 /// Splits the widest interval of rowids that are there, again and again: gaps cost one probe each.

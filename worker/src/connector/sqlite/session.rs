@@ -283,6 +283,16 @@ impl Session {
         self.quick("BEGIN", Arguments::default()).await.map(drop)
     }
 
+    /// Opens a transaction that reads and takes its snapshot now; a commit in progress may make it wait.
+    pub async fn begin_snapshot(&mut self) -> Result<()> {
+        self.begin_read().await?;
+        self.patiently(
+            "SELECT 1 FROM sqlite_master LIMIT 1",
+            limits::STATEMENT_DEADLINE_MS,
+        )
+        .await
+    }
+
     /// Whether the file is in WAL mode: readers and writers don't wait for each other.
     pub async fn has_log(&mut self) -> Result<bool> {
         let row = self

@@ -72,6 +72,7 @@ impl Job {
             notes: Vec::new(),
             schema_differences: Vec::new(),
             surveyed: true,
+            snapshot: false,
         };
         Job {
             target,

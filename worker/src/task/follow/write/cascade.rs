@@ -193,8 +193,7 @@ impl Set<'_> {
             key.key.name
         );
         let mut error = Error::permanent(Code::SourceChanged, what);
-        let fix = "give this backup up (the same command with --cancel), and make a full one: of a replica that stands \
-                   still, or while no such row goes";
+        let fix = "cancel this backup (the same command with --cancel) and create a full one with --snapshot";
         error.failure = error.failure.fix(fix);
         error
     }

@@ -1,0 +1,165 @@
+//! Snapshot mode: the tasks of a job that reads one consistent snapshot of its source instead of using CDC, and
+//! their results. `state/snapshot.rs` decides when each task runs.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::epoch::Epoch;
+use crate::id::{PartitionNo, TableNo};
+use crate::plan::PartitionSpec;
+use crate::schema::{KeyRange, SourceMark};
+
+/// The `[snapshot]` section of a job file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SnapshotOptions {
+    /// Read a snapshot even if CDC is available.
+    pub always: bool,
+    /// Writes may be blocked briefly so that several sessions start at the same point.
+    pub lock: bool,
+}
+
+impl SnapshotOptions {
+    pub fn is_default(&self) -> bool {
+        *self == SnapshotOptions::default()
+    }
+}
+
+/// See [`crate::task::TaskKind::Snapshot`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SnapshotTask {
+    /// Take a new snapshot. On success the task continues as `Hold` on the same worker, with the next epoch.
+    Take(OpenRequest),
+    /// Open the snapshot that other workers hold, and continue as `Hold` in the same way.
+    Import(OpenRequest),
+    /// Keep the snapshot open until the lease is revoked. Only a worker with this task is given reads.
+    Hold(Opened),
+    /// Have the server count the rows of every table, and with `check_schema` compare the catalog with the plan.
+    Count { check_schema: bool },
+    /// Compute the digest of a copied partition again. The directive supplies `spec`.
+    Recheck {
+        partition: PartitionNo,
+        spec: Option<PartitionSpec>,
+    },
+    /// Delete outdated partitions from the target. The directive supplies their `ranges`.
+    Discard {
+        outdated: Outdated,
+        ranges: Vec<KeyRange>,
+    },
+    /// Find out whether the source has changed since the snapshot, which is closed by now.
+    Probe {
+        mark: Option<SourceMark>,
+        /// How long to watch a changed source for further writes. None: do not watch.
+        watch_ms: Option<u64>,
+        /// See [`Counted::schema_as_planned`].
+        schema_as_planned: bool,
+    },
+}
+
+/// What a worker needs to open a snapshot.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OpenRequest {
+    /// The most sessions to open.
+    pub sessions: u32,
+    /// The source's change marker: that of the snapshot to import, or else the last one seen.
+    pub mark: Option<SourceMark>,
+    /// The identifiers under which other workers export the snapshot.
+    pub exports: Vec<String>,
+    /// Tables that invalidated an earlier snapshot, and are therefore locked against that change in this one.
+    pub protected: BTreeSet<TableNo>,
+}
+
+/// A snapshot that is open on one worker.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Opened {
+    /// How many reads it serves at a time, unless it is exported.
+    pub sessions: u32,
+    /// The identifier by which any number of sessions can import it.
+    pub export: Option<String>,
+    /// The source's change marker, if it was the same before and after the snapshot was taken.
+    pub mark: Option<SourceMark>,
+}
+
+/// Committed partitions of one table that differ from the current snapshot.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Outdated {
+    pub table: TableNo,
+    /// Each with the epoch of its ledger row.
+    pub partitions: Vec<(PartitionNo, Epoch)>,
+    /// The source's columns by which the partitions' ranges select their rows on the target. None: the table has no other
+    /// rows there, or the target is an archive.
+    pub key: Option<Vec<String>>,
+}
+
+/// The server's row count of one table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TableCount {
+    pub rows: u64,
+    /// False for a table that snapshots do not cover: a non-transactional table, or one with foreign partitions.
+    pub in_snapshot: bool,
+}
+
+/// The result of [`SnapshotTask::Count`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Counted {
+    /// In the order of the plan.
+    pub tables: Vec<TableCount>,
+    /// The snapshot has the planned tables and columns, so any that appear later are not missing from the copy.
+    pub schema_as_planned: bool,
+}
+
+/// The result of [`SnapshotTask::Probe`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SourceActivity {
+    /// Nothing was committed since the snapshot.
+    Unchanged,
+    /// Something was committed, and the source is idle now.
+    Idle,
+    /// The source is being written to, or that cannot be ruled out.
+    Unknown,
+}
+
+/// See [`crate::task::TaskResult::Snapshot`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SnapshotResult {
+    Opened(Opened),
+    /// The worker cannot open the same snapshot as the others.
+    NotImported,
+    Counted(Counted),
+    Probed(SourceActivity),
+}
+
+impl SnapshotTask {
+    pub(crate) fn name(&self) -> &'static str {
+        match self {
+            SnapshotTask::Take(_) => "take_snapshot",
+            SnapshotTask::Import(_) => "import_snapshot",
+            SnapshotTask::Hold(_) => "hold_snapshot",
+            SnapshotTask::Count { .. } => "count",
+            SnapshotTask::Recheck { .. } => "recheck",
+            SnapshotTask::Discard { .. } => "discard",
+            SnapshotTask::Probe { .. } => "probe",
+        }
+    }
+
+    /// Active connections to the source and to the target.
+    pub(crate) fn connections(&self) -> (u32, u32) {
+        match self {
+            SnapshotTask::Import(_) | SnapshotTask::Hold(_) => (0, 0),
+            SnapshotTask::Discard { .. } => (0, 1),
+            _ => (1, 0),
+        }
+    }
+
+    /// Reads rows, and therefore runs on a worker that holds the snapshot.
+    pub(crate) fn reads_rows(&self) -> bool {
+        matches!(
+            self,
+            SnapshotTask::Count { .. } | SnapshotTask::Recheck { .. }
+        )
+    }
+}

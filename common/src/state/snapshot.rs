@@ -1,0 +1,293 @@
+//! The Copying phase of a job in snapshot mode.
+//!
+//! Invariant: when the phase ends, every committed partition was either read in the last snapshot or has the same
+//! digest there. Reads go only to workers that hold the snapshot (`holders`). When the last holder is gone the job
+//! takes a new snapshot and replaces the partitions that differ (`recopy`) before it copies anything else, so the
+//! target never holds conflicting rows of two snapshots.
+//!
+//! [`State::step_snapshots`] runs after every command and derives the next step from the state alone.
+
+mod holders;
+mod recopy;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::code::{Code, Failure};
+use crate::id::{Millis, PartitionNo, TableNo, TaskNo, WorkerId};
+use crate::limits;
+use crate::schema::SourceMark;
+use crate::snapshot::{Counted, Outdated, SnapshotResult, SnapshotTask, SourceActivity};
+use crate::state::{Job, Phase, SourceProof, State};
+use crate::task::{TaskKind, TaskResult};
+
+/// The steps of the phase, in order. A step ends when its tasks are done.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+enum Step {
+    #[default]
+    Closed,
+    Taking,
+    Importing,
+    Rechecking,
+    Discarding,
+    Copying,
+    /// Tables that snapshots do not cover are read a second time.
+    Confirming,
+    Probing,
+}
+
+/// What a job knows of its snapshot.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct SnapshotState {
+    step: Step,
+    taken_at: Millis,
+    /// See [`crate::snapshot::Opened::mark`].
+    mark: Option<SourceMark>,
+    /// The Import or Hold task of each worker.
+    members: BTreeMap<WorkerId, TaskNo>,
+    /// Workers that could not import this snapshot.
+    declined: BTreeSet<WorkerId>,
+    /// See [`crate::snapshot::OpenRequest::protected`].
+    protected: BTreeSet<TableNo>,
+    /// Snapshots lost through errors since the job was started or resumed.
+    failures: u16,
+    /// Copied partitions may differ from this snapshot.
+    needs_recheck: bool,
+    /// Partitions whose Recheck task found another digest.
+    changed: BTreeSet<PartitionNo>,
+    /// Rows that must leave the target before the copy continues.
+    outdated: Vec<Outdated>,
+    counted: Option<Counted>,
+    /// Tables that snapshots do not cover and that were written to during the copy.
+    unstable: BTreeSet<TableNo>,
+    /// The one pass that catches up with a source that has become idle has begun.
+    catching_up: bool,
+}
+
+impl SnapshotState {
+    pub(super) fn is_unused(&self) -> bool {
+        *self == SnapshotState::default()
+    }
+
+    /// For a job that enters the phase, which has no open tasks.
+    pub(super) fn restart(&mut self) {
+        self.step = Step::Closed;
+        self.members.clear();
+        self.failures = 0;
+    }
+
+    fn is_open(&self) -> bool {
+        !matches!(self.step, Step::Closed | Step::Taking | Step::Probing)
+    }
+
+    fn schema_as_planned(&self) -> bool {
+        self.counted
+            .as_ref()
+            .is_some_and(|counted| counted.schema_as_planned)
+    }
+}
+
+impl State {
+    /// Takes every step that is due in the jobs that copy a snapshot.
+    pub(super) fn step_snapshots(&mut self) {
+        let copying = self.jobs().filter(|(_, job)| job.is_copying_snapshot());
+        for id in copying.map(|(id, _)| id).collect::<Vec<_>>() {
+            self.update_holders(id);
+            let now = self.now;
+            let Some(job) = self.jobs.get_mut(&id) else {
+                continue;
+            };
+            if let Err(failure) = job.step_snapshot(now) {
+                self.fail(id, failure);
+            }
+        }
+    }
+}
+
+impl Job {
+    /// Whether the job reads a consistent snapshot instead of using CDC.
+    pub fn uses_snapshot(&self) -> bool {
+        self.plan.as_ref().is_some_and(|plan| plan.snapshot)
+    }
+
+    pub(crate) fn is_copying_snapshot(&self) -> bool {
+        self.phase == Phase::Copying
+            && self.uses_snapshot()
+            && self.ending.is_none()
+            && self.source_proof == SourceProof::Open
+    }
+
+    /// False while a snapshot is being taken or outdated rows are being replaced.
+    pub(crate) fn snapshot_allows_copying(&self) -> bool {
+        !self.uses_snapshot() || self.snapshot.step == Step::Copying
+    }
+
+    /// Tables that snapshots do not cover and that were written to during the copy.
+    pub(crate) fn unstable_tables(&self) -> &BTreeSet<TableNo> {
+        &self.snapshot.unstable
+    }
+
+    /// Whether any difference between the source's catalog and the plan arose after the snapshot.
+    pub(super) fn snapshot_has_planned_schema(&self) -> bool {
+        self.source_proof == SourceProof::Snapshot && self.snapshot.schema_as_planned()
+    }
+
+    fn add_snapshot_task(&mut self, task: SnapshotTask) {
+        self.add_task(TaskKind::Snapshot(Box::new(task)));
+    }
+
+    fn step_snapshot(&mut self, now: Millis) -> Result<(), Failure> {
+        if self.snapshot.step == Step::Closed {
+            self.snapshot.declined.clear();
+            self.snapshot.step = Step::Taking;
+            let mut request = self.open_request(self.session_budget());
+            request.mark = request.mark.or_else(|| self.mark.clone());
+            self.add_snapshot_task(SnapshotTask::Take(request));
+        }
+        while self.is_snapshot_step_done() {
+            self.snapshot.step = match self.snapshot.step {
+                Step::Closed | Step::Taking | Step::Probing => break,
+                Step::Importing => self.begin_rechecking(now),
+                Step::Rechecking => self.begin_discarding()?,
+                Step::Discarding => self.begin_copying(),
+                Step::Copying => self.begin_confirming(),
+                Step::Confirming => self.begin_probing(now)?,
+            };
+        }
+        Ok(())
+    }
+
+    /// The snapshot is not kept open for primary keys, which take long to build and need only the target.
+    fn is_snapshot_step_done(&self) -> bool {
+        let step = self.snapshot.step;
+        let is_awaited = |no: TaskNo| match &self.tasks[no.0 as usize].kind {
+            TaskKind::Key { .. } => step == Step::Rechecking && self.snapshot.needs_recheck,
+            kind => !matches!(kind.snapshot(), Some(SnapshotTask::Hold(_))),
+        };
+        let copied = step != Step::Copying || self.committed() as usize == self.partitions.len();
+        copied && !self.index.tasks.iter().any(is_awaited)
+    }
+
+    fn begin_copying(&mut self) -> Step {
+        self.snapshot.outdated.clear();
+        if self.snapshot.counted.is_none() {
+            let check_schema = self.mark.is_none() || self.mark != self.snapshot.mark;
+            self.add_snapshot_task(SnapshotTask::Count { check_schema });
+        }
+        if self.spec.large_objects {
+            self.add_task(TaskKind::LargeObjects { last: true });
+        }
+        Step::Copying
+    }
+
+    fn begin_confirming(&mut self) -> Step {
+        let counts = self
+            .snapshot
+            .counted
+            .iter()
+            .flat_map(|counted| &counted.tables);
+        let uncovered = (0u32..)
+            .map(TableNo)
+            .zip(counts)
+            .filter(|(_, count)| !count.in_snapshot);
+        let uncovered: BTreeSet<TableNo> = uncovered.map(|(table, _)| table).collect();
+        self.add_rechecks(|table| uncovered.contains(&table));
+        Step::Confirming
+    }
+
+    fn begin_probing(&mut self, now: Millis) -> Result<Step, Failure> {
+        let changed = std::mem::take(&mut self.snapshot.changed);
+        self.snapshot.unstable = changed.iter().filter_map(|no| self.table_of(*no)).collect();
+        self.check_row_counts()?;
+        self.close_snapshot();
+        // A backup is of the moment of its snapshot. Tables that the job did not create may not allow a DELETE.
+        let may_catch_up = !self.snapshot.catching_up
+            && self.spec.makes_tables()
+            && !self.spec.target.is_archive();
+        let watch_ms = (now.since(self.snapshot.taken_at) / limits::SNAPSHOT_WATCH_DIVISOR)
+            .clamp(limits::SNAPSHOT_WATCH_MS_MIN, limits::SNAPSHOT_WATCH_MS_MAX);
+        self.add_snapshot_task(SnapshotTask::Probe {
+            mark: self
+                .snapshot
+                .mark
+                .clone()
+                .filter(|_| self.snapshot.unstable.is_empty()),
+            watch_ms: may_catch_up.then_some(watch_ms),
+            schema_as_planned: self.snapshot.schema_as_planned(),
+        });
+        Ok(Step::Probing)
+    }
+
+    /// Compares the copied rows with the server's counts. Workers do so for tables with a row filter.
+    fn check_row_counts(&mut self) -> Result<(), Failure> {
+        let (Some(plan), Some(counted)) = (&self.plan, &self.snapshot.counted) else {
+            return Ok(());
+        };
+        let tables = plan.tables.iter().zip(&self.totals).zip(&counted.tables);
+        for (no, ((table, totals), count)) in (0u32..).map(TableNo).zip(tables) {
+            if table.has_filter() || totals.digest.rows == count.rows {
+                continue;
+            }
+            if count.in_snapshot {
+                let what = format!(
+                    "table {}: {} rows were copied, but the source counts {} in the same snapshot",
+                    table.source.full_name(),
+                    totals.digest.rows,
+                    count.rows
+                );
+                return Err(Failure::new(Code::RowCountMismatch, what));
+            }
+            self.snapshot.unstable.insert(no);
+        }
+        Ok(())
+    }
+
+    /// Records the result of a task. Returns false, and changes nothing, if the result is not of that task.
+    pub(super) fn take_snapshot_result(
+        &mut self,
+        task: &SnapshotTask,
+        result: &TaskResult,
+    ) -> bool {
+        use SnapshotResult as R;
+        use SnapshotTask as T;
+        match (task, result) {
+            (T::Import(_), TaskResult::Snapshot(R::NotImported))
+            | (T::Discard { .. }, TaskResult::Done) => {}
+            (T::Count { .. }, TaskResult::Snapshot(R::Counted(counted))) => {
+                self.snapshot.counted = Some(counted.clone());
+            }
+            (T::Recheck { partition, .. }, TaskResult::Digested(found)) => {
+                self.take_rechecked(*partition, *found);
+            }
+            (T::Probe { .. }, TaskResult::Snapshot(R::Probed(activity))) => match activity {
+                SourceActivity::Unchanged => self.source_proof = SourceProof::Unmoved,
+                SourceActivity::Unknown => self.source_proof = SourceProof::Snapshot,
+                // A late write to a source that is otherwise idle is not left behind.
+                SourceActivity::Idle => {
+                    self.snapshot.catching_up = true;
+                    self.snapshot.mark = None;
+                    self.snapshot.step = Step::Closed;
+                }
+            },
+            _ => return false,
+        }
+        true
+    }
+
+    /// Adds to a task what the log does not store. `slots` are those of the task's worker.
+    pub(crate) fn complete_snapshot_task(&self, task: &mut SnapshotTask, slots: u32) {
+        match task {
+            SnapshotTask::Take(request) => request.sessions = request.sessions.min(slots),
+            SnapshotTask::Recheck { partition, spec } => *spec = self.partition_spec(*partition),
+            SnapshotTask::Discard { outdated, ranges } if outdated.key.is_some() => {
+                let specs = outdated
+                    .partitions
+                    .iter()
+                    .filter_map(|(no, _)| self.partition_spec(*no));
+                *ranges = specs.flat_map(|spec| spec.ranges).collect();
+            }
+            _ => {}
+        }
+    }
+}

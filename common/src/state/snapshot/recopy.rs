@@ -1,0 +1,180 @@
+//! After a new snapshot was taken: finds the copied partitions that differ from it and has them copied again.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Step;
+use crate::code::{Code, Failure};
+use crate::digest::Digest;
+use crate::epoch::Epoch;
+use crate::id::{Millis, PartitionNo, TableNo};
+use crate::partition::Split;
+use crate::plan::{Plan, TablePlan};
+use crate::snapshot::{Outdated, SnapshotTask};
+use crate::state::{Decided, Job, Stage};
+use crate::task::TaskKind;
+use crate::value::Held;
+use crate::verify::plan::{by_row_number_s_name, reads_alike};
+
+impl Job {
+    /// Ends the transactions in flight, so that each partition is committed or absent, and rechecks the committed ones.
+    pub(super) fn begin_rechecking(&mut self, now: Millis) -> Step {
+        if self.snapshot.needs_recheck {
+            let units = self.revoke_partitions(now);
+            if !units.is_empty() {
+                self.add_task(TaskKind::Resolve {
+                    units,
+                    drop_bookkeeping: false,
+                    completes: false,
+                    partitions: self.partitions.len() as u32,
+                });
+            }
+            self.add_rechecks(|_| true);
+        }
+        Step::Rechecking
+    }
+
+    pub(super) fn add_rechecks(&mut self, is_wanted: impl Fn(TableNo) -> bool) {
+        self.snapshot.changed.clear();
+        for (_, copied) in self
+            .copied_by_table()
+            .into_iter()
+            .filter(|(table, _)| is_wanted(*table))
+        {
+            for (partition, _) in copied {
+                self.add_snapshot_task(SnapshotTask::Recheck {
+                    partition,
+                    spec: None,
+                });
+            }
+        }
+    }
+
+    pub(super) fn take_rechecked(&mut self, no: PartitionNo, found: Digest) {
+        if self
+            .copied(no)
+            .is_some_and(|copied| copied.loaded.digest != found)
+        {
+            self.snapshot.changed.insert(no);
+        }
+    }
+
+    /// Makes the changed partitions wait for a new copy. Their rows stay listed as outdated until all Discard tasks are
+    /// done, whatever happens to the snapshot or the job in between.
+    pub(super) fn begin_discarding(&mut self) -> Result<Step, Failure> {
+        if let Some(plan) = self.plan.clone().filter(|_| self.snapshot.needs_recheck) {
+            let changed = std::mem::take(&mut self.snapshot.changed);
+            let tables = self.copied_by_table().into_iter();
+            let outdated: Vec<Outdated> = tables
+                .flat_map(|(table, copied)| outdated(&plan, table, copied, &changed))
+                .collect();
+            if let Some(first) = outdated.first().filter(|_| self.spec.shares_tables()) {
+                return Err(cannot_replace(plan.table(first.table)));
+            }
+            for group in &outdated {
+                for (no, _) in &group.partitions {
+                    self.reset_partition(group.table, *no);
+                }
+            }
+            self.snapshot.outdated.extend(outdated);
+            self.snapshot.needs_recheck = false;
+            self.snapshot.counted = None;
+        }
+        for outdated in self.snapshot.outdated.clone() {
+            self.add_snapshot_task(SnapshotTask::Discard {
+                outdated,
+                ranges: Vec::new(),
+            });
+        }
+        Ok(Step::Discarding)
+    }
+
+    /// The transaction of a partition that is committed or decided to be.
+    fn copied(&self, no: PartitionNo) -> Option<Decided> {
+        match self.partition(no)?.stage {
+            Stage::Committed { txn, loaded } => Some(Decided { txn, loaded }),
+            Stage::Committing { decided, .. } => Some(decided),
+            _ => None,
+        }
+    }
+
+    fn copied_by_table(&self) -> BTreeMap<TableNo, Vec<(PartitionNo, Epoch)>> {
+        let mut tables: BTreeMap<TableNo, Vec<_>> = BTreeMap::new();
+        for (no, (table, ..)) in (0u32..).map(PartitionNo).zip(&self.index.layout) {
+            if let Some(copied) = self.copied(no) {
+                tables.entry(*table).or_default().push((no, copied.txn));
+            }
+        }
+        tables
+    }
+
+    fn reset_partition(&mut self, table: TableNo, no: PartitionNo) {
+        if let Stage::Committed { loaded, .. } = self.partitions[no.0 as usize].stage {
+            let totals = &mut self.totals[table.0 as usize];
+            totals.committed -= 1;
+            totals.bytes -= loaded.bytes;
+            totals.digest = totals.digest - loaded.digest;
+        }
+        self.restage(no, Stage::Waiting, Millis(0));
+    }
+}
+
+/// What to discard of one table, a transaction each.
+fn outdated(
+    plan: &Plan,
+    table: TableNo,
+    copied: Vec<(PartitionNo, Epoch)>,
+    changed: &BTreeSet<PartitionNo>,
+) -> Vec<Outdated> {
+    // A digest that leaves a column out does not show that a partition is unchanged.
+    let is_blind = plan
+        .table(table)
+        .held()
+        .iter()
+        .any(|(_, held)| matches!(held, Held::Otherwise));
+    let mut stale = copied.clone();
+    stale.retain(|(no, _)| is_blind || changed.contains(no));
+    if stale.is_empty() {
+        return Vec::new();
+    }
+    let group = |partitions, key| Outdated {
+        table,
+        partitions,
+        key,
+    };
+    let key = target_key(plan, table);
+    if plan.target.archive.is_some() {
+        vec![group(stale, None)]
+    } else if key.is_none() {
+        // The target orders the key differently, so a range does not identify a partition's rows there.
+        vec![group(copied, None)]
+    } else if plan.target.engine.facts().keys.after_rows {
+        // Without a primary key each DELETE scans the table.
+        let key = key.filter(|_| stale.len() < copied.len());
+        vec![group(stale, key)]
+    } else {
+        stale
+            .into_iter()
+            .map(|one| group(vec![one], key.clone()))
+            .collect()
+    }
+}
+
+/// The source's columns by which the ranges of a table's partitions select the same rows on the target.
+fn target_key(plan: &Plan, table: TableNo) -> Option<Vec<String>> {
+    let mut table = plan.table(table).clone();
+    by_row_number_s_name(&mut table, plan.source.engine);
+    match &table.split {
+        Split::Bucketed { columns, .. } if reads_alike(plan, &table) => Some(columns.clone()),
+        _ => None,
+    }
+}
+
+fn cannot_replace(table: &TablePlan) -> Failure {
+    let what = format!(
+        "the source snapshot was lost and table {} has changed since; with --target-mode append the copied rows \
+         cannot be distinguished from other rows, so they cannot be replaced",
+        table.source.full_name()
+    );
+    Failure::new(Code::SourceChanged, what)
+        .fix("cancel the job, delete the rows that it appended, and run it again")
+}

@@ -1,0 +1,346 @@
+//! Snapshot mode against a model of a source that is written to, with workers that die, drain and lose their sessions,
+//! and a job that is paused and fails. The target must never hold rows that belong to no single point of the source.
+
+mod model;
+
+use std::collections::BTreeMap;
+
+use common::change::LogFacts;
+use common::code::{Code, ErrorClass, Failure};
+use common::digest::Digest;
+use common::directive::{Order, directives};
+use common::epoch::{Epoch, Lease, Unit};
+use common::id::{PartitionNo, TableNo, WorkerId};
+use common::plan::Loaded;
+use common::schema::SourceMark;
+use common::snapshot::{Counted, Opened, SnapshotResult, SnapshotTask, SourceActivity, TableCount};
+use common::state::{Command, Intent, Job, Phase, SourceProof, Stage};
+use common::task::{TaskKind, TaskResult};
+use model::{JOB, Model};
+use proptest::prelude::*;
+
+/// How often each partition has been written to. Every partition has one row.
+type Versions = [u32; 8];
+
+#[derive(Clone, Copy, Debug)]
+enum Action {
+    Work(usize),
+    Write(usize),
+    Kill(usize),
+    Drain(usize),
+    LoseSession(usize),
+    Fail(usize),
+    Pause,
+    Resume,
+}
+
+struct World {
+    model: Model,
+    exports: bool,
+    /// Every state of the source, the current one last.
+    history: Vec<Versions>,
+    /// The point in `history` that each worker's snapshot sees.
+    snapshots: BTreeMap<WorkerId, usize>,
+    prepared: BTreeMap<(PartitionNo, Epoch), u32>,
+    target: BTreeMap<PartitionNo, (Epoch, u32)>,
+    /// Added to each of the server's counts.
+    unread_rows: u64,
+    workers_started: u32,
+}
+
+fn digest(version: u32) -> Digest {
+    Digest {
+        rows: 1,
+        sum: u128::from(version),
+    }
+}
+
+impl World {
+    fn new(exports: bool, durable: bool) -> World {
+        let mut model = Model::new(durable);
+        model.log = Some(LogFacts::OnRequest);
+        // One bucket for each partition, so that none is cut later.
+        model.asked = |spec| spec.partition_bytes = 16 << 20;
+        model.submit("shop").expect("submitted");
+        let mut world = World {
+            model,
+            exports,
+            history: vec![Versions::default()],
+            snapshots: BTreeMap::new(),
+            prepared: BTreeMap::new(),
+            target: BTreeMap::new(),
+            unread_rows: 0,
+            workers_started: 0,
+        };
+        world.start_worker();
+        world.start_worker();
+        world
+    }
+
+    fn job(&self) -> &Job {
+        self.model.state.job(JOB).expect("submitted")
+    }
+
+    fn start_worker(&mut self) {
+        self.workers_started += 1;
+        self.model.join(&format!("w{}", self.workers_started), 1);
+    }
+
+    fn units(&self) -> Vec<(WorkerId, Lease, Order)> {
+        let state = &self.model.state;
+        let of = |worker| {
+            directives(state, worker)
+                .into_iter()
+                .map(move |one| (worker, one.lease, one.order))
+        };
+        state.workers().flat_map(|(worker, _)| of(worker)).collect()
+    }
+
+    fn act(&mut self, action: Action) {
+        self.model.view.now = self.model.view.now.plus(20_000);
+        self.model.turn();
+        let mut units = self.units();
+        if matches!(action, Action::Work(_)) {
+            units.retain(|(.., order)| !matches!(order, Order::Run { task } if task.name() == "hold_snapshot"));
+        }
+        let unit = |at: usize| units.get(at % units.len().max(1)).cloned();
+        let failed = |at, class, code| {
+            unit(at).map(|(_, lease, _)| Command::RecordFailed {
+                lease,
+                class,
+                failure: Failure::new(code, "injected"),
+            })
+        };
+        let command = match action {
+            Action::Work(at) => {
+                unit(at).and_then(|(worker, lease, order)| self.work(worker, lease, order))
+            }
+            Action::Write(at) => {
+                let mut next = self.history[self.history.len() - 1];
+                next[at % 4] += 1;
+                return self.history.push(next);
+            }
+            Action::Kill(at) => unit(at).map(|(worker, ..)| Command::LoseWorker {
+                worker,
+                reason: "killed".to_owned(),
+            }),
+            Action::Drain(at) => unit(at).map(|(worker, ..)| Command::DrainWorker {
+                worker,
+                drain: true,
+            }),
+            Action::LoseSession(at) => failed(at, ErrorClass::Transient, Code::SnapshotLost),
+            Action::Fail(at) => failed(at, ErrorClass::Permanent, Code::SourceFailed),
+            Action::Pause => Some(Command::SetIntent {
+                job: JOB,
+                intent: Intent::Pause,
+            }),
+            Action::Resume => Some(Command::SetIntent {
+                job: JOB,
+                intent: Intent::Run,
+            }),
+        };
+        if let Some(command) = command {
+            let applied = self.model.apply(command);
+            assert!(
+                applied.is_ok() || !matches!(action, Action::Work(_)),
+                "{applied:?}"
+            );
+        }
+        if self.model.state.slots() == 0 {
+            self.start_worker();
+        }
+        assert!(
+            self.history
+                .iter()
+                .any(|point| self.target_is_part_of(point)),
+            "{:?} mixes {:?}",
+            self.target,
+            self.history
+        );
+    }
+
+    fn target_is_part_of(&self, point: &Versions) -> bool {
+        self.target
+            .iter()
+            .all(|(no, (_, version))| point[no.0 as usize] == *version)
+    }
+
+    fn read(&self, worker: WorkerId, no: PartitionNo) -> u32 {
+        self.history[self.snapshots[&worker]][no.0 as usize]
+    }
+
+    /// Commits the decided transaction of a partition and rolls back all others.
+    fn resolve(&mut self, no: PartitionNo, decided: Option<Epoch>) {
+        if let Some(found) =
+            decided.and_then(|epoch| Some((epoch, *self.prepared.get(&(no, epoch))?)))
+        {
+            assert_eq!(self.target.insert(no, found), None, "{no} is copied twice");
+        }
+        self.prepared.retain(|(of, _), _| *of != no);
+    }
+
+    fn work(&mut self, worker: WorkerId, lease: Lease, order: Order) -> Option<Command> {
+        let (no, decided) = match (lease.unit, order) {
+            (_, Order::Run { task }) => {
+                return Some(Command::RecordTask {
+                    lease,
+                    result: self.run(worker, &task),
+                });
+            }
+            (Unit::Partition(no), Order::Prepare { decided, .. }) => (no, decided),
+            (Unit::Partition(no), Order::Commit) => (no, Some(lease.epoch)),
+            _ => return None,
+        };
+        if matches!(self.job().partition(no)?.stage, Stage::Prepared { .. }) {
+            return None;
+        }
+        self.resolve(no, decided);
+        if let Some((committed, _)) = self.target.get(&no) {
+            return Some(Command::RecordCommitted {
+                lease,
+                committed: *committed,
+            });
+        }
+        let version = self.read(worker, no);
+        self.prepared.insert((no, lease.epoch), version);
+        Some(Command::RecordPrepared {
+            lease,
+            loaded: Loaded {
+                bytes: 1,
+                digest: digest(version),
+            },
+        })
+    }
+
+    fn run(&mut self, worker: WorkerId, task: &TaskKind) -> TaskResult {
+        if let TaskKind::Resolve { units, .. } = task {
+            units
+                .iter()
+                .for_each(|unit| self.resolve(unit.partition, unit.decided));
+        }
+        let now = self.history.len() - 1;
+        let mark_now = Some(SourceMark(now.to_string()));
+        TaskResult::Snapshot(match task.snapshot() {
+            None | Some(SnapshotTask::Hold(_)) => return self.model.honest(task, true),
+            Some(SnapshotTask::Take(_)) => self.open(worker, now),
+            Some(SnapshotTask::Import(asked)) => match asked.exports.first() {
+                Some(point) => self.open(worker, point.parse().expect("a point")),
+                None if asked.mark == mark_now => self.open(worker, now),
+                None => SnapshotResult::NotImported,
+            },
+            Some(SnapshotTask::Count { .. }) => {
+                let count = |table| {
+                    let (first, end) = self.job().planned_of(TableNo(table));
+                    TableCount {
+                        rows: u64::from(end - first) + self.unread_rows,
+                        in_snapshot: true,
+                    }
+                };
+                SnapshotResult::Counted(Counted {
+                    tables: vec![count(0), count(1)],
+                    schema_as_planned: true,
+                })
+            }
+            Some(SnapshotTask::Recheck { partition, .. }) => {
+                return TaskResult::Digested(digest(self.read(worker, *partition)));
+            }
+            Some(SnapshotTask::Discard { outdated, .. }) => {
+                self.target
+                    .retain(|no, (epoch, _)| !outdated.partitions.contains(&(*no, *epoch)));
+                return TaskResult::Done;
+            }
+            Some(SnapshotTask::Probe { mark, watch_ms, .. }) => {
+                SnapshotResult::Probed(match watch_ms {
+                    _ if *mark == mark_now => SourceActivity::Unchanged,
+                    Some(_) if now.is_multiple_of(2) => SourceActivity::Idle,
+                    _ => SourceActivity::Unknown,
+                })
+            }
+        })
+    }
+
+    fn open(&mut self, worker: WorkerId, point: usize) -> SnapshotResult {
+        self.snapshots.insert(worker, point);
+        SnapshotResult::Opened(Opened {
+            sessions: 1,
+            export: self.exports.then(|| point.to_string()),
+            mark: Some(SourceMark(point.to_string())),
+        })
+    }
+
+    fn work_until(&mut self, is_reached: impl Fn(&Job) -> bool) {
+        for turn in 0..500 {
+            if is_reached(self.job()) {
+                return;
+            }
+            self.act(Action::Resume);
+            self.act(Action::Work(turn));
+        }
+        panic!("the job is stuck: {:?}", self.job());
+    }
+}
+
+fn action() -> impl Strategy<Value = Action> {
+    prop_oneof![
+        30 => (0..8usize).prop_map(Action::Work),
+        6 => (0..8usize).prop_map(Action::Write),
+        2 => (0..8usize).prop_map(Action::Kill),
+        1 => (0..8usize).prop_map(Action::Drain),
+        2 => (0..8usize).prop_map(Action::LoseSession),
+        1 => (0..8usize).prop_map(Action::Fail),
+        1 => Just(Action::Pause),
+        6 => Just(Action::Resume),
+    ]
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 500, failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn the_target_ends_at_one_point_of_the_source(
+        exports: bool,
+        durable: bool,
+        actions in prop::collection::vec(action(), 0..150),
+    ) {
+        let mut world = World::new(exports, durable);
+        actions.into_iter().for_each(|action| world.act(action));
+        world.work_until(|job| job.phase == Phase::Completed);
+        prop_assert_eq!(world.target.len(), world.job().partitions().len());
+        prop_assert!(world.units().is_empty());
+    }
+}
+
+#[test]
+fn a_late_write_to_an_idle_source_replaces_only_its_partition() {
+    let mut world = World::new(false, true);
+    world.work_until(|job| job.committed() == 2);
+    world.act(Action::Write(0));
+    world.act(Action::Write(0));
+    world.work_until(|job| job.phase == Phase::Completed);
+    assert!(world.target_is_part_of(&world.history[2]));
+    assert_eq!(
+        (world.job().source_proof, world.job().redone),
+        (SourceProof::Unmoved, 1)
+    );
+}
+
+#[test]
+fn a_paused_job_releases_its_snapshot() {
+    let mut world = World::new(true, true);
+    world.work_until(|job| job.committed() == 1);
+    world.act(Action::Pause);
+    (0..10).for_each(|turn| world.act(Action::Work(turn)));
+    assert_eq!(
+        (world.job().phase, world.units()),
+        (Phase::Copying, Vec::new())
+    );
+}
+
+#[test]
+fn rows_that_the_server_counts_and_nobody_read_fail_the_job() {
+    let mut world = World::new(true, true);
+    world.unread_rows = 1;
+    world.work_until(|job| job.phase.is_ended());
+    let code = world.job().failure.as_ref().map(|failure| failure.code);
+    assert_eq!(code, Some(Code::RowCountMismatch));
+}

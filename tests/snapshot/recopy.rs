@@ -1,0 +1,161 @@
+//! Single changes to the source at a known moment of the copy.
+
+use super::bank::{Bank, assert_balanced, held_midway, restore, transfer};
+use crate::harness::lab::{Kind, Lab};
+use crate::harness::oracle::values;
+use crate::harness::process::{Finished, Sterna, soon};
+
+const BACKUP: &[&str] = &["backup", "create"];
+
+/// Runs `statements` on the source when two partitions of `account` are copied and `entry` is not.
+async fn change_midway(bank: &Bank, command: Sterna, statements: &[&str]) -> Finished {
+    let (running, hold) = held_midway(command, "worker-before-begin").await;
+    bank.db.exec(statements).await;
+    hold.let_go();
+    let finished = running.finish(soon()).await;
+    finished.expect_ok();
+    finished
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_late_write_behind_a_symbolic_link_replaces_one_partition_on_every_target() {
+    let lab = Lab::new(&[Kind::Postgres, Kind::Mariadb])
+        .await
+        .expect("never off");
+    let mut bank = Bank::open(&lab, Kind::Sqlite).await.expect("never off");
+    std::os::unix::fs::symlink(&bank.db.name, lab.dir.file("link.db")).expect("linked");
+    bank.url = format!("sqlite:{}", lab.dir.file("link.db"));
+    for kind in [Kind::Sqlite, Kind::Postgres, Kind::Mariadb] {
+        let copy = lab.database(kind, "late").await;
+        let clone = bank.command(&lab, &["clone"], &copy.url);
+        let finished = change_midway(
+            &bank,
+            clone,
+            &["UPDATE account SET balance = balance + 1 WHERE id = 7"],
+        )
+        .await;
+        assert_eq!(
+            finished.json()["report"]["partitions_redone"],
+            1,
+            "{finished}"
+        );
+        values::assert_same(&bank.db, &copy, &[]).await;
+    }
+}
+
+/// Each owner moves to another partition, so old and new rows cannot be in the target together.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_to_a_file_without_a_wal_is_not_blocked_and_may_move_unique_values() {
+    let lab = Lab::new(&[]).await.expect("never off");
+    let bank = Bank::open(&lab, Kind::Sqlite).await.expect("never off");
+    bank.db.exec(&["PRAGMA journal_mode = DELETE"]).await;
+    let copy = lab.database(Kind::Sqlite, "moved").await;
+    let moves = [
+        "UPDATE account SET id = id + 10000",
+        "UPDATE account SET id = (id + 1100) % 4000",
+    ];
+    change_midway(&bank, bank.command(&lab, &["clone"], &copy.url), &moves).await;
+    values::assert_same(&bank.db, &copy, &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ddl_after_the_snapshot_neither_waits_nor_empties_a_table() {
+    let lab = Lab::new(&[]).await.expect("never off");
+    for kind in [Kind::Postgres, Kind::Mariadb] {
+        let bank = Bank::open(&lab, kind).await.expect("never off");
+        transfer(&bank.db, 1, 2).await;
+        let truncate = ["TRUNCATE entry", "INSERT INTO entry VALUES (1, -5), (2, 5)"];
+        let extend = [
+            "CREATE TABLE later (id int)",
+            "ALTER TABLE account ADD note int",
+        ];
+        for (name, statements) in [("truncate", truncate), ("extend", extend)] {
+            let archive = format!("file://{}", lab.dir.file(&format!("{kind:?}-{name}")));
+            change_midway(&bank, bank.command(&lab, BACKUP, &archive), &statements).await;
+            assert_balanced(&restore(&lab, &archive).await).await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sessions_that_an_administrator_ends_cost_a_new_snapshot() {
+    let lab = Lab::new(&[]).await.expect("never off");
+    let terminate =
+        "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE usename = 'auditor'";
+    for (kind, kill) in [
+        (Kind::Postgres, terminate),
+        (Kind::Mariadb, "KILL USER auditor"),
+    ] {
+        let bank = Bank::open(&lab, kind).await.expect("never off");
+        let archive = format!("file://{}", lab.dir.file(&format!("{kind:?}")));
+        let statements = ["UPDATE account SET balance = 1", kill];
+        let finished =
+            change_midway(&bank, bank.command(&lab, BACKUP, &archive), &statements).await;
+        let copy = restore(&lab, &archive).await;
+        assert_eq!(
+            copy.says("SELECT count(*) = 4000 AND min(balance) = 1 FROM account")
+                .await,
+            Ok(true),
+            "{finished}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_changed_myisam_table_is_not_reported_as_part_of_the_snapshot() {
+    let lab = Lab::new(&[]).await.expect("never off");
+    let bank = Bank::open(&lab, Kind::Mariadb).await.expect("never off");
+    bank.db.exec(&["ALTER TABLE account ENGINE = MyISAM"]).await;
+    let backup = bank.command(&lab, BACKUP, &format!("file://{}", lab.dir.file("archive")));
+    let json = change_midway(&bank, backup, &["UPDATE account SET balance = 1"])
+        .await
+        .json();
+    let proofs = [0, 1].map(|table| json["tables"][table]["proof"].clone());
+    assert_eq!(proofs, ["as_copied", "snapshot"], "{json}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn appended_rows_are_never_deleted_after_a_lost_snapshot() {
+    let lab = Lab::new(&[]).await.expect("never off");
+    let bank = Bank::open(&lab, Kind::Sqlite).await.expect("never off");
+    let copy = lab.database(Kind::Sqlite, "shared").await;
+    let append = || {
+        bank.command(&lab, &["clone"], &copy.url).args(&[
+            "--target-mode",
+            "append",
+            "--verify",
+            "none",
+        ])
+    };
+    let (mut first, _hold) = held_midway(append(), "worker-before-begin").await;
+    first.kill().await;
+    bank.db.exec(&["UPDATE account SET balance = 1"]).await;
+    let resumed = append().run().await;
+    assert!(
+        resumed.code == 1 && resumed.to_string().contains("ST2005"),
+        "{resumed}"
+    );
+    assert_eq!(
+        copy.says("SELECT max(balance) = 0 FROM account").await,
+        Ok(true)
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_survives_a_cascading_delete_that_the_binlog_omits() {
+    let lab = Lab::new(&[Kind::Mariadb]).await.expect("never off");
+    let source = lab.database(Kind::Mariadb, "cascade").await;
+    source.exec(&[
+        "CREATE TABLE parent (id int PRIMARY KEY); INSERT INTO parent VALUES (1), (2)",
+        "CREATE TABLE child (id int PRIMARY KEY, FOREIGN KEY (id) REFERENCES parent (id) ON DELETE CASCADE)",
+        "INSERT INTO child VALUES (1), (2); CREATE TABLE third (id int)",
+    ]).await;
+    let archive = format!("file://{}", lab.dir.file("archive"));
+    let backup = Sterna::new(lab.dir.path(), BACKUP).args(&[&source.url, &archive]);
+    let (running, hold) = held_midway(backup, "worker-before-begin").await;
+    source.exec(&["DELETE FROM parent WHERE id = 1"]).await;
+    hold.let_go();
+    running.finish(soon()).await.expect_ok();
+    let both = "SELECT count(*) = 2 FROM parent JOIN child USING (id)";
+    assert_eq!(restore(&lab, &archive).await.says(both).await, Ok(true));
+}

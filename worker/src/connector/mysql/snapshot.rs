@@ -1,0 +1,236 @@
+//! Sessions in `START TRANSACTION WITH CONSISTENT SNAPSHOT`. The server cannot share a snapshot between sessions, so
+//! they stay open and each read borrows one.
+//!
+//! After each read the session rolls back to a savepoint. That releases the table's metadata lock, so DDL is not blocked
+//! for the whole copy, and it proves that the transaction is still the same.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use common::code::Code;
+use common::schema::{Engine, TableSchema};
+use common::snapshot::TableCount;
+use common::value::RowBatch;
+use futures::future::{join_all, try_join_all};
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::quote::table_name;
+use super::reader::{Link, Reader};
+use super::rows::Rows;
+use super::session::{Duty, Host};
+use crate::connector::snapshot::pool::{Loan, Pool};
+use crate::connector::snapshot::{Snapshot, SnapshotRequest, invalidated, lost};
+use crate::connector::{Error, ReadRequest, Result, Role, SourceReader};
+
+/// ER_TABLE_DEF_CHANGED: the table was rebuilt after the snapshot was taken.
+const DEFINITION_CHANGED: u16 = 1412;
+/// The limit for getting the table locks, and again for holding them.
+const LOCK_MS: u64 = 1_000;
+
+/// A pooled session; None while it is in use, and for good if it broke.
+type Slot = Option<Link>;
+type Reply<T> = oneshot::Sender<Result<T>>;
+
+/// See the module.
+pub struct Sessions {
+    host: Host,
+    pool: Arc<Pool<Slot>>,
+    began_under_lock: bool,
+    /// Statements run in these tasks, so that a cancelled read does not cost its session.
+    reads: Mutex<JoinSet<()>>,
+}
+
+pub async fn open(host: &Host, request: &SnapshotRequest) -> Result<Sessions> {
+    let mut links = vec![connect(host).await?];
+    // An account with a connection limit gets fewer.
+    let more = join_all((1..request.sessions).map(|_| connect(host))).await;
+    links.extend(more.into_iter().flatten());
+    let began_under_lock = links.len() > 1 && !request.lockable.is_empty();
+    if began_under_lock {
+        begin_under_lock(host, &request.lockable, &mut links).await?;
+    } else {
+        begin(&mut links).await?;
+    }
+    for link in &mut links {
+        for table in &request.protected {
+            lock_definition(link, host, table).await?;
+        }
+        link.run("SAVEPOINT sterna").await?;
+    }
+    Ok(Sessions {
+        host: host.clone(),
+        pool: Pool::new(links.into_iter().map(Some).collect(), Option::is_some),
+        began_under_lock,
+        reads: Mutex::default(),
+    })
+}
+
+async fn connect(host: &Host) -> Result<Link> {
+    let mut link = match Rows::open(host, Role::Source).await {
+        Some(rows) => Link::Rows(Box::new(rows)),
+        None => Link::Driver(host.open(Role::Source, Duty::Read).await?),
+    };
+    link.run("SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ")
+        .await?;
+    Ok(link)
+}
+
+async fn begin(links: &mut [Link]) -> Result<()> {
+    let mut beginning = Vec::new();
+    for link in links {
+        beginning.push(link.run("START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY"));
+    }
+    try_join_all(beginning).await?;
+    Ok(())
+}
+
+/// `LOCK TABLES … READ` waits for the transactions that wrote to the tables and lets no other begin to write.
+async fn begin_under_lock(host: &Host, tables: &[TableSchema], links: &mut [Link]) -> Result<()> {
+    let mut locker = host.open(Role::Source, Duty::Read).await?;
+    let locks: Vec<String> = tables
+        .iter()
+        .map(|table| format!("{} READ", table_name(&host.database, table)))
+        .collect();
+    locker
+        .run(&format!(
+            "SET SESSION lock_wait_timeout = {}",
+            LOCK_MS / 1_000
+        ))
+        .await?;
+    locker
+        .run_within(&format!("LOCK TABLES {}", locks.join(", ")), LOCK_MS)
+        .await?;
+    let begun = timeout(Duration::from_millis(LOCK_MS), begin(links)).await;
+    // Its success shows that the locks were held until now.
+    locker.run("UNLOCK TABLES").await?;
+    begun.map_err(|_| Error::transient(Code::SourceFailed, "the sessions did not begin in time"))?
+}
+
+/// Takes the table's metadata lock and checks that the snapshot can read the table.
+async fn lock_definition(link: &mut Link, host: &Host, table: &TableSchema) -> Result<()> {
+    let name = table_name(&host.database, table);
+    match link
+        .run(&format!("SELECT 1 FROM {name} LIMIT 1 INTO @sterna_row"))
+        .await
+    {
+        Err(failed) if failed.number == DEFINITION_CHANGED => {
+            Err(invalidated(table, "it was truncated or rebuilt"))
+        }
+        probed => Ok(probed?),
+    }
+}
+
+async fn give_back(slot: &mut Slot, mut link: Link) {
+    if link.run("ROLLBACK TO SAVEPOINT sterna").await.is_ok() {
+        *slot = Some(link);
+    }
+}
+
+async fn open_reader(slot: &mut Slot, host: &Host, request: &ReadRequest) -> Result<Reader> {
+    let mut link = slot.take().ok_or_else(closed)?;
+    if let Err(error) = lock_definition(&mut link, host, &request.table).await {
+        give_back(slot, link).await;
+        return Err(error);
+    }
+    Reader::borrowing(link, host, request).await
+}
+
+/// Reads a batch whenever one is asked for, and returns the session to the pool when none is wanted any more.
+async fn serve(mut slot: Loan<Slot>, host: Host, request: ReadRequest, opened: Reply<Remote>) {
+    let mut reader = match open_reader(&mut slot, &host, &request).await {
+        Ok(reader) => reader,
+        Err(error) => return drop(opened.send(Err(error))),
+    };
+    let (requests, mut asked) = mpsc::channel(1);
+    let server_count = reader.server_count();
+    // A send fails only if the read was cancelled, which also ends the loop.
+    drop(opened.send(Ok(Remote {
+        requests,
+        server_count,
+    })));
+    while let Some(reply) = asked.recv().await {
+        let batch = reader.next().await;
+        let is_broken = batch.is_err();
+        drop(reply.send(batch));
+        if is_broken {
+            return;
+        }
+    }
+    if let Some(link) = reader.into_link().await {
+        give_back(&mut slot, link).await;
+    }
+}
+
+fn closed() -> Error {
+    lost("it was closed during a read")
+}
+
+/// The caller's end of [`serve`].
+struct Remote {
+    requests: mpsc::Sender<Reply<Option<RowBatch>>>,
+    server_count: Option<u64>,
+}
+
+#[async_trait]
+impl SourceReader for Remote {
+    async fn next(&mut self) -> Result<Option<RowBatch>> {
+        let (reply, batch) = oneshot::channel();
+        self.requests.send(reply).await.map_err(|_| closed())?;
+        batch.await.map_err(|_| closed())?
+    }
+
+    fn server_count(&self) -> Option<u64> {
+        self.server_count
+    }
+}
+
+#[async_trait]
+impl Snapshot for Sessions {
+    fn sessions(&self) -> u32 {
+        self.pool.size()
+    }
+
+    fn is_synchronized(&self) -> bool {
+        self.began_under_lock || self.sessions() == 1
+    }
+
+    async fn read(&self, request: ReadRequest) -> Result<Box<dyn SourceReader>> {
+        let slot = self.pool.borrow().await?;
+        let (opened, reader) = oneshot::channel();
+        {
+            let mut reads = self.reads.lock().unwrap_or_else(PoisonError::into_inner);
+            while reads.try_join_next().is_some() {}
+            reads.spawn(serve(slot, self.host.clone(), request, opened));
+        }
+        Ok(Box::new(reader.await.map_err(|_| closed())??))
+    }
+
+    async fn count(&self, requests: &[ReadRequest]) -> Result<Vec<TableCount>> {
+        let mut counts = Vec::with_capacity(requests.len());
+        for request in requests {
+            let reader = self
+                .read(ReadRequest {
+                    counted: true,
+                    ..request.clone()
+                })
+                .await?;
+            counts.push(TableCount {
+                rows: reader.server_count().ok_or_else(closed)?,
+                in_snapshot: Engine::Mysql.dialect().marks(&request.table),
+            });
+        }
+        Ok(counts)
+    }
+
+    async fn keep_alive(&self) -> Result<()> {
+        for mut slot in self.pool.borrow_idle() {
+            if let Some(link) = slot.take() {
+                give_back(&mut slot, link).await;
+            }
+        }
+        self.pool.check()
+    }
+}

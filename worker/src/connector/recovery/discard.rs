@@ -1,0 +1,68 @@
+//! The statements that delete committed partitions from a target.
+//!
+//! A transaction first deletes the ledger rows, by partition and epoch, and deletes table rows only if it found any. A
+//! new copy has a higher epoch, so a repeated or late discard finds none and deletes nothing.
+
+use common::code::{Code, Failure};
+use common::id::JobUid;
+use common::schema::KeyRange;
+use common::snapshot::Outdated;
+
+use super::Server;
+use super::books::Books;
+use crate::connector::{Error, ReadRequest, Result, row_count};
+
+/// Ledger rows or key ranges in one statement.
+const TERMS_MAX: usize = 200;
+
+/// The statements that delete the partitions' ledger rows.
+pub fn retraction(ledger: &str, job: &JobUid, outdated: &Outdated) -> Vec<String> {
+    let terms: Vec<String> = outdated
+        .partitions
+        .iter()
+        .map(|(no, epoch)| format!("(part = {} AND epoch = {})", no.0, epoch.0))
+        .collect();
+    let delete = |terms: &[String]| {
+        format!(
+            "DELETE FROM {ledger} WHERE job = '{job}' AND ({})",
+            terms.join(" OR ")
+        )
+    };
+    terms.chunks(TERMS_MAX).map(delete).collect()
+}
+
+/// Runs [`retraction`]; returns whether there were any such rows.
+pub async fn retract<S: Server>(
+    server: &mut S,
+    books: &Books,
+    job: &JobUid,
+    outdated: &Outdated,
+) -> Result<bool> {
+    let mut retracted = 0;
+    for sql in retraction(&books.ledger, job, outdated) {
+        retracted += server.execute(&sql).await?;
+    }
+    Ok(retracted > 0)
+}
+
+/// The statements that delete `rows` from `table`, a quoted name.
+pub fn deletes(
+    table: &str,
+    rows: &ReadRequest,
+    condition: fn(&[String], &KeyRange) -> Option<String>,
+) -> Vec<String> {
+    let term = |range: &KeyRange| condition(&rows.key, range).unwrap_or_else(|| "TRUE".to_owned());
+    let terms: Vec<String> = row_count::ranges(rows).iter().map(term).collect();
+    let delete = |terms: &[String]| format!("DELETE FROM {table} WHERE ({})", terms.join(") OR ("));
+    terms.chunks(TERMS_MAX).map(delete).collect()
+}
+
+/// The error for a table from which rows cannot be deleted without side effects.
+pub fn would_fire_triggers(rows: &ReadRequest) -> Error {
+    let what = format!(
+        "the source snapshot was lost and table {} has changed since; its copied rows cannot be deleted from the \
+         target without firing triggers or foreign key actions",
+        rows.table.full_name()
+    );
+    Error::refused(Failure::new(Code::SourceChanged, what).fix("cancel the job and run it again"))
+}

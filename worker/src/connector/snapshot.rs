@@ -1,0 +1,73 @@
+//! A consistent snapshot of a source, as one worker holds it. Dropping it ends its transactions.
+
+pub(super) mod pool;
+
+use async_trait::async_trait;
+use common::code::Code;
+use common::schema::TableSchema;
+use common::snapshot::TableCount;
+
+use super::error::{Error, Result};
+use super::pieces::{Piece, Read};
+use super::read::{ReadRequest, SourceReader};
+
+/// See [`super::Connector::snapshot`].
+#[derive(Clone, Debug, Default)]
+pub struct SnapshotRequest {
+    /// How many reads should be able to run at a time.
+    pub sessions: u32,
+    /// Import this [`Snapshot::export`] instead of taking a new snapshot.
+    pub import: Option<String>,
+    /// Tables to lock, for the snapshot's lifetime, against changes that would invalidate it.
+    pub protected: Vec<TableSchema>,
+    /// Tables whose writers may be blocked briefly to synchronize the sessions.
+    pub lockable: Vec<TableSchema>,
+}
+
+/// Methods fail with [`Code::SnapshotLost`] rather than return rows of another point in time.
+#[async_trait]
+pub trait Snapshot: Send + Sync {
+    /// How many sessions hold it.
+    fn sessions(&self) -> u32;
+
+    /// Whether the sessions are known to see the same point. If not, the caller must show that nothing was committed
+    /// while they were opened.
+    fn is_synchronized(&self) -> bool {
+        self.sessions() == 1
+    }
+
+    /// The identifier by which other workers can import it while it is open.
+    fn export(&self) -> Option<String> {
+        None
+    }
+
+    /// Like [`super::Connector::read`]. Waits for a free session.
+    async fn read(&self, request: ReadRequest) -> Result<Box<dyn SourceReader>>;
+
+    /// The server's row count for each request.
+    async fn count(&self, requests: &[ReadRequest]) -> Result<Vec<TableCount>>;
+
+    /// Like [`super::Connector::pieces`].
+    async fn pieces(&self, _: Read) -> Result<Vec<Piece>> {
+        Ok(Vec::new())
+    }
+
+    /// Uses each idle session once; fails if no session is left.
+    async fn keep_alive(&self) -> Result<()>;
+}
+
+/// The error of a worker that has lost the snapshot. Other workers may still hold it.
+pub(crate) fn lost(cause: &str) -> Error {
+    Error::transient(
+        Code::SnapshotLost,
+        format!("the source snapshot was lost: {cause}"),
+    )
+}
+
+/// The error for a table whose rows at the snapshot's point no longer exist, for any worker.
+pub(super) fn invalidated(table: &TableSchema, cause: &str) -> Error {
+    let name = table.full_name();
+    let mut error = lost(&format!("cannot read table {name}: {cause}"));
+    error.failure.table = Some(name);
+    error
+}

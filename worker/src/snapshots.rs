@@ -1,0 +1,73 @@
+//! The source snapshots that this worker holds. Each belongs to the lease of a Hold task and is closed when the
+//! directives stop naming that lease.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use common::directive::{Directive, Order};
+use common::epoch::Lease;
+use common::id::JobId;
+use common::snapshot::SnapshotTask;
+
+use crate::connector::Result;
+use crate::connector::snapshot::{Snapshot, lost};
+
+/// See the module.
+#[derive(Default)]
+pub struct Snapshots(Mutex<BTreeMap<Lease, Entry>>);
+
+struct Entry {
+    snapshot: Arc<dyn Snapshot>,
+    /// The leader has made this worker a holder. Until then nothing is read in the snapshot.
+    is_confirmed: bool,
+}
+
+/// The lease under which a Take or Import task continues as a Hold task.
+fn hold_lease(opening: Lease) -> Lease {
+    Lease {
+        epoch: opening.epoch.next(),
+        ..opening
+    }
+}
+
+impl Snapshots {
+    /// Keeps the snapshot that the task with this lease has opened.
+    pub fn insert(&self, opening: Lease, snapshot: Box<dyn Snapshot>) {
+        let entry = Entry {
+            snapshot: snapshot.into(),
+            is_confirmed: false,
+        };
+        self.entries().insert(hold_lease(opening), entry);
+    }
+
+    /// The snapshot in which the job's units read.
+    pub fn of_job(&self, job: JobId) -> Result<Arc<dyn Snapshot>> {
+        let entries = self.entries();
+        let found = entries
+            .iter()
+            .find(|(lease, entry)| lease.job == job && entry.is_confirmed);
+        found
+            .map(|(_, entry)| Arc::clone(&entry.snapshot))
+            .ok_or_else(|| lost("this worker has closed it"))
+    }
+
+    /// Closes the snapshots that `wanted` does not name. Must be called before its units are started.
+    pub fn keep_only(&self, wanted: &[Directive]) {
+        self.entries().retain(|lease, entry| {
+            wanted.iter().any(|directive| {
+                let Order::Run { task } = &directive.order else {
+                    return false;
+                };
+                if !matches!(task.snapshot(), Some(SnapshotTask::Hold(_))) {
+                    return hold_lease(directive.lease) == *lease;
+                }
+                entry.is_confirmed |= directive.lease == *lease;
+                directive.lease == *lease
+            })
+        });
+    }
+
+    fn entries(&self) -> MutexGuard<'_, BTreeMap<Lease, Entry>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

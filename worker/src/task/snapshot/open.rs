@@ -1,0 +1,135 @@
+//! Opens a job's snapshot on this worker.
+//!
+//! Sessions that the server cannot synchronize share one point if the source's change marker is the same before and
+//! after they begin. A commit becomes visible slightly after it moves the marker, so the marker must also have had that
+//! value some time earlier.
+
+use std::time::Duration;
+
+use common::schema::{SourceMark, TableSchema};
+use common::snapshot::{OpenRequest, Opened, SnapshotResult};
+use tokio::time::sleep;
+
+use crate::connector::snapshot::{Snapshot, SnapshotRequest};
+use crate::connector::{Connector, Result};
+use crate::meter::Wait;
+use crate::task::altered;
+use crate::unit::TaskContext;
+
+/// Attempts to open several sessions while nothing is committed, and the pause after each.
+const ATTEMPTS: u32 = 4;
+const PAUSE: Duration = Duration::from_millis(100);
+
+type Taken = (Box<dyn Snapshot>, Option<SourceMark>);
+
+pub async fn take(ctx: &TaskContext, asked: &OpenRequest) -> Result<SnapshotResult> {
+    match ctx.meter.timed(Wait::Source, take_any(ctx, asked)).await {
+        Ok(taken) => Ok(keep(ctx, taken)),
+        Err(error) => Err(altered::if_any_changed(ctx, error).await),
+    }
+}
+
+/// In order of preference: several sessions without a lock, several under a lock, one.
+async fn take_any(ctx: &TaskContext, asked: &OpenRequest) -> Result<Taken> {
+    let (source, request) = (ctx.source()?, request(ctx, asked)?);
+    let mut earlier = asked.mark.clone();
+    for attempt in 0..ATTEMPTS {
+        let before = source.mark().await?;
+        let was_idle = before.is_some() && before == earlier;
+        if was_idle || attempt == 0 {
+            let snapshot = source.snapshot(&request).await?;
+            let mark = unchanged(&*source, &before).await;
+            // An exported snapshot's marker is exact.
+            let mark = mark.filter(|_| was_idle || snapshot.export().is_some());
+            if mark.is_some() || snapshot.is_synchronized() {
+                return Ok((snapshot, mark));
+            }
+        }
+        earlier = before;
+        sleep(PAUSE).await;
+    }
+    if ctx.job.spec.snapshot.lock {
+        let lockable = ctx
+            .plan()?
+            .tables
+            .iter()
+            .map(|table| table.source.clone())
+            .collect();
+        match source
+            .snapshot(&SnapshotRequest {
+                lockable,
+                ..request.clone()
+            })
+            .await
+        {
+            Ok(snapshot) if snapshot.is_synchronized() => return Ok((snapshot, None)),
+            Ok(_) => {}
+            Err(error) => {
+                tracing::warn!(%error, "cannot lock the source tables; one session reads the snapshot")
+            }
+        }
+    }
+    let single = SnapshotRequest {
+        sessions: 1,
+        ..request
+    };
+    Ok((source.snapshot(&single).await?, None))
+}
+
+/// A worker that cannot import the snapshot leaves the reading to the others, whatever the reason.
+pub async fn import(ctx: &TaskContext, asked: &OpenRequest) -> Result<SnapshotResult> {
+    let mut exports: Vec<Option<String>> = asked.exports.iter().cloned().map(Some).collect();
+    if exports.is_empty() {
+        exports.push(None);
+    }
+    for export in exports {
+        match import_from(ctx, asked, export).await {
+            Ok(Some(taken)) => return Ok(keep(ctx, taken)),
+            Ok(None) => {}
+            Err(error) => tracing::info!(%error, "cannot import the source snapshot"),
+        }
+    }
+    Ok(SnapshotResult::NotImported)
+}
+
+/// Without an export, a new snapshot is the same one if the source has not changed.
+async fn import_from(
+    ctx: &TaskContext,
+    asked: &OpenRequest,
+    import: Option<String>,
+) -> Result<Option<Taken>> {
+    let source = ctx.source()?;
+    let request = SnapshotRequest {
+        import,
+        ..request(ctx, asked)?
+    };
+    let snapshot = source.snapshot(&request).await?;
+    let is_same = request.import.is_some() || unchanged(&*source, &asked.mark).await.is_some();
+    Ok(is_same.then(|| (snapshot, asked.mark.clone())))
+}
+
+/// The source's change marker, if it is known to equal `before`.
+async fn unchanged(source: &dyn Connector, before: &Option<SourceMark>) -> Option<SourceMark> {
+    // This fails if the snapshot's sessions have used up the account's connections.
+    source.mark().await.ok().filter(|now| now == before)?
+}
+
+fn request(ctx: &TaskContext, asked: &OpenRequest) -> Result<SnapshotRequest> {
+    let protected = asked.protected.iter().map(|no| Ok(ctx.table(*no)?.source));
+    Ok(SnapshotRequest {
+        sessions: asked.sessions.max(1),
+        protected: protected.collect::<Result<Vec<TableSchema>>>()?,
+        ..SnapshotRequest::default()
+    })
+}
+
+fn keep(ctx: &TaskContext, (snapshot, mark): Taken) -> SnapshotResult {
+    let opened = Opened {
+        sessions: snapshot.sessions(),
+        export: snapshot.export(),
+        mark,
+    };
+    tracing::info!(job = %ctx.lease.job, sessions = opened.sessions, "source snapshot opened");
+    ctx.shared.snapshots.insert(ctx.lease, snapshot);
+    SnapshotResult::Opened(opened)
+}
