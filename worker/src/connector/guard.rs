@@ -20,6 +20,16 @@ use super::error::{Error, Result};
 use super::others::Others;
 use crate::fresh::Current;
 
+/// A table whose rows are also rows of its parent table.
+#[derive(Clone, Debug)]
+pub struct ChildTable {
+    pub table: TableRef,
+    /// False for an inheritance child.
+    pub is_partition: bool,
+    /// The statement that separates the table from its parent.
+    pub detach_sql: String,
+}
+
 /// Begins the names of all guards. Nobody carries, compares or counts them.
 pub const GUARDS: &str = "sterna_guard_";
 
@@ -58,6 +68,12 @@ pub trait Guardable: Send + Sync {
     /// none. One quick question: writers stand meanwhile.
     async fn columns(&self, work: &GuardWork) -> Result<Vec<(TableRef, String)>> {
         let _ = work;
+        Ok(Vec::new())
+    }
+
+    /// Partitions and inheritance children of the job's tables that are not among the job's tables themselves.
+    /// Empty where the engine has neither. One quick query, because it also runs while writes are stopped.
+    async fn unlisted_children(&self, _work: &GuardWork) -> Result<Vec<ChildTable>> {
         Ok(Vec::new())
     }
 

@@ -125,6 +125,7 @@ async fn look(ctx: &TaskContext, step: &Move) -> Result<Vec<Check>> {
         tokio::join!(ends, way_back, left, together, others, definitions);
     let others = [others?].into_iter().chain(definitions).collect();
     let mut found = [ends.0?, ends.1?, others, way_back?, left, together?].concat();
+    found.extend(unreplicated_children(ctx, step, &old).await?);
     back::only_where_asked(&mut found, ctx.job.spec.cutover.reverse);
     match checks::in_the_way(&found) {
         // A server that is away for a moment is no reason to refuse.
@@ -217,6 +218,51 @@ async fn led_back(stream: &JobSpec, old: &End, new: &End) -> Result<Plan> {
     plan::plan(catalog, stream, 0, 1).map_err(Error::refused)
 }
 
+/// Fails if a migrated table has gained a partition or an inheritance child since the first cutover. The change
+/// stream has a fixed list of tables, so the parent table would lack those rows on the other side.
+async fn unreplicated_children(ctx: &TaskContext, step: &Move, old: &End) -> Result<Option<Check>> {
+    if step.is_first {
+        // Until then the job detects new tables itself.
+        return Ok(None);
+    }
+    let (spec, plan) = (&ctx.job.spec, ctx.plan()?);
+    // Between two engines a partitioned table is replicated through its root.
+    let via_root = plan.source.engine != plan.target.engine;
+    let mut children = old
+        .connector
+        .guardable()?
+        .unlisted_children(&old.work)
+        .await?;
+    children.retain(|child| {
+        let name = child.table.to_string();
+        match (child.is_partition, old.side) {
+            (true, _) if via_root => false,
+            // An include pattern selects a table's partitions, but not its inheritance children.
+            (false, Side::Source) => spec.chooses(&name),
+            _ => !spec.excludes(&name),
+        }
+    });
+    if children.is_empty() {
+        return Ok(None);
+    }
+    let shown = &children[..children.len().min(NAMES_SHOWN_MAX)];
+    let names: Vec<String> = shown.iter().map(|child| child.table.to_string()).collect();
+    let (count, names, to) = (children.len(), names.join(", "), step.to);
+    let found = format!("partitions or child tables that are not replicated ({count}): {names}");
+    let check = Check::failed("unreplicated-partitions", old.work.end, Code::CutoverRefused, found)
+        .means(format!("their parent tables would lack these rows at the {to}"))
+        .fix(format!(
+            "-- pause the writers of these tables, detach the tables, run the command again, then copy them to the \
+             {to} and attach them there"
+        ));
+    Ok(Some(
+        shown
+            .iter()
+            .map(|child| child.detach_sql.clone())
+            .fold(check, Check::fix),
+    ))
+}
+
 /// Tables at the side with the authority that the other one isn't fed with: its stream has those of the
 /// cutover before, and what was made since would stay behind.
 async fn left_behind(ctx: &TaskContext, step: &Move, old: &End) -> Vec<Check> {
@@ -286,6 +332,10 @@ async fn settle(ctx: &TaskContext, step: &Move) -> Result<TaskResult> {
 /// An error where a table or a column has come to the source since the cutover looked: its values would stay
 /// behind. The whole catalogue, which may take seconds, is read only where the names give reason to.
 async fn refuse_late(ctx: &TaskContext, step: &Move, old: &End) -> Result<()> {
+    if let Some(error) = checks::in_the_way(unreplicated_children(ctx, step, old).await?.as_slice())
+    {
+        return Err(error);
+    }
     if !(ctx.plan()?.surveyed && step.is_first) {
         return Ok(());
     }

@@ -6,6 +6,7 @@
 //! these are waited for, as the server itself does for an index that is made CONCURRENTLY. LOCK TABLE
 //! would do too, but also waits for VACUUM, be it for hours.
 
+mod children;
 mod columns;
 mod findings;
 mod numbers;
@@ -31,7 +32,7 @@ use super::inspect_sql::ask;
 use super::quote::{ident, qualified, text};
 use super::session::{Duty, Host, Session};
 use super::waits;
-use crate::connector::guard::{GUARDS, Gate, Gates};
+use crate::connector::guard::{ChildTable, GUARDS, Gate, Gates};
 use crate::connector::{GuardWork, Guardable, Others, Place, Result, Role, WatchWork};
 use crate::faults;
 
@@ -420,6 +421,10 @@ impl Guardable for Postgres {
     async fn columns(&self, work: &GuardWork) -> Result<Vec<(TableRef, String)>> {
         let mut session = open(&self.host, work).await?;
         columns::read(&mut session, &self.host).await
+    }
+
+    async fn unlisted_children(&self, work: &GuardWork) -> Result<Vec<ChildTable>> {
+        children::unlisted(&self.host, work).await
     }
 
     async fn open(&self, work: &GuardWork) -> Result<()> {
