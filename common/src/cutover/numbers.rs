@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::cutover::{Number, Side, back};
 use crate::id::TableNo;
 use crate::plan::{Plan, TablePlan};
-use crate::schema::TableSchema;
+use crate::schema::{ColumnDefault, TableSchema};
 
 /// What the old side's counters would give next, for the side `to`.
 pub fn carried(plan: &Plan, to: Side, numbers: Vec<Number>) -> Vec<Number> {
@@ -31,9 +31,17 @@ pub fn carried(plan: &Plan, to: Side, numbers: Vec<Number>) -> Vec<Number> {
     // Each engine has its own mind of which columns count: some by rows that are there, without a number
     // that could be asked.
     for (no, table) in (0u32..).map(TableNo).zip(&plan.tables) {
-        let counting = at(table, to).columns.iter();
-        for column in counting.filter(|column| column.auto_increment) {
+        let columns = &at(table, to).columns;
+        let has_counter = columns.iter().any(|column| column.auto_increment);
+        for column in columns {
             let next = known.get(&(no, column.name.clone())).copied();
+            // The default may draw from a sequence that the column does not own.
+            let may_count = !has_counter
+                && next.is_some()
+                && matches!(column.default, Some(ColumnDefault::Expression(_)));
+            if !column.auto_increment && !may_count {
+                continue;
+            }
             carried.push(Number {
                 table: Some(no),
                 name: column.name.clone(),

@@ -89,6 +89,12 @@ pub trait Guardable: Send + Sync {
     /// Moves the counters on to these numbers, and beyond the rows that are there; never back.
     async fn raise(&self, work: &GuardWork, numbers: &[Number]) -> Result<()>;
 
+    /// Like [`Guardable::raise`], for numbers from a server of the same engine. An engine whose counters are
+    /// independent of the rows continues exactly there.
+    async fn continue_counters(&self, work: &GuardWork, numbers: &[Number]) -> Result<()> {
+        self.raise(work, numbers).await
+    }
+
     /// From where on this database tells who writes to a target's tables besides the job that follows into it,
     /// for [`Guardable::others`]. `noted` = what is kept of it; None = that holds, or nothing here tells.
     async fn watch(&self, work: &WatchWork, noted: Option<&str>) -> Result<Option<String>> {

@@ -313,7 +313,12 @@ async fn left_behind(ctx: &TaskContext, step: &Move, old: &End) -> Vec<Check> {
 async fn bring_counters(ctx: &TaskContext, step: &Move, (old, new): (&End, &End)) -> Result<()> {
     let numbers = old.connector.guardable()?.numbers(&old.work).await?;
     let numbers = carried(&kept(ctx, step)?, step.to, numbers);
-    let raising = new.connector.guardable()?.raise(&new.work, &numbers);
+    let (plan, guard) = (ctx.plan()?, new.connector.guardable()?);
+    let raising = if plan.source.engine == plan.target.engine {
+        guard.continue_counters(&new.work, &numbers)
+    } else {
+        guard.raise(&new.work, &numbers)
+    };
     ctx.meter.timed(Wait::Target, raising).await
 }
 

@@ -53,7 +53,12 @@ fn advised(ctx: &TaskContext, table: TableNo, mut error: Error) -> Error {
 
 async fn refresh(ctx: &TaskContext, table: &mut TablePlan) -> Result<()> {
     let target = &mut table.target;
-    if target.columns.iter().any(|column| column.auto_increment) {
+    if target
+        .columns
+        .iter()
+        .chain(&table.source.columns)
+        .any(|column| column.auto_increment)
+    {
         let source = ctx.source()?;
         let asking = source.next_value(&table.source);
         let next = ctx.meter.timed(Wait::Source, asking).await?;

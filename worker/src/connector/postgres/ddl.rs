@@ -337,26 +337,6 @@ fn definition(key: &ForeignKey, default_schema: &str) -> String {
     sql
 }
 
-/// Sets the sequence of a column that counts by itself above what the rows hold, and at least to
-/// what the source's would give next.
-pub fn next_value(table: &TableSchema, default_schema: &str) -> Option<String> {
-    let column = table.columns.iter().find(|column| column.auto_increment)?;
-    let (name, at_least) = (
-        name(table, default_schema),
-        table.auto_increment.unwrap_or(1),
-    );
-    Some(format!(
-        "SELECT pg_catalog.setval(q.seqrelid::regclass, least(v.next, q.seqmax)::bigint, v.next > \
-         q.seqmax) FROM (SELECT greatest(coalesce(max({column}), 0)::numeric + 1, {at_least}) AS \
-         next FROM ONLY {name}) v JOIN pg_catalog.pg_sequence q ON q.seqrelid = \
-         pg_catalog.pg_get_serial_sequence({table}, {literal})::regclass WHERE v.next >= q.seqmin AND \
-         q.seqincrement > 0",
-        column = ident(&column.name),
-        table = text(&name),
-        literal = text(&column.name),
-    ))
-}
-
 /// All statements of an object as one, which the server runs as one transaction.
 pub fn together(object: &SchemaObject) -> String {
     object.statements.join(";\n")

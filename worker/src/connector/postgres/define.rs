@@ -55,16 +55,16 @@ pub async fn run(host: &Host, work: DefineWork) -> Result<()> {
             if work.spec.target_mode != TargetMode::Append {
                 key(&mut at, table).await?;
             }
-            let is_live = work.spec.follow == FollowMode::Live && work.spec.reload.is_none();
-            match index(&mut at, table, &work.tables, is_live).await {
+            match index(&mut at, table, &work.tables).await {
                 Err(error) if error.class == ErrorClass::Permanent => {
                     if !objects::for_indexes(&mut at, &work).await? {
                         return Err(error);
                     }
-                    index(&mut at, table, &work.tables, is_live).await
+                    index(&mut at, table, &work.tables).await
                 }
                 made => made,
-            }
+            }?;
+            values::advance_sequences(&mut at, &work, table).await
         }
         TaskKind::ForeignKeys { table } => foreign_keys(&mut at, planned(&work, table.0)?).await,
         TaskKind::Drop { table } => {
@@ -355,14 +355,8 @@ async fn key(at: &mut Target, plan: &TablePlan) -> Result<()> {
 }
 
 /// Builds what is missing of a table's indexes, joins them to those of its parent and its
-/// partitions, then sets the sequence of a table that came from another engine, or `is_live`: the source may have
-/// given its own another name since.
-pub async fn index(
-    at: &mut Target,
-    plan: &TablePlan,
-    tables: &[TablePlan],
-    is_live: bool,
-) -> Result<()> {
+/// partitions.
+pub async fn index(at: &mut Target, plan: &TablePlan, tables: &[TablePlan]) -> Result<()> {
     let table = &plan.target;
     let name = ddl::name(table, &at.schema);
     let sql = format!(
@@ -394,11 +388,6 @@ pub async fn index(
         .collect();
     for attach in &attached {
         attach_index(at, attach).await?;
-    }
-    if let Some(set) =
-        ddl::next_value(table, &at.schema).filter(|_| is_live || !ddl::is_native(plan))
-    {
-        at.change(&set).await?;
     }
     Ok(())
 }

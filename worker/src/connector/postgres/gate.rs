@@ -441,7 +441,11 @@ impl Guardable for Postgres {
     }
 
     async fn raise(&self, work: &GuardWork, numbers: &[Number]) -> Result<()> {
-        numbers::raise(&self.host, work, numbers).await
+        numbers::raise(&self.host, work, numbers, numbers::Origin::Counters).await
+    }
+
+    async fn continue_counters(&self, work: &GuardWork, numbers: &[Number]) -> Result<()> {
+        numbers::raise(&self.host, work, numbers, numbers::Origin::Sequences).await
     }
 
     async fn watch(&self, work: &WatchWork, noted: Option<&str>) -> Result<Option<String>> {

@@ -56,6 +56,7 @@ mod quote;
 mod reader;
 mod rows;
 mod sample;
+mod sequence_advance;
 mod sequences;
 mod service;
 mod session;

@@ -33,7 +33,7 @@ pub async fn run(
         if let Made::Later(error) = define::create_table(at, plan, TargetMode::Append).await? {
             return Err(error);
         }
-        define::index(at, plan, tables, false).await?;
+        define::index(at, plan, tables).await?;
         return foreign_keys(at, plan).await;
     }
     let there = inspect_tables::columns_of(&mut at.session, &name).await?;

@@ -4,13 +4,16 @@
 use std::collections::BTreeMap;
 
 use common::code::Code;
-use common::job::TargetMode;
-use common::schema::SchemaObject;
+use common::job::{FollowMode, TargetMode};
+use common::limits;
+use common::plan::TablePlan;
+use common::schema::{SchemaObject, TableSchema};
 use serde::Deserialize;
 
 use super::super::ddl;
 use super::super::inspect_sql::{SCHEMAS, ask, own};
 use super::super::quote::text;
+use super::super::sequence_advance::{continue_at, sequence_columns};
 use super::Target;
 use crate::connector::{DefineWork, Error, Result};
 
@@ -96,4 +99,41 @@ fn onwards(sequence: &Sequence, setval: &str) -> Option<String> {
          is_called THEN {step} ELSE 0 END {behind} {next}",
         text(name)
     ))
+}
+
+/// Advances the sequences behind a table's columns, except those whose value the plan's objects carry.
+pub async fn advance_sequences(at: &mut Target, work: &DefineWork, plan: &TablePlan) -> Result<()> {
+    let table = &plan.target;
+    let first_counter = |table: &TableSchema| {
+        table
+            .columns
+            .iter()
+            .position(|column| column.auto_increment)
+    };
+    let (at_source, at_target) = (first_counter(plan.rows()), first_counter(table));
+    // The counter of a live job was just read, and the source may have renamed its sequence since planning.
+    let is_live = work.spec.follow == FollowMode::Live && work.spec.reload.is_none();
+    let is_exact = is_live && at.same_engine && at_source.is_some();
+    let (is_native, is_own) = (ddl::is_native(plan), work.spec.makes_tables());
+    if is_own && (at_target.is_none() || (is_native && !is_exact)) {
+        return Ok(());
+    }
+    let counted = at_target
+        .or(at_source)
+        .and_then(|position| table.columns.get(position));
+    let tables = format!("ARRAY[{}]::text[]", text(&ddl::name(table, &at.schema)));
+    for column in sequence_columns(&mut at.session, &tables).await? {
+        let is_counted = counted.is_some_and(|counted| counted.name == column.column);
+        let carries = |object: &SchemaObject| object.is_value() && object.name == column.sequence;
+        let sql = match table.auto_increment.filter(|_| is_counted) {
+            Some(next) if is_exact => Some(continue_at(&column.sequence, next.into(), false)),
+            _ if is_native && (is_own || work.objects.iter().any(carries)) => None,
+            counter => column.advance(counter, true),
+        };
+        if let Some(sql) = sql {
+            at.current.still_ours().await?;
+            at.session.run_all(&sql, limits::DEFINE_DEADLINE_MS).await?;
+        }
+    }
+    Ok(())
 }

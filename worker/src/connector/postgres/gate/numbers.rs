@@ -1,6 +1,6 @@
 //! Sequences: what each would give next, and moving them on. They are in no log of rows.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use common::cutover::Number;
 use common::id::TableNo;
@@ -8,7 +8,7 @@ use common::limits;
 use serde::Deserialize;
 
 use super::super::inspect_sql::{SCHEMAS, ask, own};
-use super::super::quote::text;
+use super::super::sequence_advance::{continue_at, sequence_columns};
 use super::super::sequences::READABLE;
 use super::super::session::{Host, Session};
 use super::names;
@@ -25,11 +25,6 @@ struct Sequence {
     /// The table's place among the job's, from 1 on; None = it belongs to none.
     table: Option<u32>,
     column: Option<String>,
-    /// As SQL.
-    relation: Option<String>,
-    /// The column holds numbers, and an index finds the greatest at once. Others, as `'A' || nextval(…)`, have
-    /// none that could be compared.
-    is_indexed: bool,
     step: i64,
 }
 
@@ -45,9 +40,6 @@ async fn sequences(session: &mut Session, host: &Host, work: &GuardWork) -> Resu
     let sql = format!(
         "WITH v AS MATERIALIZED (SELECT to_regclass(name)::oid AS oid, no FROM unnest({}) WITH ORDINALITY \
          t(name, no)) SELECT c.oid::regclass::text AS name, v.no::int8 AS table, quote_ident(a.attname) AS column, \
-         o.refobjid::regclass::text AS relation, EXISTS (SELECT FROM pg_index i WHERE i.indrelid = \
-         o.refobjid AND i.indkey[0] = o.refobjsubid AND i.indpred IS NULL AND i.indisvalid AND EXISTS (SELECT \
-         FROM pg_type y WHERE y.oid = a.atttypid AND y.typcategory = 'N')) AS is_indexed, \
          q.seqincrement AS step FROM pg_sequence q JOIN pg_class c ON c.oid = q.seqrelid JOIN pg_namespace \
          n ON n.oid = c.relnamespace LEFT JOIN pg_depend o ON o.classid = 'pg_class'::regclass AND o.objid = \
          c.oid AND o.refclassid = 'pg_class'::regclass AND o.refobjsubid > 0 AND o.deptype IN ('a', 'i') \
@@ -110,8 +102,22 @@ fn number(sequence: &Sequence, next: i64) -> Number {
     }
 }
 
-/// See [`crate::connector::Guardable::raise`].
-pub async fn raise(host: &Host, work: &GuardWork, numbers: &[Number]) -> Result<()> {
+/// Where the numbers given to [`raise`] come from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Origin {
+    /// The same sequences on another server: their state decides, whatever the rows hold.
+    Sequences,
+    /// Counters of any engine, which are only lower bounds.
+    Counters,
+}
+
+/// See [`crate::connector::Guardable::raise`] and [`crate::connector::Guardable::continue_counters`].
+pub async fn raise(
+    host: &Host,
+    work: &GuardWork,
+    numbers: &[Number],
+    origin: Origin,
+) -> Result<()> {
     let mut session = super::open(host, work).await?;
     let sequences = sequences(&mut session, host, work).await?;
     let (mut of_columns, mut by_name) = (BTreeMap::new(), BTreeMap::new());
@@ -121,21 +127,38 @@ pub async fn raise(host: &Host, work: &GuardWork, numbers: &[Number]) -> Result<
             None => by_name.insert(number.name.as_str(), number.next),
         };
     }
-    let mut moves = Vec::new();
-    for sequence in &sequences {
-        let table = sequence.table.map(|no| TableNo(no.saturating_sub(1)));
-        let column = table.zip(sequence.column.as_deref().map(bare));
-        let of_column = column.and_then(|column| of_columns.get(&column).copied());
-        let by_name = by_name.get(sequence.name.as_str()).copied();
-        moves.extend(match by_name {
-            Some(next) => Some(moved(sequence, i128::from(next.cast_signed()))),
-            // Beyond its column's rows also where nobody has a number for it.
-            None if sequence.column.is_some() && sequence.step > 0 => {
-                let next = of_column.map_or(i128::from(i64::MIN), i128::from);
-                Some(moved(sequence, next))
+    let columns = sequence_columns(&mut session, &names(host, &work.tables)).await?;
+    let eligible: BTreeSet<&str> = sequences.iter().map(|one| one.name.as_str()).collect();
+    by_name.retain(|name, _| eligible.contains(name));
+    let (mut cycling, mut counters) = (BTreeSet::new(), Vec::new());
+    for column in columns
+        .iter()
+        .filter(|column| eligible.contains(column.sequence.as_str()))
+    {
+        let key = (TableNo(column.table_index), column.column.clone());
+        match of_columns.get(&key).copied() {
+            Some(next) if origin == Origin::Sequences => {
+                by_name.entry(column.sequence.as_str()).or_insert(next);
             }
-            None => None,
-        });
+            counter => counters.push((column, counter)),
+        }
+        if column.cycles {
+            cycling.insert(column.sequence.as_str());
+        }
+    }
+    let mut moves = Vec::new();
+    for (name, next) in &by_name {
+        moves.push(continue_at(
+            name,
+            next.cast_signed().into(),
+            cycling.contains(name),
+        ));
+    }
+    for (column, counter) in counters {
+        if !by_name.contains_key(column.sequence.as_str()) {
+            // Writes are stopped: there is no time for a table scan.
+            moves.extend(column.advance(counter, column.is_indexed));
+        }
     }
     for some in moves.chunks(AT_ONCE) {
         work.current.still_ours().await?;
@@ -143,28 +166,4 @@ pub async fn raise(host: &Host, work: &GuardWork, numbers: &[Number]) -> Result<
         session.run_all(&sql, limits::STATEMENT_DEADLINE_MS).await?;
     }
     Ok(())
-}
-
-/// The statement that brings a sequence to `next`, or beyond the rows that are there, or leaves it where it
-/// is if that is further on.
-fn moved(sequence: &Sequence, next: i128) -> String {
-    let Sequence { name, step, .. } = sequence;
-    let (further, end, beyond) = if *step > 0 {
-        ("greatest", "least(v.next, q.seqmax)", "v.next > q.seqmax")
-    } else {
-        ("least", "greatest(v.next, q.seqmin)", "v.next < q.seqmin")
-    };
-    let rows = match (&sequence.relation, &sequence.column) {
-        (Some(table), Some(column)) if sequence.is_indexed && *step > 0 => {
-            format!(", (SELECT max({column})::numeric + 1 FROM {table})")
-        }
-        _ => String::new(),
-    };
-    format!(
-        "SELECT pg_catalog.setval(q.seqrelid::regclass, {end}::int8, {beyond}) FROM pg_catalog.pg_sequence \
-         q, (SELECT CASE WHEN is_called THEN last_value::numeric + ({step}) ELSE last_value END AS now FROM \
-         {name}) s, LATERAL (SELECT {further}(s.now, {next}{rows}) AS next) v WHERE q.seqrelid = \
-         {}::regclass AND v.next <> s.now",
-        text(name)
-    )
 }
