@@ -232,6 +232,11 @@ fn judge(
                 "the type isn't known here: the server decides what it makes of a value".into();
             return judged;
         }
+        _ if ends.onto && is_reinterpreted(source, target, known.as_ref()) => {
+            judged.losses.push(Loss::TypeCast);
+            judged.why = "the server parses each value's text as another type".into();
+            return judged;
+        }
         Step::Kept(losses) => judged.losses = losses,
         Step::Changed => {
             judged.losses.push(Loss::TypeCast);
@@ -252,6 +257,21 @@ fn judge(
     judged.widened = says_less(ends, source, target, known.as_ref());
     judged.why = why(ends, source, target);
     judged
+}
+
+/// Whether an existing target column only travels as text, but is of a `declared` type that gives the source's
+/// values another meaning: an interval reads a bare number as seconds.
+fn is_reinterpreted(source: &Column, target: &Column, declared: Option<&CanonicalType>) -> bool {
+    let is_text = |canonical: &CanonicalType| matches!(canonical, CanonicalType::Text { .. });
+    let Some(declared) = declared.filter(|declared| !is_text(declared)) else {
+        return false;
+    };
+    let keeps_meaning = match &source.canonical {
+        CanonicalType::Text { .. } => true,
+        CanonicalType::Any => false,
+        from => matches!(step(from, declared), Step::Kept(_)),
+    };
+    is_text(&target.canonical) && !keeps_meaning
 }
 
 /// How values become those of the other type. Within one engine rows travel as they are; to another one, and onto
