@@ -6,7 +6,7 @@ use std::time::Duration;
 use common::code::{Code, Failure};
 use common::job::JobSpec;
 use common::limits::{CONNECT_DEADLINE_MS, MESSAGE_BYTES_MAX};
-use common::status::{JobStatus, JobsStatus};
+use common::status::{JobStatus, JobsStatus, SpecStatus};
 use proto::v1;
 use proto::v1::admin_client::AdminClient;
 use serde::de::DeserializeOwned;
@@ -115,6 +115,11 @@ impl Client {
 
     /// The job as it was submitted.
     pub async fn spec(&self, name: &str) -> Result<JobSpec> {
+        Ok(self.spec_status(name).await?.spec)
+    }
+
+    /// The job's options, and the job file's limits if `sterna set` overrides them.
+    pub async fn spec_status(&self, name: &str) -> Result<SpecStatus> {
         let job = name.to_owned();
         self.call(async |mut admin: Admin| {
             let job = job.clone();

@@ -23,7 +23,9 @@ use crate::cutover::Side;
 use crate::detect::Health;
 use crate::epoch::{Epoch, TxnId, Unit};
 use crate::id::{JobId, Millis, PartitionNo, TableNo, WorkerId};
-use crate::state::{Intent, Job, Phase, SourceProof, Stage, State, TaskStage};
+use crate::job::JobSpec;
+use crate::state::{Intent, Job, Phase, RetiredJob, SourceProof, Stage, State, TaskStage};
+use crate::throttle::Throttle;
 use crate::view::ClusterView;
 
 /// Version of every JSON answer; fields are added, never changed or removed, within one version.
@@ -401,6 +403,41 @@ pub fn job_status(state: &State, id: JobId, job: &Job, view: Option<&ClusterView
         failure: job.failure.clone(),
         tables,
     }
+}
+
+/// The status of a job of which only a summary is left.
+pub fn retired_job_status(state: &State, retired: &RetiredJob) -> JobStatus {
+    let blank = Job::new(
+        retired.uid.clone(),
+        retired.spec.clone(),
+        retired.submitted_at,
+    );
+    JobStatus {
+        phase: Phase::Completed,
+        phase_since_ms: retired.ended_at,
+        ended_at_ms: Some(retired.ended_at),
+        rows_copied: retired.rows_copied,
+        bytes_copied: retired.bytes_copied,
+        verified: retired.verified,
+        source_proof: retired.source_proof,
+        authority: retired.authority,
+        limited_by: None,
+        throttle: None,
+        exit_code: 0,
+        notes: vec!["the per-table details of this job are no longer retained".to_owned()],
+        ..job_status(state, retired.id, &blank, None)
+    }
+}
+
+/// The answer to `GetSpec`. It also deserializes as a plain [`JobSpec`].
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct SpecStatus {
+    /// The options in effect.
+    #[serde(flatten)]
+    pub spec: JobSpec,
+    /// See [`Job::declared_throttle`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub declared_throttle: Option<Box<Throttle>>,
 }
 
 fn tables_of(job: &Job) -> Vec<TableStatus> {

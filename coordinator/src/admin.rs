@@ -259,13 +259,28 @@ impl Admin {
 
     async fn show_job(&self, request: v1::GetJobRequest) -> Reply {
         self.shared.confirm().await?;
-        self.job_by_id(self.find_job(&request.job)?)
+        let retired = |state: &State| {
+            let job = state.retired_job(&request.job)?;
+            Some(json(&status::retired_job_status(state, job)))
+        };
+        match self.shared.consensus.with_state(retired) {
+            Some(reply) => Ok(reply),
+            None => self.job_by_id(self.find_job(&request.job)?),
+        }
     }
 
     async fn show_spec(&self, request: v1::GetJobRequest) -> Reply {
         self.shared.confirm().await?;
-        let id = self.find_job(&request.job)?;
-        let read = |state: &State| state.job(id).map(|job| json(&job.spec));
+        let read = |state: &State| {
+            if let Some(retired) = state.retired_job(&request.job) {
+                return Some(json(&retired.spec));
+            }
+            let job = state.job(job_id(state, &request.job)?)?;
+            Some(json(&status::SpecStatus {
+                spec: job.spec.clone(),
+                declared_throttle: job.declared_throttle.clone(),
+            }))
+        };
         let spec = self.shared.consensus.with_state(read);
         spec.ok_or_else(|| no_such_job(&request.job))
     }

@@ -5,7 +5,7 @@
 use common::code::{Code, Failure};
 use common::job::{Change, JobSpec, changes, is_one_migration};
 use common::state::{Intent, Phase};
-use common::status::JobStatus;
+use common::status::{JobStatus, SpecStatus};
 use serde_json::{Value, json};
 
 use crate::cli::{ApplyArgs, Global, Output};
@@ -31,7 +31,7 @@ pub async fn run(
     let name = &spec.name;
     let done = match before(client, &spec).await? {
         None => submit(client, &spec, "submitted").await?,
-        Some((job, changed)) => bring(client, &spec, (&job, &changed), args.again).await?,
+        Some((job, known)) => bring(client, &spec, (&job, &known), args.again).await?,
     };
     match (global.output, args.wait_for) {
         // With --wait-for the answer is the status at the end: one JSON document on stdout.
@@ -50,15 +50,38 @@ pub async fn run(
     }
 }
 
-/// The job of that name, if this file describes it, and what differs in it. Of any other one the
+/// The job of that name, if this file describes it, and its options. Of any other one the
 /// cluster says what it thinks.
-async fn before(client: &Client, spec: &JobSpec) -> Result<Option<(JobStatus, Vec<Change>)>> {
+async fn before(client: &Client, spec: &JobSpec) -> Result<Option<(JobStatus, SpecStatus)>> {
     let Some(job) = client.find_job(&spec.name).await? else {
         return Ok(None);
     };
-    let known = client.spec(&spec.name).await?;
-    let ours = job.phase != Phase::Cancelled && is_one_migration(&known, spec);
-    Ok(ours.then(|| (job, changes(&known, spec))))
+    let known = client.spec_status(&spec.name).await?;
+    let ours = job.phase != Phase::Cancelled && is_one_migration(&known.spec, spec);
+    Ok(ours.then_some((job, known)))
+}
+
+/// What changed in the file since it was last applied. Limits from `sterna set` are no change of the file.
+fn file_changes(known: &SpecStatus, spec: &JobSpec) -> Vec<Change> {
+    let mut declared = known.spec.clone();
+    if let Some(throttle) = &known.declared_throttle {
+        declared.throttle.clone_from(throttle);
+    }
+    changes(&declared, spec)
+}
+
+/// Gives the job the file's options. Limits from `sterna set` stay until the file's own limits change.
+async fn amend(client: &Client, known: &SpecStatus, spec: &JobSpec) -> Result<JobStatus> {
+    if known.declared_throttle.as_ref() != Some(&spec.throttle) {
+        return client.amend(&spec.name, spec).await;
+    }
+    let wanted = JobSpec {
+        throttle: known.spec.throttle.clone(),
+        ..spec.clone()
+    };
+    client
+        .amend_if(&spec.name, &wanted, Some(&known.spec))
+        .await
 }
 
 async fn submit(client: &Client, spec: &JobSpec, said: &str) -> Result<Done> {
@@ -74,10 +97,11 @@ async fn submit(client: &Client, spec: &JobSpec, said: &str) -> Result<Done> {
 async fn bring(
     client: &Client,
     spec: &JobSpec,
-    (job, changed): (&JobStatus, &[Change]),
+    (job, known): (&JobStatus, &SpecStatus),
     again: bool,
 ) -> Result<Done> {
     let name = &spec.name;
+    let changed = file_changes(known, spec);
     let names: Vec<String> = changed.iter().map(ToString::to_string).collect();
     let names = names.join(", ");
     // How something is copied says nothing about what is there by now.
@@ -86,7 +110,7 @@ async fn bring(
         return submit(client, spec, "submitted again").await;
     }
     if job.phase == Phase::Completed && as_copied {
-        let said = match changed {
+        let said = match changed.as_slice() {
             [] => "unchanged: it has completed".to_owned(),
             _ => format!("has completed: nothing is left to be done by {names}"),
         };
@@ -116,7 +140,7 @@ async fn bring(
             next,
         });
     }
-    let answer = client.amend(name, spec).await.map_err(begin_anew)?;
+    let answer = amend(client, known, spec).await.map_err(begin_anew)?;
     let mut said = format!("changed: {names}");
     if job.phase == Phase::Failed {
         client.set_intent(name, "run").await?;

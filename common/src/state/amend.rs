@@ -30,9 +30,6 @@ impl State {
             return Err(Rejected::WrongState("the job is ending".to_owned()));
         }
         let changed = changes(&job.spec, &spec);
-        if changed.is_empty() {
-            return Ok(Applied::Done);
-        }
         let late: Vec<&Change> = { changed.iter() }
             .filter(|change| !change.at_any_time && !job.still_takes(change, &spec))
             .collect();
@@ -49,6 +46,10 @@ impl State {
             let what = "writers at the source are stopped, or about to be, as `cutover.stop` says: it is changed \
                         when they write there again";
             return Err(Rejected::Refused(Failure::new(Code::OptionFixed, what)));
+        }
+        job.track_declared_throttle(&spec, before.is_some());
+        if changed.is_empty() {
+            return Ok(Applied::Done);
         }
         let keys = changed.iter().map(|change| change.key.to_owned());
         let mut options: Vec<String> = keys.collect();
@@ -77,6 +78,16 @@ impl State {
 }
 
 impl Job {
+    /// A conditional amendment edits the options in effect; an unconditional one declares them all anew.
+    fn track_declared_throttle(&mut self, amended: &JobSpec, is_conditional: bool) {
+        let declared = self
+            .declared_throttle
+            .take()
+            .unwrap_or_else(|| self.spec.throttle.clone());
+        self.declared_throttle =
+            (is_conditional && declared != amended.throttle).then_some(declared);
+    }
+
     /// The phase it is in, or goes on in.
     fn place(&self) -> Phase {
         match self.phase {

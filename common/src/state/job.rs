@@ -21,7 +21,7 @@ use crate::state::stage::CutOff;
 use crate::state::task::{OpenTasks, flip};
 use crate::state::{Cutover, Ending, Intent, Partition, Phase, Stage, Task};
 use crate::task::TaskKind;
-use crate::throttle::Throttled;
+use crate::throttle::{Throttle, Throttled};
 use crate::verify::{DifferingRange, SchemaDifference, TableVerdict};
 
 /// Whether the source stood still while it was copied.
@@ -71,6 +71,9 @@ pub struct TableTotals {
 pub struct Job {
     pub uid: JobUid,
     pub spec: JobSpec,
+    /// The job file's limits, while `sterna set` overrides them in `spec`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub declared_throttle: Option<Box<Throttle>>,
     /// Grows whenever the options change: what workers know of the job is out of date then.
     #[serde(default)]
     pub revision: u32,
@@ -246,6 +249,7 @@ impl Job {
         Job {
             uid,
             spec,
+            declared_throttle: None,
             revision: 0,
             phase: Phase::Checking,
             intent: Intent::Run,

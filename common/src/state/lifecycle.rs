@@ -232,7 +232,7 @@ impl State {
         let main = job.spec.reverse.as_ref().map(|reverse| reverse.of);
         self.log(Some(id), EventKind::PhaseChanged { from, to });
         if to.is_ended() {
-            self.forget_old_jobs();
+            self.evict_ended_jobs();
             if let Some(of) = of {
                 self.after_reload(of);
             }

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use serde::{Deserialize, Serialize};
 
 use crate::id::{JobId, Millis, PartitionNo, TaskNo, WorkerId};
-use crate::limits::{ENDED_JOBS_MAX, EVENTS_MAX};
+use crate::limits::EVENTS_MAX;
 
 mod amend;
 mod answer;
@@ -31,6 +31,7 @@ mod partition;
 mod phase;
 mod proving;
 mod reload;
+mod retention;
 mod round;
 mod row_count;
 mod servers;
@@ -47,6 +48,7 @@ pub use cutover::{refusal, too_long};
 pub use event::{Event, EventKind};
 pub use job::{Job, SourceProof, TableTotals};
 pub use phase::{Ending, Phase};
+pub use retention::RetiredJob;
 pub use round::{Cutover, Step};
 pub use stage::{Decided, Partition, Stage};
 pub use task::{Task, TaskStage};
@@ -59,6 +61,9 @@ const DRAFT_MAX: usize = 4_096;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct State {
     jobs: BTreeMap<JobId, Job>,
+    /// Completed migrations that were evicted from `jobs`, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    retired: BTreeMap<String, RetiredJob>,
     workers: BTreeMap<WorkerId, Worker>,
     /// Index: the workers by name, of which no two have the same.
     #[serde(skip)]
@@ -153,6 +158,8 @@ impl State {
         let size: usize = self.jobs.values().map(size).sum();
         (size + self.workers.len() <= DRAFT_MAX).then(|| State {
             jobs: self.jobs.clone(),
+            // No command depends on them.
+            retired: BTreeMap::new(),
             workers: self.workers.clone(),
             names: self.names.clone(),
             next_job: self.next_job,
@@ -244,28 +251,6 @@ impl State {
         });
         if self.events.len() > EVENTS_MAX {
             self.events.pop_front();
-        }
-    }
-
-    /// Forgets the oldest ended jobs, those first that nobody asks for any more: a migration's last run
-    /// says that its file needn't be applied again. Nothing of theirs is left in a target: Completed and
-    /// Cancelled jobs have none, Failed ones are kept for as long as the user may resume them.
-    pub(crate) fn forget_old_jobs(&mut self) {
-        let gone = |job: &Job| matches!(job.phase, Phase::Completed | Phase::Cancelled);
-        let last = |id: JobId, job: &Job| {
-            let newest = self.job_named(&job.spec.name).map(|(id, _)| id);
-            job.spec.purpose.is_migration() && newest == Some(id)
-        };
-        let mut ended: Vec<(bool, JobId)> = { self.jobs.iter() }
-            .filter(|(_, job)| gone(job))
-            .map(|(id, job)| (last(*id, job), *id))
-            .collect();
-        ended.sort_unstable();
-        for (_, id) in ended
-            .iter()
-            .take(ended.len().saturating_sub(ENDED_JOBS_MAX))
-        {
-            self.jobs.remove(id);
         }
     }
 }
