@@ -2,6 +2,7 @@
 //! before a row is read is an error of the plan: syntax, unknown columns and functions, types that
 //! don't go together. No message names a value: a column may be masked.
 
+mod budget;
 pub mod computed;
 
 use std::sync::{Arc, OnceLock};
@@ -92,22 +93,8 @@ struct Bound {
 impl Expression {
     /// Reads `text`; the error says everything that is wrong with it.
     pub fn compile(text: &str, source: &TableSchema) -> Result<Expression, String> {
-        if text.len() > EXPRESSION_BYTES_MAX {
-            return Err(format!("is longer than {EXPRESSION_BYTES_MAX} bytes"));
-        }
-        let (tokens, depth) = extent(text);
-        if tokens > TOKENS_MAX || depth > DEPTH_MAX {
-            return Err(format!(
-                "is too long: {TOKENS_MAX} words and signs, nested {DEPTH_MAX} deep, are read"
-            ));
-        }
-        let reader = PrattParser::new().max_expression_node_count(TOKENS_MAX * 10);
-        let program = reader.parse(text).map_err(|errors| {
-            let said = errors.errors.iter().map(|error| {
-                let (line, column) = error.pos;
-                format!("{} at {line}:{column}", error.msg)
-            });
-            said.collect::<Vec<_>>().join(", ")
+        let mut program = parse(text).map_err(|error| match error {
+            ParseError::TooLarge(what) | ParseError::Syntax(what) => what,
         })?;
         let mut names = Names::default();
         names.walk(&program, &mut Vec::new(), source);
@@ -125,20 +112,24 @@ impl Expression {
                 })
                 .collect()
         };
+        let is_slow = budget::compiles_regexes_in_loop(&mut program, false);
+        budget::instrument(&mut program);
         let mut expression = Expression {
             named: bound(&names.columns),
             in_row: bound(&names.in_row),
             program,
             tried: None,
         };
-        if expression
-            .bound()
-            .any(|column| column.canonical == CanonicalType::Any)
+        // The trial runs on the coordinator's leader, which must not be held up.
+        if is_slow
+            || expression
+                .bound()
+                .any(|column| column.canonical == CanonicalType::Any)
         {
             return Ok(expression);
         }
-        match expression.run(|column| Ok(sample(&column.canonical))) {
-            Err(Failed::Types(what)) => return Err(what),
+        match expression.run(budget::TRIAL_BYTES, |column| Ok(sample(&column.canonical))) {
+            Err(Failed::Types(what) | Failed::OverBudget(what)) => return Err(what),
             Err(Failed::Other(_)) => {}
             Ok(value) => expression.tried = Some(value),
         }
@@ -161,18 +152,28 @@ impl Expression {
 
     /// Its value for a row of the source.
     pub fn eval(&self, cells: &[Option<&[u8]>]) -> Result<Value, String> {
-        let value = self.run(|bound| match cells.get(bound.place).copied().flatten() {
-            None => Ok(Value::Null),
-            Some(cell) => bind(&bound.canonical, cell).ok_or_else(|| {
-                format!("the value of {} can't be read by an expression", bound.name)
-            }),
+        let used = self
+            .uses()
+            .filter_map(|place| cells.get(place).copied().flatten());
+        let budget_bytes = budget::for_row(used.map(<[u8]>::len).sum());
+        let value = self.run(budget_bytes, |bound| {
+            match cells.get(bound.place).copied().flatten() {
+                None => Ok(Value::Null),
+                Some(cell) => bind(&bound.canonical, cell).ok_or_else(|| {
+                    format!("the value of {} can't be read by an expression", bound.name)
+                }),
+            }
         });
         value.map_err(|failed| match failed {
-            Failed::Types(what) | Failed::Other(what) => what,
+            Failed::Types(what) | Failed::OverBudget(what) | Failed::Other(what) => what,
         })
     }
 
-    fn run(&self, value: impl Fn(&Bound) -> Result<Value, String>) -> Result<Value, Failed> {
+    fn run(
+        &self,
+        budget_bytes: usize,
+        value: impl Fn(&Bound) -> Result<Value, String>,
+    ) -> Result<Value, Failed> {
         let mut context = Context::with_env(Arc::clone(env()));
         for bound in &self.named {
             let value = value(bound).map_err(Failed::Other)?;
@@ -187,8 +188,61 @@ impl Expression {
             let map = Arc::new(row.into_iter().collect());
             context.add_variable_from_value(ROW, Value::Map(cel::objects::Map { map }));
         }
-        Value::resolve(&self.program, &context).map_err(|error| failed(&error))
+        match budget::within(budget_bytes, || Value::resolve(&self.program, &context)) {
+            Some(result) => result.map_err(|error| failed(&error)),
+            None => Err(Failed::OverBudget(format!(
+                "processes more than {} MiB of intermediate values; use fewer nested loops or replacements",
+                budget_bytes >> 20
+            ))),
+        }
     }
+}
+
+enum ParseError {
+    TooLarge(String),
+    Syntax(String),
+}
+
+/// Checks the size and nesting of an expression. Planning reports all other mistakes together, once the table is known.
+pub fn check_bounds(text: &str) -> Result<(), String> {
+    match parse(text) {
+        Err(ParseError::TooLarge(what)) => Err(what),
+        Ok(_) | Err(ParseError::Syntax(_)) => Ok(()),
+    }
+}
+
+fn parse(text: &str) -> Result<IdedExpr, ParseError> {
+    if text.len() > EXPRESSION_BYTES_MAX {
+        return Err(ParseError::TooLarge(format!(
+            "is longer than {EXPRESSION_BYTES_MAX} bytes"
+        )));
+    }
+    let too_long = || {
+        ParseError::TooLarge(format!(
+            "is too long: {TOKENS_MAX} words and signs, nested {DEPTH_MAX} deep, are read"
+        ))
+    };
+    let (tokens, depth) = extent(text);
+    if tokens > TOKENS_MAX || depth > DEPTH_MAX {
+        return Err(too_long());
+    }
+    // A quote in a comment or in a raw string hides tokens from `extent`, so the tree is bounded as well.
+    let parser = PrattParser::new()
+        .max_recursion_depth(budget::TREE_DEPTH_MAX)
+        .max_expression_node_count(TOKENS_MAX * 10);
+    let mut program = parser.parse(text).map_err(|errors| {
+        let messages = errors.errors.iter().map(|error| {
+            let (line, column) = error.pos;
+            format!("{} at {line}:{column}", error.msg)
+        });
+        ParseError::Syntax(messages.collect::<Vec<_>>().join(", "))
+    })?;
+    if budget::is_too_deep(&mut program, 0, 0) {
+        return Err(ParseError::TooLarge(
+            "has calls or operators that are nested too deeply".to_owned(),
+        ));
+    }
+    Ok(program)
 }
 
 /// Words and signs, a quoted text being one, and the depth, for which what opens in quoted texts
@@ -223,6 +277,7 @@ fn extent(text: &str) -> (usize, usize) {
 enum Failed {
     /// Whatever the values, it can't be computed.
     Types(String),
+    OverBudget(String),
     Other(String),
 }
 
@@ -268,6 +323,7 @@ fn env() -> &'static Arc<Env> {
         let mut env = Env::stdlib();
         env.add_extension(extensions::strings)
             .expect("the standard environment has no strings extension yet");
+        budget::register(&mut env);
         Arc::new(env)
     })
 }

@@ -7,6 +7,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use crate::nearest::nearest;
+use crate::pattern::Pattern;
 
 /// What becomes of a column's values in the target's type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -136,9 +137,7 @@ impl Acceptance {
     /// Whether it accepts `loss` for a column of the source's table of this full name.
     pub fn covers(&self, loss: Loss, table: &str, column: &str) -> bool {
         let name = format!("{table}.{column}");
-        let matches = |glob: globset::Glob| glob.compile_matcher().is_match(&name);
-        self.loss == loss
-            && (self.column == "*" || globset::Glob::new(&self.column).is_ok_and(matches))
+        self.loss == loss && (self.column == "*" || Pattern::stored(&self.column).is_match(&name))
     }
 }
 
@@ -154,12 +153,12 @@ impl FromStr for Acceptance {
                 "say for which column: {code}:TABLE.COLUMN, where both may be patterns, or {code}:*"
             ));
         }
-        match globset::Glob::new(column) {
+        match Pattern::parse(column) {
             Ok(_) => Ok(Acceptance {
                 loss,
                 column: column.to_owned(),
             }),
-            Err(error) => Err(format!("{column:?} is not a pattern: {}", error.kind())),
+            Err(error) => Err(error.to_string()),
         }
     }
 }

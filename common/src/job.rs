@@ -2,10 +2,10 @@
 
 mod advice;
 pub mod archive;
+mod bounds;
 mod changes;
 mod choice;
 mod contradictions;
-mod patterns;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,6 +18,7 @@ pub use crate::endpoint::Endpoint;
 use crate::fidelity::{Acceptance, Loss};
 use crate::id::{JobId, JobUid};
 use crate::limits;
+use crate::pattern::{self, Pattern};
 pub use crate::rules::SecretRef;
 use crate::rules::{TableRule, TypeCast};
 use crate::schema::TableSchema;
@@ -420,19 +421,8 @@ impl JobSpec {
         if self.source.url == self.target.url {
             add("target.url", "the target is the source".to_owned());
         }
-        let mut patterns = vec![
-            ("tables.include", &self.include),
-            ("tables.exclude", &self.exclude),
-        ];
-        if let Purpose::Verify(options) = &self.purpose {
-            patterns.push(("verify.columns", &options.columns));
-        }
-        for (path, globs) in patterns {
-            for glob in globs {
-                if let Err(error) = globset::Glob::new(glob) {
-                    add(path, format!("{glob:?} is not a pattern: {error}"));
-                }
-            }
+        for problem in self.bound_problems() {
+            add(&problem.path, problem.message);
         }
         for (path, message) in self.contradictions() {
             add(path, message.to_owned());
@@ -462,8 +452,8 @@ impl JobSpec {
     /// The patterns that leave nothing out: with a slip in one, what was to stay behind is copied.
     pub fn idle_excludes(&self, names: &[&str]) -> Vec<String> {
         let idle = |glob: &&String| {
-            let matcher = globset::Glob::new(glob).ok().map(|g| g.compile_matcher());
-            matcher.is_some_and(|matcher| !names.iter().any(|name| matcher.is_match(name)))
+            let pattern = Pattern::stored(glob);
+            !names.iter().any(|name| pattern.is_match(name))
         };
         self.exclude.iter().filter(idle).cloned().collect()
     }
@@ -471,7 +461,7 @@ impl JobSpec {
 
 /// The pattern that a table's name alone matches.
 pub fn only(name: &str) -> String {
-    globset::escape(name)
+    pattern::escape(name)
 }
 
 fn is_name(name: &str) -> bool {

@@ -7,7 +7,7 @@ mod text;
 mod throttle;
 mod told;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::throttle::{read_throttle, unknown_keys};
 pub use self::told::{differences, flat, merge, remove, tree};
@@ -17,6 +17,7 @@ use crate::job::{
     DriftMode, Dropped, Endpoint, FollowMode, JobSpec, Parallel, TargetMode, VerifyMode,
 };
 use crate::nearest::nearest;
+use crate::pattern::Pattern;
 use crate::rules::SecretRef;
 use crate::size::parse_bytes;
 
@@ -79,10 +80,10 @@ pub fn read(root: &Node) -> Result<JobSpec, Vec<FileProblem>> {
     let mut check = Check::default();
     check.lines.insert(String::new(), root.line);
     let spec = check.job(root);
-    let known: Vec<String> = check.problems.iter().map(|p| p.path.clone()).collect();
+    let known = check.problem_paths.clone();
     for problem in spec.problems() {
         // A key that is missing or unreadable was replaced: that has been said already.
-        if !known.iter().any(|path| covers(path, &problem.path)) {
+        if !enclosing_paths(&problem.path).any(|path| known.contains(path)) {
             check.add_at(&problem.path, problem.message);
         }
     }
@@ -94,9 +95,11 @@ pub fn read(root: &Node) -> Result<JobSpec, Vec<FileProblem>> {
     }
 }
 
-/// A problem of `source` is one of `source.url` too.
-fn covers(path: &str, inner: &str) -> bool {
-    inner == path || inner.strip_prefix(path).is_some_and(|r| r.starts_with('.'))
+/// `source` and `source.url` for `source.url`.
+fn enclosing_paths(path: &str) -> impl Iterator<Item = &str> {
+    path.match_indices('.')
+        .map(|(end, _)| &path[..end])
+        .chain([path])
 }
 
 type Fields<'a> = BTreeMap<&'a str, &'a Node>;
@@ -104,6 +107,8 @@ type Fields<'a> = BTreeMap<&'a str, &'a Node>;
 #[derive(Default)]
 struct Check {
     problems: Vec<FileProblem>,
+    /// Index over `problems`.
+    problem_paths: BTreeSet<String>,
     lines: BTreeMap<String, u32>,
 }
 
@@ -134,11 +139,21 @@ const JOB_KEYS: [&str; 20] = [
 impl Check {
     fn add(&mut self, line: u32, path: &str, message: impl Into<String>) {
         let (path, message) = (path.to_owned(), message.into());
+        self.problem_paths.insert(path.clone());
         self.problems.push(FileProblem {
             line,
             path,
             message,
         });
+    }
+
+    /// Whether a problem was reported for `path` or for a key below it.
+    fn has_problem_within(&self, path: &str) -> bool {
+        // `/` is the character after `.`.
+        let mut below = self
+            .problem_paths
+            .range(format!("{path}.")..format!("{path}/"));
+        self.problem_paths.contains(path) || below.next().is_some()
     }
 
     /// At the line of `path`, or of the nearest table around it that is there.
@@ -347,16 +362,9 @@ impl Check {
         let mut globs = Vec::new();
         for item in items {
             match &item.value {
-                Value::Text(glob) => match globset::Glob::new(glob) {
+                Value::Text(glob) => match Pattern::parse(glob) {
                     Ok(_) => globs.push(glob.clone()),
-                    Err(error) => {
-                        let reason = error.kind().to_string();
-                        self.add(
-                            item.line,
-                            path,
-                            format!("{glob:?} is not a pattern: {reason}"),
-                        );
-                    }
+                    Err(error) => self.add(item.line, path, error.to_string()),
                 },
                 _ => self.wrong_type(item, path, "a pattern in quotes"),
             }
@@ -431,7 +439,7 @@ impl Check {
             (Some(file), None) => Some(SecretRef::File(file)),
             (None, Some(env)) => Some(SecretRef::Env(env)),
             _ => {
-                if !self.problems.iter().any(|p| covers(path, &p.path)) {
+                if !self.has_problem_within(path) {
                     self.add(node.line, path, "needs exactly one of `file` and `env`");
                 }
                 None

@@ -53,6 +53,7 @@ pub mod mapping;
 pub mod naming;
 pub mod nearest;
 pub mod partition;
+pub mod pattern;
 pub mod plan;
 pub mod retry;
 pub mod revision;

@@ -6,6 +6,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::pattern::Pattern;
 use crate::schema::{CanonicalType, Column, TableSchema};
 
 /// Where a password is found. Never the password: this type goes through the Raft log.
@@ -161,10 +162,7 @@ impl TypeCast {
 
     /// Whether a column of this type is meant.
     pub fn takes(&self, native_type: &str) -> bool {
-        let glob = globset::GlobBuilder::new(&self.from)
-            .case_insensitive(true)
-            .build();
-        glob.is_ok_and(|glob| glob.compile_matcher().is_match(native_type))
+        Pattern::stored_ignoring_case(&self.from).is_match(native_type)
     }
 }
 
@@ -178,10 +176,8 @@ impl FromStr for TypeCast {
         if from.is_empty() || to.is_empty() {
             return Err("write FROM=TO, as in 'tinyint(1)=boolean'".to_owned());
         }
-        match globset::Glob::new(&from) {
-            Ok(_) => Ok(TypeCast { from, to }),
-            Err(error) => Err(format!("{from:?} is not a pattern: {}", error.kind())),
-        }
+        Pattern::parse(&from).map_err(|error| error.to_string())?;
+        Ok(TypeCast { from, to })
     }
 }
 

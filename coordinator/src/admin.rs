@@ -7,7 +7,6 @@ use std::pin::Pin;
 use common::code::{Code, Failure};
 use common::fault::Fault;
 use common::id::{JobId, JobUid, WorkerId};
-use common::job::JobSpec;
 use common::limits::MESSAGE_BYTES_MAX;
 use common::state::{Applied, Command, Intent, State};
 use common::status::{self, API_VERSION, PeerLine, PeersStatus};
@@ -18,6 +17,7 @@ use serde::Serialize;
 use tonic::transport::Channel;
 use tonic::{Code as Grpc, Request, Response, Status};
 
+use crate::admission::{self, PEER_TEXT_BYTES_MAX, invalid};
 use crate::faults;
 use crate::journal;
 use crate::raft::Peer;
@@ -156,7 +156,7 @@ impl v1::admin_server::Admin for Admin {
 /// The answers of the leader.
 impl Admin {
     async fn submit(&self, request: v1::SubmitJobRequest) -> Reply {
-        let spec = valid(&request.spec)?;
+        let spec = admission::admit_spec(&request.spec)?;
         let uid = JobUid::parse(&request.uid)
             .ok_or_else(|| invalid(Code::Usage, "uid is not 32 hex digits".to_owned()))?;
         let submit = Command::SubmitJob { uid, spec };
@@ -172,12 +172,11 @@ impl Admin {
     }
 
     async fn amend(&self, request: v1::AmendJobRequest) -> Reply {
-        let spec = valid(&request.spec)?;
-        let before = if request.before.is_empty() {
+        let spec = admission::admit_spec(&request.spec)?;
+        let before = if request.before.is_empty() || *request.before == *b"null" {
             None
         } else {
-            proto::from_json("before", &request.before)
-                .map_err(|error| invalid(Code::JobFile, error.to_string()))?
+            Some(admission::decode_spec("before", &request.before)?)
         };
         self.shared.confirm().await?;
         let job = self.find_job(&request.job)?;
@@ -239,20 +238,8 @@ impl Admin {
         let read = |state: &State| state.job(job).map(|job| job.spec.clone());
         let spec = self.shared.consensus.with_state(read);
         let spec = spec.ok_or_else(|| no_such_job(&request.job))?;
-        let include = request.tables;
-        if include.is_empty() {
-            return Err(invalid(Code::Usage, "which tables?".to_owned()));
-        }
-        let chosen = JobSpec {
-            include: include.clone(),
-            ..spec
-        };
-        if let Some(problem) =
-            { chosen.problems().into_iter() }.find(|problem| problem.path == "tables.include")
-        {
-            return Err(invalid(Code::Usage, problem.message));
-        }
-        let tables = include;
+        let tables = request.tables;
+        admission::admit_reload(spec, &tables)?;
         self.shared.propose(Command::Reload { job, tables }).await?;
         self.job_by_id(job)
     }
@@ -339,9 +326,12 @@ impl Admin {
     }
 
     async fn add(&self, request: v1::AddPeerRequest) -> Reply {
-        if request.name.is_empty() || request.address.is_empty() {
-            let what = "a coordinator needs a name and an address";
-            return Err(invalid(Code::Usage, what.to_owned()));
+        let fits = |text: &str| (1..=PEER_TEXT_BYTES_MAX).contains(&text.len());
+        if !fits(&request.name) || !fits(&request.address) {
+            let what = format!(
+                "a coordinator needs a name and an address of at most {PEER_TEXT_BYTES_MAX} bytes"
+            );
+            return Err(invalid(Code::Usage, what));
         }
         let peer = Peer {
             name: request.name,
@@ -417,18 +407,6 @@ impl Admin {
     }
 }
 
-/// A job as it was sent, if it can be one.
-fn valid(spec: &[u8]) -> Result<Box<JobSpec>, Status> {
-    let spec: JobSpec = proto::from_json("spec", spec)
-        .map_err(|error| invalid(Code::JobFile, error.to_string()))?;
-    let problems = spec.problems();
-    if problems.is_empty() {
-        return Ok(Box::new(spec));
-    }
-    let lines = { problems.iter() }.map(|problem| format!("{}: {}", problem.path, problem.message));
-    Err(invalid(Code::JobFile, lines.collect::<Vec<_>>().join("; ")))
-}
-
 /// By name, else by uid.
 fn job_id(state: &State, name: &str) -> Option<JobId> {
     let named = state.job_named(name).map(|(id, _)| id);
@@ -450,8 +428,4 @@ fn json(value: &impl Serialize) -> Response<v1::JsonReply> {
     Response::new(v1::JsonReply {
         json: proto::to_json(value),
     })
-}
-
-fn invalid(code: Code, what: String) -> Status {
-    proto::status_of(Grpc::InvalidArgument, &Failure::new(code, what))
 }

@@ -8,6 +8,7 @@
 //! | `leader`, `desk` | the only loop, and what it remembers of its workers |
 //! | `sessions` | one stream per worker |
 //! | `admin`, `route`, `journal` | answers for people and scripts |
+//! | `admission` | validates requests before they reach the log |
 //! | `owner` | whom one inside of `sterna clone` answers |
 //! | `http`, `metrics` | answers for machines that watch |
 
@@ -33,6 +34,7 @@ use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 
 mod admin;
+mod admission;
 mod desk;
 mod faults;
 mod http;

@@ -7,13 +7,14 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use common::code::{Code, Failure};
 use common::id::Millis;
 use common::limits::Limits;
-use common::state::{Command, Rejected};
+use common::state::{Command, Rejected, State};
 use common::view::ClusterView;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::{Code as Grpc, Status};
 
+use crate::admission;
 use crate::raft::{Consensus, ProposeError, Role};
 
 /// How long a client's answer waits for the quorum, half of what an entry may take: what was proposed may still
@@ -68,6 +69,12 @@ impl Shared {
 
     /// Proposes one command for a client and waits until it is applied here.
     pub async fn propose(&self, command: Command) -> Result<common::state::Applied, Status> {
+        let draft = self.consensus.with_state(State::draft);
+        if draft.is_some_and(|draft| !admission::applies_without_panic(draft, &command)) {
+            return Err(internal(
+                "the request was refused because applying it would crash the coordinator",
+            ));
+        }
         let proposal = self.consensus.propose(vec![command], self.clock.now());
         let answers = match tokio::time::timeout(ANSWER_DEADLINE, proposal).await {
             Ok(Ok(answers)) => answers,

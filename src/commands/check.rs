@@ -2,8 +2,8 @@
 
 use common::check::{Check, Grade};
 use common::code::{Code, Failure};
+use common::pattern::Pattern;
 use common::status::API_VERSION;
-use globset::GlobMatcher;
 use worker::checks;
 
 use crate::cli::{CheckArgs, Global, Output};
@@ -57,11 +57,9 @@ pub async fn run(args: CheckArgs, global: &Global, mut signals: Signals) -> Resu
     Ok(exit)
 }
 
-fn globs(patterns: &[String]) -> Result<Vec<GlobMatcher>> {
+fn globs(patterns: &[String]) -> Result<Vec<Pattern<'_>>> {
     let compiled = patterns.iter().map(|pattern| {
-        globset::Glob::new(pattern)
-            .map(|glob| glob.compile_matcher())
-            .map_err(|error| Failure::new(Code::Usage, format!("{pattern:?}: {error}")))
+        Pattern::parse(pattern).map_err(|error| Failure::new(Code::Usage, error.to_string()))
     });
     compiled.collect()
 }

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::slice;
 
 use super::JobSpec;
-use super::patterns::{Pattern, patterns};
 use crate::family::Family;
+use crate::pattern::Pattern;
 use crate::schema::{Engine, ObjectStage, SchemaObject, TableSchema};
 
 /// A job's patterns, ready to be compared.
@@ -13,6 +13,10 @@ struct Choice<'a> {
     include: Vec<Pattern<'a>>,
     within: Vec<Pattern<'a>>,
     exclude: Vec<Pattern<'a>>,
+}
+
+fn patterns(globs: &[String]) -> Vec<Pattern<'_>> {
+    globs.iter().map(|glob| Pattern::stored(glob)).collect()
 }
 
 fn is_match(patterns: &[Pattern<'_>], names: &[&str]) -> bool {

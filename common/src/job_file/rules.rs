@@ -1,10 +1,11 @@
 //! What a job file says about values and names: `accept`, `casts`, `schema_map` and the rules of
 //! tables. Whether the tables and columns are there isn't known here.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Check, Fields, Node, Value, covers, join};
+use super::{Check, Fields, Node, Value, join};
 use crate::job::JobSpec;
+use crate::pattern::Pattern;
 use crate::rules::{ColumnRule, ComputedColumn, Mask, TableRule, Trim, TypeCast};
 
 const TRIMS: [(&str, Trim); 3] = [
@@ -26,8 +27,8 @@ impl Check {
             let keys = self.fields(node, &path, &["from", "to"]);
             let from = self.text(&keys, &join(&path, "from"), true);
             let to = self.text(&keys, &join(&path, "to"), true);
-            if let Some(Err(error)) = from.as_deref().map(globset::Glob::new) {
-                let message = format!("is not a pattern: {}", error.kind());
+            if let Some(error) = from.as_deref().and_then(|from| Pattern::parse(from).err()) {
+                let message = format!("is not a pattern: {}", error.reason);
                 self.add_at(&join(&path, "from"), message);
             } else if let (Some(from), Some(to)) = (from, to) {
                 spec.casts.push(TypeCast { from, to });
@@ -54,11 +55,11 @@ impl Check {
             self.wrong_type(node, "schema_map", "a table of names");
             return Vec::new();
         };
-        let mut map: Vec<(String, String)> = Vec::new();
+        let (mut map, mut seen) = (Vec::new(), BTreeSet::new());
         for entry in entries {
             let path = join("schema_map", &entry.key);
             match &entry.node.value {
-                Value::Text(_) if map.iter().any(|(from, _)| *from == entry.key) => {
+                Value::Text(_) if !seen.insert(&entry.key) => {
                     self.add(entry.line, &path, "is there twice");
                 }
                 Value::Text(to) if !to.is_empty() => map.push((entry.key.clone(), to.clone())),
@@ -78,10 +79,10 @@ impl Check {
             filter: self.text(&fields, &join(path, "filter"), false),
             ..TableRule::default()
         };
+        let mut seen = BTreeSet::new();
         for (path, node) in self.items(&fields, &join(path, "column")) {
             let column = self.column(node, &path);
-            let known = |other: &ColumnRule| other.column == column.column;
-            if !column.column.is_empty() && rule.columns.iter().any(known) {
+            if !column.column.is_empty() && !seen.insert(column.column.clone()) {
                 let message = format!("{:?} is there twice", column.column);
                 self.add_at(&join(&path, "name"), message);
             }
@@ -145,9 +146,7 @@ impl Check {
             (Some(salt), None) => salt.map(|salt| Mask::Hash { salt }),
             (None, Some(with)) => Some(Mask::Redact { with }),
             _ => {
-                if self.problems.len() == known
-                    && !self.problems.iter().any(|p| covers(path, &p.path))
-                {
+                if self.problems.len() == known && !self.has_problem_within(path) {
                     self.add(node.line, path, "needs exactly one of `hash` and `redact`");
                 }
                 None

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Check, Fields, FileProblem, Node, UNKNOWN_KEY, Value, covers, has_password, join};
+use super::{Check, Fields, FileProblem, Node, UNKNOWN_KEY, Value, has_password, join};
 use crate::engine::theirs;
 use crate::job::Endpoint;
 use crate::throttle::{
@@ -217,11 +217,7 @@ impl Check {
         if endpoint.engine().is_some() {
             return Some(Replica::At(endpoint));
         }
-        if !self
-            .problems
-            .iter()
-            .any(|problem| covers(path, &problem.path))
-        {
+        if !self.has_problem_within(path) {
             let message = "is no replica: use its URL, or source:NAME or target:NAME as the server there \
                            lists it";
             self.add_at(path, message);

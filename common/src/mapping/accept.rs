@@ -2,13 +2,14 @@
 
 use crate::fidelity::{Acceptance, Loss};
 use crate::job::JobSpec;
+use crate::pattern::Pattern;
 
 /// The job's acceptances, and what each has met so far.
 pub struct Accepted<'a>(Vec<Entry<'a>>);
 
 struct Entry<'a> {
     acceptance: &'a Acceptance,
-    pattern: Option<globset::GlobMatcher>,
+    pattern: Pattern<'a>,
     met_column: bool,
     met_loss: bool,
 }
@@ -17,9 +18,7 @@ impl<'a> Accepted<'a> {
     pub fn new(spec: &'a JobSpec) -> Accepted<'a> {
         let entry = |acceptance: &'a Acceptance| Entry {
             acceptance,
-            pattern: globset::Glob::new(&acceptance.column)
-                .ok()
-                .map(|glob| glob.compile_matcher()),
+            pattern: Pattern::stored(&acceptance.column),
             met_column: false,
             met_loss: false,
         };
@@ -68,9 +67,8 @@ impl<'a> Accepted<'a> {
 
 impl Entry<'_> {
     fn takes(&self, names: &[String]) -> bool {
-        let pattern = self.pattern.as_ref();
         // A name with brackets in it may be meant as it stands.
         let exact = names.contains(&self.acceptance.column);
-        exact || pattern.is_some_and(|glob| names.iter().any(|name| glob.is_match(name)))
+        exact || names.iter().any(|name| self.pattern.is_match(name))
     }
 }

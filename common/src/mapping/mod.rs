@@ -28,6 +28,7 @@ use crate::engine::{Ends, Mapping, defaults, spelling};
 use crate::fidelity::ColumnVerdict;
 use crate::job::JobSpec;
 use crate::naming;
+use crate::pattern::Pattern;
 use crate::schema::{CanonicalType, Column, EndpointFacts, Engine, TableSchema, There};
 
 /// What [`map_tables`] made.
@@ -67,7 +68,7 @@ pub fn map_onto(
         onto: false,
     };
     let mut mapping = Mapping::default();
-    check_casts(spec, &mut mapping);
+    check_patterns(spec, &mut mapping);
     let mut tables: Vec<TableSchema> = if ends.from == ends.to {
         let mut kept: Vec<TableSchema> = sources
             .iter()
@@ -324,12 +325,13 @@ fn no_type(table: &TableSchema, column: &Column, to: Engine, mapping: &mut Mappi
     ));
 }
 
-/// Patterns of casts are checked once, not per column.
-fn check_casts(spec: &JobSpec, mapping: &mut Mapping) {
-    for cast in &spec.casts {
-        if let Err(error) = globset::Glob::new(&cast.from) {
-            let what = format!("the cast of {:?} is not a pattern: {error}", cast.from);
-            mapping.spec.push(what);
+/// Refuses invalid patterns that an older version let into the Raft log: an exclusion must not be ignored.
+fn check_patterns(spec: &JobSpec, mapping: &mut Mapping) {
+    for (path, text) in spec.patterns() {
+        if !Pattern::stored(text).is_valid()
+            && let Err(error) = Pattern::parse(text)
+        {
+            mapping.spec.push(format!("{path}: {error}"));
         }
     }
 }

@@ -1,12 +1,14 @@
 //! Options of a job that are changed after it was submitted: taken as far as what is done already
 //! allows, or refused by name, and nothing is changed then.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::code::{Code, Failure};
 use crate::id::JobId;
 use crate::job::{Change, FollowMode, JobSpec, THROTTLE, changes};
 use crate::job_file::differences;
+use crate::pattern::Pattern;
 use crate::state::{Applied, EventKind, Intent, Job, Phase, Rejected, State};
 
 impl State {
@@ -109,11 +111,12 @@ impl Job {
             }
             // A table may leave once the others have their keys, which may refer to it. None comes back.
             ("tables.exclude", _) => {
+                let kept: BTreeSet<&String> = spec.exclude.iter().collect();
                 let grows = self
                     .spec
                     .exclude
                     .iter()
-                    .all(|one| spec.exclude.contains(one));
+                    .all(|one| kept.contains(one) || !Pattern::stored(one).is_valid());
                 let is_whole = [Phase::Following, Phase::Verifying].contains(&self.place());
                 let is_own = self.spec.reload.is_none()
                     && self.spec.reverse.is_none()

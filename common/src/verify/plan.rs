@@ -10,6 +10,7 @@ use crate::job::{FollowMode, JobSpec, Purpose, VerifyMode};
 use crate::mapping;
 use crate::naming;
 use crate::partition::Split;
+use crate::pattern::Pattern;
 use crate::plan::{self, Plan, TablePlan};
 use crate::rules::ColumnRule;
 use crate::schema::{
@@ -168,22 +169,26 @@ pub(crate) fn reads_alike(plan: &Plan, table: &TablePlan) -> bool {
 }
 
 /// Which columns are compared.
-struct Wanted(Vec<globset::GlobMatcher>);
+struct Wanted<'a>(Vec<Pattern<'a>>);
 
-impl Wanted {
-    fn new(options: &VerifyOptions) -> Wanted {
-        let globs = options.columns.iter();
-        let globs = globs.filter_map(|glob| globset::Glob::new(glob).ok());
-        Wanted(globs.map(|glob| glob.compile_matcher()).collect())
+impl Wanted<'_> {
+    fn new(options: &VerifyOptions) -> Wanted<'_> {
+        Wanted(
+            options
+                .columns
+                .iter()
+                .map(|glob| Pattern::stored(glob))
+                .collect(),
+        )
     }
 
     /// A pattern that matches nothing would make a comparison of nothing.
     fn check(&self, options: &VerifyOptions, tables: &[TablePlan]) -> Result<(), Failure> {
-        let matched = |glob: &globset::GlobMatcher| {
+        let matched = |glob: &Pattern<'_>| {
             tables.iter().any(|table| {
                 let name = table.source.full_name();
                 let mut columns = table.rows().copied_columns();
-                columns.any(|column| glob.is_match(format!("{name}.{}", column.name)))
+                columns.any(|column| glob.is_match(&format!("{name}.{}", column.name)))
             })
         };
         let globs = self.0.iter().zip(&options.columns);
