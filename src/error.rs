@@ -71,7 +71,7 @@ fn block<'a>(text: &mut String, label: &str, lines: impl Iterator<Item = &'a str
     for (at, line) in lines.enumerate() {
         let label = if at == 0 { label } else { "" };
         // Writing to a string can't fail.
-        let _ = writeln!(text, "  {label:<7} {line}");
+        let _ = writeln!(text, "  {label:<7} {}", crate::output::printable(line));
     }
 }
 

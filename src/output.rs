@@ -1,11 +1,12 @@
 //! How answers look: tables and JSON on stdout, numbers for people. What is in them is decided by
 //! the commands.
 
-use std::io::Write as _;
+use std::io::{IsTerminal, Write as _};
 use std::time::Duration;
 
 use comfy_table::{CellAlignment, ContentArrangement, Table, presets};
 use common::code::{Code, Failure};
+use common::shell::is_terminal_control;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -14,7 +15,29 @@ use crate::hint;
 
 /// Prints a line for people on stdout.
 pub fn line(text: &str) -> Result<()> {
-    plain(&hint::typed(text))
+    plain(&printable(&hint::typed(text)))
+}
+
+/// Prints SQL on stdout: unchanged into a file or a pipe, with control characters escaped on a terminal.
+pub fn script(text: &str) -> Result<()> {
+    if std::io::stdout().is_terminal() {
+        plain(&printable(text))
+    } else {
+        plain(text)
+    }
+}
+
+/// `text` with terminal control characters written as `\u{…}`. Names and server messages may contain any.
+pub fn printable(text: &str) -> String {
+    let mut clean = String::with_capacity(text.len());
+    for character in text.chars() {
+        if is_terminal_control(character) && !matches!(character, '\n' | '\t') {
+            clean.extend(character.escape_unicode());
+        } else {
+            clean.push(character);
+        }
+    }
+    clean
 }
 
 /// Prints a line for programs on stdout, as it is. A reader that has seen enough (`| head`) is no error.
@@ -37,7 +60,7 @@ fn gone(error: std::io::Error) -> Failure {
 pub fn note(quiet: bool, text: &str) {
     if !quiet {
         // Nobody is left to tell when stderr itself is gone.
-        let _ = writeln!(std::io::stderr(), "{}", hint::typed(text));
+        let _ = writeln!(std::io::stderr(), "{}", printable(&hint::typed(text)));
     }
 }
 
@@ -54,7 +77,9 @@ pub fn table(headers: &[&str], rows: Vec<Vec<String>>) -> String {
     table.load_preset(presets::NOTHING);
     table.set_content_arrangement(ContentArrangement::Disabled);
     table.set_header(headers.iter().map(|h| h.trim_start_matches('#')));
-    table.add_rows(rows);
+    for row in rows {
+        table.add_row(row.iter().map(|cell| printable(cell)));
+    }
     for (at, header) in headers.iter().enumerate() {
         if let Some(column) = table.column_mut(at) {
             column.set_padding((0, 2));

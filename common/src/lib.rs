@@ -61,6 +61,7 @@ pub mod rules;
 pub mod schedule;
 pub mod schema;
 pub mod shape;
+pub mod shell;
 pub mod size;
 pub mod snapshot;
 pub mod state;

@@ -11,6 +11,7 @@ use crate::code::Failure;
 use crate::engine::archive;
 use crate::job::{Endpoint, JobSpec};
 use crate::schema::{Engine, ForeignKey, Member, TableRef, TableSchema};
+pub use crate::shell::as_typed;
 
 pub use self::onto::{missed, onto};
 
@@ -126,16 +127,6 @@ impl<'a> Parents<'a> {
         let exact = |table: &&&TableSchema| table.name == key.references_table;
         let exactly = found.clone().find(exact);
         exactly.or_else(|| found.clone().next()).copied()
-    }
-}
-
-/// A word of a command line, as a shell reads it.
-pub fn as_typed(word: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "_-./:=@%+,".contains(c);
-    if !word.is_empty() && word.chars().all(plain) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', "'\\''"))
     }
 }
 

@@ -36,7 +36,7 @@ fn show(outcome: &Outcome, spec: &JobSpec, args: &PlanArgs, global: &Global) -> 
     match (global.output, args.ddl) {
         (Output::Json, _) => output::json(&shape::json(outcome, spec)),
         // A script is run from its first line to its last: half a one is none.
-        (Output::Table, true) if outcome.problems.is_empty() => output::line(&text::ddl(outcome)),
+        (Output::Table, true) if outcome.problems.is_empty() => output::script(&text::ddl(outcome)),
         (Output::Table, true) => Ok(()),
         (Output::Table, false) => output::line(&text::text(outcome, spec, args.all_columns)),
     }

@@ -44,7 +44,7 @@ impl Bars {
 
     pub fn say(&self, text: &str) {
         // A line that can't be shown is lost with the terminal.
-        let _ = self.all.println(hint::typed(text));
+        let _ = self.all.println(output::printable(&hint::typed(text)));
     }
 
     pub fn clear(&mut self) {
@@ -92,7 +92,8 @@ impl Bars {
             crate::prove::percent(status).unwrap_or_else(|| share.percent())
         });
         let waits = super::waits(status, "  ");
-        self.total.set_message(parts.join("  ") + &waits);
+        self.total
+            .set_message(output::printable(&(parts.join("  ") + &waits)));
     }
 
     fn update_table(&mut self, at: Duration, table: &TableStatus, phase: Phase) {
@@ -110,7 +111,7 @@ impl Bars {
             }
             let bar = self.all.insert_before(&self.total, ProgressBar::new(100));
             bar.set_style(self.style.clone());
-            bar.set_prefix(table.name.clone());
+            bar.set_prefix(output::printable(&table.name));
             self.tables
                 .insert(table.name.clone(), (bar, Meter::default()));
         }

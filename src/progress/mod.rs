@@ -96,7 +96,7 @@ impl Progress {
         }
         let line = match self.form {
             Form::Json => json_line(status, &self.meter).to_string(),
-            _ => plain_line(status, &self.meter) + &waits(status, " · "),
+            _ => output::printable(&(plain_line(status, &self.meter) + &waits(status, " · "))),
         };
         let is_new = self.printed.is_none_or(|at| now - at >= AGAIN_INTERVAL);
         if matches!(self.form, Form::Plain) && line == self.said && !is_new {

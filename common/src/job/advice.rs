@@ -2,6 +2,8 @@
 
 use super::{JobSpec, TargetMode};
 use crate::code::{Code, Failure};
+use crate::pattern;
+use crate::shell::shell_quoted;
 
 const RELOAD: &str = "sterna reload -j ";
 const RECREATE: &str = "--target-mode recreate";
@@ -20,7 +22,11 @@ const NEW_BACKUP: &str =
 impl JobSpec {
     /// The command that copies `tables` again, whose names have commas between.
     pub fn reload_command(&self, tables: &str) -> String {
-        format!("{RELOAD}{} -t '{tables}'", self.name)
+        format!(
+            "{RELOAD}{} -t {}",
+            self.name,
+            shell_quoted(&pattern::escape(tables))
+        )
     }
 
     /// The same as a way on, with what it does.

@@ -10,6 +10,7 @@ use crate::engine::{Ends, Mapping, keys};
 use crate::fidelity::{ColumnVerdict, Loss, PossibleLoss, Verdict};
 use crate::job::JobSpec;
 use crate::naming;
+use crate::pattern;
 use crate::schema::{CanonicalType, Column, TableSchema};
 use crate::transform::uuid::Spelling;
 
@@ -95,7 +96,7 @@ fn tell_cast(
         mapping
             .losses
             .push(format!("{shown} {types}: values may change"));
-        let loss = naming::as_typed(&format!("{}:{shown}", Loss::TypeCast));
+        let loss = naming::as_typed(&format!("{}:{}", Loss::TypeCast, pattern::escape(shown)));
         mapping.fixes.insert(format!("--accept {loss}"));
     } else if !source.canonical.rounds_to(&target.canonical) {
         mapping.notes.push(format!(

@@ -4,6 +4,7 @@ use super::guard::Guard;
 use super::{Output, Transform};
 use crate::code::{Code, Failure};
 use crate::naming;
+use crate::pattern;
 
 /// Characters of a value in a message.
 const VALUE_CHARS_SHOWN: usize = 60;
@@ -39,7 +40,7 @@ impl Transform {
         if !helps || guard.accepted {
             return failure;
         }
-        let loss = naming::as_typed(&format!("{}:{table}.{name}", guard.loss));
+        let loss = naming::as_typed(&pattern::escape(&format!("{}:{table}.{name}", guard.loss)));
         let becomes = guard.loss.accepted();
         let frees = output.required && guard.loss.leaves_null();
         match frees.then(|| self.freed_of(output)) {

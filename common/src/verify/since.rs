@@ -7,9 +7,11 @@ use crate::code::{Code, Failure};
 use crate::id::TableNo;
 use crate::job::JobSpec;
 use crate::naming::{as_typed, is_helper};
+use crate::pattern;
 use crate::plan::{self, Plan, TablePlan};
 use crate::revision;
 use crate::schema::{Catalog, There};
+use crate::shell::shell_quoted;
 use crate::task::Compared;
 use crate::verify::plan::migration;
 use crate::verify::{Difference, SchemaDifference, schema};
@@ -250,13 +252,13 @@ pub fn again(tables: &str, spec: &JobSpec, followed: bool) -> String {
         return spec.reload_advice(tables);
     }
     // There a comma is a name's own, but in a pattern.
-    let tables = if tables.contains(',') {
-        format!("{{{tables}}}")
-    } else {
-        tables.to_owned()
-    };
+    let mut tables = pattern::escape(tables);
+    if tables.contains(',') {
+        tables = format!("{{{tables}}}");
+    }
+    let tables = shell_quoted(&tables);
     let ends = ends(spec);
-    format!("sterna clone {ends} -t '{tables}' --target-mode recreate: copies it anew")
+    format!("sterna clone {ends} -t {tables} --target-mode recreate: copies it anew")
 }
 
 /// [`again`] for a job that has failed before its rows were compared: without a log that is another job, of these
@@ -300,10 +302,11 @@ pub fn differences(table: &str, compared: &Compared, spec: &JobSpec) -> Failure 
         what.push_str(&format!(", such as {}", keys.join("; ")));
     }
     let ends = ends(spec);
+    let selection = shell_quoted(&pattern::escape(table));
     Failure::new(Code::Differences, what)
         .fix(again(table, spec, true))
         .fix(format!(
-            "or sterna verify {ends} -t '{table}' --plan repair.json, `sterna repair` with \
+            "or sterna verify {ends} -t {selection} --plan repair.json, `sterna repair` with \
              it, then resume the job"
         ))
 }

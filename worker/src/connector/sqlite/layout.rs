@@ -5,7 +5,9 @@
 
 use common::code::Code;
 use common::fidelity::{Loss, PossibleLoss};
+use common::pattern;
 use common::schema::{CanonicalType, CellForm};
+use common::shell::shell_quoted;
 use common::value::RowBatch;
 
 use super::cells::{cast, excerpt, write_any, write_canonical};
@@ -213,7 +215,8 @@ impl Layout {
         let mut error = Error::permanent(Code::NotRepresentable, what);
         if let Some(loss) = loss {
             error.failure = error.failure.fix(format!(
-                "--accept '{loss}:{name}': such a value {}",
+                "--accept {}: such a value {}",
+                shell_quoted(&pattern::escape(&format!("{loss}:{name}"))),
                 loss.accepted()
             ));
         }

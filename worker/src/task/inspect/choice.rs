@@ -110,7 +110,10 @@ pub fn refuse_parts(
         let whole = parent.full_name();
         let what = format!("{name} {is} {whole}, which isn't copied, nor at the target");
         let mut error = Error::permanent(Code::UnsupportedTable, what);
-        let fix = format!("choose -t {}{others}", naming::as_typed(&whole));
+        let fix = format!(
+            "choose -t {}{others}",
+            naming::as_typed(&common::job::only(&whole))
+        );
         error.failure.fixes.push(fix);
         return Err(error);
     }
