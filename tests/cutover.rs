@@ -3,6 +3,7 @@
 mod choices;
 mod late;
 pub mod pairs;
+mod partitions;
 pub mod scene;
 mod stop;
 mod told;

@@ -22,11 +22,12 @@ const NEW_BACKUP: &str =
 impl JobSpec {
     /// The command that copies `tables` again, whose names have commas between.
     pub fn reload_command(&self, tables: &str) -> String {
-        format!(
-            "{RELOAD}{} -t {}",
-            self.name,
-            shell_quoted(&pattern::escape(tables))
-        )
+        self.reload_pattern_command(&pattern::escape(tables))
+    }
+
+    /// The command that copies the tables matching `patterns` again.
+    pub(crate) fn reload_pattern_command(&self, patterns: &str) -> String {
+        format!("{RELOAD}{} -t {}", self.name, shell_quoted(patterns))
     }
 
     /// The same as a way on, with what it does.

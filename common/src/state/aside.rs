@@ -65,6 +65,17 @@ impl Job {
         self.to_reload.extend(wanted);
     }
 
+    /// The command that repeats a failed reload. `key` is a table's name, or the user's pattern if planning failed.
+    pub(crate) fn retry_reload_command(&self, key: &str) -> String {
+        let mut tables = self.plan.iter().flat_map(|plan| &plan.tables);
+        if self.apart.newcomers.contains(key) || tables.any(|table| table.source.full_name() == key)
+        {
+            self.spec.reload_command(key)
+        } else {
+            self.spec.reload_pattern_command(key)
+        }
+    }
+
     /// Why no table is copied again that may hold rows of others.
     pub(super) fn shared() -> Failure {
         let what = "the job adds its rows to those that the target had, and a new copy would take the place of both";
@@ -259,7 +270,7 @@ impl Job {
 
     /// For a table whose copy has failed: to try the same again is none.
     fn ways_on(&self, table: &str, why: &Failure) -> Vec<String> {
-        let again = self.spec.reload_command(table);
+        let again = self.retry_reload_command(table);
         let mut fixes = match why.code {
             // It was altered again and again, and its advice is about the copy's own job.
             Code::SchemaDrift => vec![again],

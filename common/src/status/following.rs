@@ -222,7 +222,7 @@ fn newcomer(job: &Job, table: &str) -> String {
     let way = if job.spec.shares_tables() {
         "a job of its own copies it".to_owned()
     } else {
-        let command = job.spec.reload_command(table);
+        let command = job.retry_reload_command(table);
         format!("with `--drift apply`, or by `{command}` while the job follows, it is")
     };
     format!("{table} was made at the source after the job was planned, and {state}; {way}")

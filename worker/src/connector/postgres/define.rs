@@ -15,7 +15,7 @@ mod values;
 
 use common::code::{Code, ErrorClass};
 use common::fault::Fault;
-use common::job::{FollowMode, TargetMode};
+use common::job::TargetMode;
 use common::limits;
 use common::plan::TablePlan;
 use common::schema::{Engine, Member, TableRef, TableSchema};

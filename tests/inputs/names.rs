@@ -1,0 +1,69 @@
+//! Table names stay text on the terminal, in patterns and in suggested commands.
+
+use std::process::Command;
+
+use common::job::{Endpoint, JobSpec};
+use common::pattern::Pattern;
+use common::shell::is_terminal_control;
+use fastrand::Rng;
+
+use super::fuzz::awkward_name;
+use crate::cutover::scene::Scene;
+use crate::harness::dataset::sqlite_exec;
+use crate::harness::process::{Dir, Sterna};
+
+#[test]
+fn a_suggested_command_selects_its_table_when_pasted_into_a_shell() {
+    let spec = JobSpec::new("j", Endpoint::new("sqlite:a"), Endpoint::new("sqlite:b"));
+    for seed in 0..100 {
+        let name = awkward_name(&mut Rng::with_seed(seed)).replace(',', "_");
+        let command = spec.reload_command(&name);
+        assert!(!command.contains(is_terminal_control), "{command:?}");
+        let script = format!("sterna() {{ printf %s \"$5\"; }}; {command}");
+        let output = Command::new("bash")
+            .args(["-c", &script])
+            .output()
+            .expect("bash runs");
+        let argument = String::from_utf8(output.stdout).expect("UTF-8");
+        assert!(Pattern::stored(&argument).is_match(&name), "{command}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn awkward_names_are_printed_safely_and_survive_a_cutover() {
+    let dir = Dir::new();
+    let [source, target] = ["a.db", "b.db"].map(|name| dir.file(name));
+    for path in [&source, &target] {
+        sqlite_exec(path, "PRAGMA journal_mode = WAL").await;
+    }
+    for name in ["red\u{1b}[31m", "App\\Order"] {
+        sqlite_exec(
+            &source,
+            &format!("CREATE TABLE \"{name}\" (id integer PRIMARY KEY)"),
+        )
+        .await;
+    }
+    let [source, target] = [source, target].map(|path| format!("sqlite:{path}"));
+    let plan = || Sterna::new(dir.path(), &["plan", &source, &target]);
+    assert!(!plan().ok().await.to_string().contains('\u{1b}'));
+    assert!(
+        !plan()
+            .args(&["-t", "\u{1b}c"])
+            .run()
+            .await
+            .stderr
+            .contains('\u{1b}')
+    );
+    assert!(
+        plan()
+            .args(&["--ddl"])
+            .ok()
+            .await
+            .stdout
+            .contains("red\u{1b}[31m")
+    );
+    let scene = Scene::follow(dir, &source, &target, "", &[]).await;
+    scene.lead("cutover").await;
+    assert!(!scene.ask(&["status"]).await.stdout.contains('\u{1b}'));
+    scene.complete().await;
+}
