@@ -298,7 +298,7 @@ fn refusal(all: &[Looked], url: &str) -> Option<Failure> {
     let code = code_of(damaged.iter().find(is_damage).unwrap_or(first));
     let what: Vec<String> = damaged.iter().map(|looked| looked.what()).collect();
     let mut failure = Failure::new(code, what.join("\n"));
-    let url = crate::endpoint::redact(url);
+    let url = crate::endpoint::quote(&crate::endpoint::redact(url));
     if let Some(well) = all.iter().rev().find(|looked| looked.is_well()) {
         let way = format!(
             "the newest whole one: sterna restore {url} TARGET --backup {}",
@@ -310,7 +310,7 @@ fn refusal(all: &[Looked], url: &str) -> Option<Failure> {
     if !usable.is_empty() {
         let lost = { first.tables.iter() }.filter(|name| !usable.contains(&name.as_str()));
         let lost: Vec<String> = lost
-            .map(|name| format!(" -x {}", crate::endpoint::quote(name)))
+            .map(|name| format!(" -x {}", crate::endpoint::quote(&common::job::only(name))))
             .collect();
         let (name, lost) = (&first.name, lost.concat());
         let way =

@@ -109,7 +109,7 @@ async fn acting(session: &mut Session, tables: &[Name<'_>]) -> Result<Option<Act
             continue;
         }
         triggers.push(format!("trigger {trigger} of {table}"));
-        dumped.insert(database.to_owned());
+        dumped.insert(common::shell::as_typed(database));
         fixes.push(format!(
             "DROP TRIGGER {}.{}",
             ident(database),

@@ -125,8 +125,8 @@ async fn retention(ask: &mut Asker<'_>) -> Result<Check> {
             "slot {slot} is not read and holds {held} of the log"
         ));
         fixes.push(if slot.starts_with("sterna_") { format!(
-                "sterna operator slot drop '{}' {slot}  # if neither its job nor incremental backups go on from there",
-                ask.request.spec.source.url
+                "sterna operator slot drop {} {slot}  # if neither its job nor incremental backups go on from there",
+                common::shell::shell_quoted(&ask.request.spec.source.url)
             ) } else { format!(
                 "SELECT pg_drop_replication_slot({})",
                 text(slot).trim_start()
