@@ -1,9 +1,13 @@
 //! Logs: to stderr, never to stdout. `STERNA_LOG` chooses what (as in `info,openraft=warn`),
 //! `STERNA_LOG_FORMAT=json` how.
 
+use std::fmt;
 use std::io::IsTerminal;
 
+use tracing::field::Field;
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::field::MakeExt;
+use tracing_subscriber::fmt::format::{Writer, debug_fn};
 
 use crate::cli::{Command, Global};
 
@@ -32,8 +36,21 @@ pub fn start(global: &Global, command: &Command) {
     let _ = if json {
         builder.json().try_init()
     } else {
-        builder.try_init()
+        builder
+            .fmt_fields(debug_fn(write_field).delimited(" "))
+            .try_init()
     };
+}
+
+/// Writes a field with its control characters escaped, which the default formatter does only for the message.
+fn write_field(writer: &mut Writer<'_>, field: &Field, value: &dyn fmt::Debug) -> fmt::Result {
+    let value = crate::output::printable(&format!("{value:?}"));
+    match field.name() {
+        "message" => writer.write_str(&value),
+        // The source location of records from the `log` crate.
+        name if name.starts_with("log.") => Ok(()),
+        name => write!(writer, "{name}={value}"),
+    }
 }
 
 /// Whether stderr may be coloured.
