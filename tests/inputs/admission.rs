@@ -83,7 +83,7 @@ async fn a_cluster_starts_with_invalid_entries_in_its_log() {
     let mut shop = Shop::start().await;
     let live = "[follow]\nmode = 'live'";
     shop.apply(live, "Following").await;
-    let other_target = Endpoint::new(format!("sqlite:{}", shop.cluster.dir.file("c.db")));
+    let other_target = Endpoint::new(&format!("sqlite:{}", shop.cluster.dir.file("c.db")));
     let entries = |mut spec: JobSpec| {
         spec.exclude = vec![nested_braces(300), nested_braces(100_000)];
         let submit = |no: u8, key: &str, value: Value| {
