@@ -294,6 +294,7 @@ impl Seen {
             FollowMode::Off => None,
             // No change of a table is to be replayed.
             _ if self.tables.is_empty() => None,
+            FollowMode::Auto if spec.snapshot.always => Some(LogFacts::OnRequest),
             _ => Some(match source.followable() {
                 Ok(log) => log.log_facts(&self.tables, spec).await?,
                 Err(error) => LogFacts::Unusable(error.failure),
