@@ -298,6 +298,10 @@ pub struct TableSchema {
     /// PostgreSQL: what makes its primary key, where `native_ddl` leaves that to later.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub native_key: Option<String>,
+    /// The source keeps the table in a storage engine that its snapshots and change marker do not cover.
+    /// `native_options` do not show this: they name the engine that the target gets.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub non_transactional: bool,
     /// Estimates: they size partitions and drive progress, nothing depends on them.
     pub rows_estimate: u64,
     pub bytes_estimate: u64,

@@ -24,7 +24,7 @@ pub struct Bank {
     pub db: Database,
     /// As the account that Sterna uses.
     pub url: String,
-    _server: Box<dyn Any + Send + Sync>,
+    server: Box<dyn Any + Send + Sync>,
 }
 
 impl Bank {
@@ -59,10 +59,14 @@ impl Bank {
                 .replace("//root@", "//auditor@")
                 .replace("//postgres@", "//auditor@"),
             db: Database { kind, url, name },
-            _server: server,
+            server,
         };
         bank.fill().await;
         Some(bank)
+    }
+
+    pub fn postgres(&self) -> &postgres::Server {
+        self.server.downcast_ref().expect("a PostgreSQL source")
     }
 
     async fn fill(&self) {

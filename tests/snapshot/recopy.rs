@@ -4,6 +4,7 @@ use super::bank::{Bank, assert_balanced, held_midway, restore, transfer};
 use crate::harness::lab::{Kind, Lab};
 use crate::harness::oracle::values;
 use crate::harness::process::{Finished, Sterna, soon};
+use crate::harness::wait::until;
 
 const BACKUP: &[&str] = &["backup", "create"];
 
@@ -112,6 +113,18 @@ async fn a_changed_myisam_table_is_not_reported_as_part_of_the_snapshot() {
         .json();
     let proofs = [0, 1].map(|table| json["tables"][table]["proof"].clone());
     assert_eq!(proofs, ["as_copied", "snapshot"], "{json}");
+
+    // InnoDB's change marker does not move either.
+    let copy = lab.database(Kind::Sqlite, "strict").await;
+    let clone = bank.command(&lab, &["clone", "--no-replay"], &copy.url);
+    let (running, hold) = held_midway(clone, "worker-before-begin").await;
+    bank.db.exec(&["UPDATE account SET balance = 2"]).await;
+    hold.let_go();
+    let strict = running.finish(soon()).await;
+    assert!(
+        strict.code == 1 && strict.to_string().contains("ST2005"),
+        "{strict}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -158,4 +171,55 @@ async fn a_backup_survives_a_cascading_delete_that_the_binlog_omits() {
     running.finish(soon()).await.expect_ok();
     let both = "SELECT count(*) = 2 FROM parent JOIN child USING (id)";
     assert_eq!(restore(&lab, &archive).await.says(both).await, Ok(true));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_standby_shows_the_commit_of_a_transaction_that_was_open_before_the_copy() {
+    let lab = Lab::new(&[]).await.expect("never off");
+    let mut bank = Bank::open(&lab, Kind::Postgres).await.expect("never off");
+    let standby = bank.postgres().standby();
+    bank.url = bank.url.replace(bank.db.port(), &standby.port.to_string());
+    let replayed = async |sql: &str| {
+        until("the standby to catch up", soon(), || async {
+            (standby.sql("bank", sql).trim() == "t").then_some(())
+        })
+        .await;
+    };
+    let mut open = bank.db.pg().await;
+    let update = sqlx::raw_sql("BEGIN; UPDATE account SET owner = 'late' WHERE id = 7");
+    update.execute(&mut open).await.expect("updated");
+    transfer(&bank.db, 1, 2).await;
+    replayed("SELECT count(*) = 2 FROM entry").await;
+    let archive = format!("file://{}", lab.dir.file("archive"));
+    let (running, hold) =
+        held_midway(bank.command(&lab, BACKUP, &archive), "worker-before-begin").await;
+    sqlx::raw_sql("COMMIT")
+        .execute(&mut open)
+        .await
+        .expect("committed");
+    replayed("SELECT owner = 'late' FROM account WHERE id = 7").await;
+    hold.let_go();
+    let finished = running.finish(soon()).await;
+    assert_eq!(
+        finished.json()["report"]["source_proof"],
+        "Snapshot",
+        "{finished}"
+    );
+    assert_balanced(&restore(&lab, &archive).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_partition_that_is_truncated_after_the_snapshot_is_not_read_as_empty() {
+    let lab = Lab::new(&[]).await.expect("never off");
+    let bank = Bank::open(&lab, Kind::Postgres).await.expect("never off");
+    bank.db.exec(&[
+        "DROP TABLE entry; CREATE TABLE entry (account int, amount int) PARTITION BY RANGE (amount)",
+        "CREATE TABLE debit PARTITION OF entry FOR VALUES FROM (MINVALUE) TO (0)",
+        "CREATE TABLE credit PARTITION OF entry DEFAULT; GRANT SELECT ON entry, debit, credit TO auditor",
+    ]).await;
+    transfer(&bank.db, 1, 2).await;
+    let copy = lab.database(Kind::Sqlite, "partitioned").await;
+    let refill = ["TRUNCATE debit; INSERT INTO entry VALUES (1, -5)"];
+    change_midway(&bank, bank.command(&lab, &["clone"], &copy.url), &refill).await;
+    assert_balanced(&copy).await;
 }

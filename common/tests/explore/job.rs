@@ -91,6 +91,7 @@ fn schema(name: &str) -> TableSchema {
         native_options: String::new(),
         native_ddl: None,
         native_key: None,
+        non_transactional: false,
         checks: Vec::new(),
         comment: String::new(),
         rows_estimate: 1,

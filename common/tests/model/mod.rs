@@ -390,6 +390,7 @@ pub fn schema(name: &str, bytes: u64) -> TableSchema {
         native_options: String::new(),
         native_ddl: None,
         native_key: None,
+        non_transactional: false,
         checks: Vec::new(),
         comment: String::new(),
         rows_estimate: 30,

@@ -103,6 +103,7 @@ fn schema(name: &str, bytes: u64) -> TableSchema {
         native_options: String::new(),
         native_ddl: None,
         native_key: None,
+        non_transactional: false,
         checks: Vec::new(),
         comment: String::new(),
         rows_estimate: 1,

@@ -170,6 +170,7 @@ pub fn catalog(buckets: u32) -> Catalog {
             native_options: String::new(),
             native_ddl: None,
             native_key: None,
+            non_transactional: false,
             checks: Vec::new(),
             comment: String::new(),
             rows_estimate: u64::from(buckets) * 10,

@@ -110,7 +110,9 @@ fn is_alike(plan: &Plan) -> bool {
 pub fn covered(plan: &Plan) -> BTreeSet<TableNo> {
     let tables = (0u32..).map(TableNo).zip(&plan.tables);
     let source = plan.source.engine.dialect();
-    let covered = |(_, table): &(TableNo, &TablePlan)| source.marks(&table.source);
+    let covered = |(_, table): &(TableNo, &TablePlan)| {
+        plan.source.archive.is_some() || source.marks(&table.source)
+    };
     tables.filter(covered).map(|(no, _)| no).collect()
 }
 

@@ -82,6 +82,7 @@ fn with(spec: &JobSpec, more: Vec<Column>) -> Plan {
         native_options: String::new(),
         native_ddl: None,
         native_key: None,
+        non_transactional: false,
         checks: Vec::new(),
         comment: String::new(),
         rows_estimate: 0,

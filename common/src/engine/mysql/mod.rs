@@ -363,7 +363,7 @@ impl Dialect for Mysql {
 
     /// The server's word is about InnoDB alone.
     fn marks(&self, table: &TableSchema) -> bool {
-        table.native_options.starts_with("ENGINE=InnoDB")
+        !table.non_transactional
     }
 
     fn snapshot_cost(&self) -> &'static str {

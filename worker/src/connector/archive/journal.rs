@@ -348,6 +348,7 @@ mod tests {
             native_options: String::new(),
             native_ddl: None,
             native_key: None,
+            non_transactional: false,
             checks: Vec::new(),
             comment: String::new(),
             rows_estimate: 0,

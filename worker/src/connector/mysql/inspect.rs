@@ -150,6 +150,7 @@ fn empty_table(name: &str) -> TableSchema {
         native_options: String::new(),
         native_ddl: None,
         native_key: None,
+        non_transactional: false,
         checks: Vec::new(),
         comment: String::new(),
         rows_estimate: 0,
@@ -220,6 +221,7 @@ pub async fn tables(
             notes.push(format!(
                 "table {name}: {engine} at the source, InnoDB at the target"
             ));
+            table.non_transactional = true;
             table.native_options = ddl::innodb_options(&table.native_options, &collation, &comment);
         }
         tables.push(table);

@@ -279,6 +279,7 @@ fn table(parts: &Parts<'_>, labels: &Labels, default_schema: &str) -> TableSchem
         native_options: String::new(),
         native_ddl: Some(inspect_native::create(parts)),
         native_key: inspect_native::key(parts),
+        non_transactional: false,
         checks: checks(parts),
         comment: relation.comment.clone().unwrap_or_default(),
         rows_estimate: 0,

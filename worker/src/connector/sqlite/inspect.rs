@@ -101,6 +101,7 @@ async fn table(
         native_options: options.join(", "),
         native_ddl: ddl,
         native_key: None,
+        non_transactional: false,
         rows_estimate: 0,
         bytes_estimate: 0,
         name,

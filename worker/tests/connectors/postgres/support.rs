@@ -112,6 +112,7 @@ pub fn table(name: &str, columns: Vec<Column>) -> TableSchema {
         native_options: String::new(),
         native_ddl: None,
         native_key: None,
+        non_transactional: false,
         checks: Vec::new(),
         comment: String::new(),
         rows_estimate: 0,

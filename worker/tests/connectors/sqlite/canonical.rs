@@ -200,6 +200,7 @@ fn source_table() -> (TableSchema, Vec<[&'static [u8]; 2]>) {
         native_options: "ENGINE=InnoDB".into(),
         native_ddl: None,
         native_key: None,
+        non_transactional: false,
         checks: Vec::new(),
         comment: String::new(),
         rows_estimate: 2,

@@ -21,6 +21,7 @@ pub fn table(name: &str) -> TablePlan {
         native_options: String::new(),
         native_ddl: None,
         native_key: None,
+        non_transactional: false,
         checks: Vec::new(),
         comment: String::new(),
         rows_estimate: 0,
