@@ -83,6 +83,12 @@ pub trait Followable: Send + Sync {
     /// transaction of the stream did.
     fn is_in(&self, origin: &Origin, snapshot: &str) -> Result<bool>;
 
+    /// `position` moved back to the transaction boundary `order`, keeping what it records about the catalog. None if
+    /// this engine's streams lose nothing by starting from an older position instead.
+    fn rewind(&self, _position: &Position, _order: LogOrder) -> Option<Position> {
+        None
+    }
+
     /// Keeps every row as it is now, until it is dropped. None = the log of this engine has whole
     /// rows, and nobody will ask.
     async fn hold(&self) -> Result<Option<Held>> {

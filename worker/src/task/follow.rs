@@ -63,7 +63,7 @@ struct Follow<'a> {
     strangers: BTreeSet<String>,
     /// When the source was last asked for tables that came; None = not yet.
     looked: Option<Instant>,
-    /// No transaction beyond `stop` is applied.
+    /// The position never moves beyond `stop`.
     exact: bool,
     /// Somebody waits for the target to be where the source's log ends: it notes that at once.
     closely: bool,
@@ -346,7 +346,11 @@ impl<'a> Follow<'a> {
             let (mut idle, mut within) = (false, false);
             let (mut pause, mut beyond) = (None, false);
             let gathering = Instant::now();
-            while let Some(event) = next.take() {
+            while let Some(mut event) = next.take() {
+                if self.exact && !within && !self.limit_to_end(&mut event)? {
+                    beyond = true;
+                    break;
+                }
                 let ended = matches!(event, Event::Commit { .. } | Event::Idle { .. });
                 idle = matches!(event, Event::Idle { .. });
                 pause = self.altered(&event, within);
@@ -354,13 +358,6 @@ impl<'a> Follow<'a> {
                     Some(Pause::Again) => return Ok(Pause::Again),
                     Some(_) => break,
                     None => within = !ended,
-                }
-                if let Event::Begin(origin) = &event
-                    && self.exact
-                    && origin.order > self.end.order
-                {
-                    beyond = true;
-                    break;
                 }
                 self.take(set, event).await?;
                 let enough = ended && (set.is_full() || self.is_done(set));
@@ -406,6 +403,25 @@ impl<'a> Follow<'a> {
                 None => {}
             }
         }
+    }
+
+    /// Keeps the position from moving past the end of [`up_to`]; false if the event must not be taken. That applies
+    /// to events without rows too: the stream skips a table that is being reloaded, and the next stream must deliver
+    /// that table's changes from the end on.
+    fn limit_to_end(&self, event: &mut Event) -> Result<bool> {
+        let end = self.end.order;
+        let position = match event {
+            Event::Begin(origin) => return Ok(origin.order <= end),
+            Event::Idle { position } => position,
+            Event::Drift(drift) => &mut drift.position,
+            Event::Rows(_) | Event::Commit { .. } => return Ok(true),
+        };
+        if position.order > end
+            && let Some(rewound) = self.source.followable()?.rewind(position, end)
+        {
+            *position = rewound;
+        }
+        Ok(position.order <= end)
     }
 
     /// Whether the event isn't to be taken now, because a table was altered before it.

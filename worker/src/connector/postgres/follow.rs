@@ -113,6 +113,11 @@ pub async fn changes(host: &Host, request: StreamRequest) -> Result<Box<dyn Chan
     stream::open(host, request).await
 }
 
+/// Keeps the catalog snapshot: with an older one, the DDL that caused a reload would be reported again.
+pub fn rewind(position: &Position, lsn: u64) -> Position {
+    place::with_known(lsn, &place::known(&position.text))
+}
+
 pub fn is_in(origin: &Origin, snapshot: &str) -> Result<bool> {
     place::is_in(origin, snapshot)
 }

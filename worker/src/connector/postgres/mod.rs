@@ -79,7 +79,7 @@ use crate::connector::{
     Waiting,
 };
 use async_trait::async_trait;
-use common::change::{LogFacts, LogState, Mark, Position, Secured};
+use common::change::{LogFacts, LogOrder, LogState, Mark, Position, Secured};
 use common::check::Check;
 use common::digest::Digest;
 use common::epoch::TxnId;
@@ -370,6 +370,10 @@ impl Followable for Postgres {
 
     async fn changes(&self, request: StreamRequest) -> Result<Box<dyn ChangeStream>> {
         follow::changes(&self.host, request).await
+    }
+
+    fn rewind(&self, position: &Position, order: LogOrder) -> Option<Position> {
+        Some(follow::rewind(position, order.1))
     }
 
     fn is_in(&self, origin: &Origin, snapshot: &str) -> Result<bool> {

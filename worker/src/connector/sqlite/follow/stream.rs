@@ -393,12 +393,7 @@ impl Follower {
             else {
                 continue;
             };
-            // What was copied again holds the beginning of the span.
-            let copied = self.request.since.get(&TableNo(touched.table));
-            let span = Span {
-                after: copied.map_or(0, |order| order.1).max(span.after),
-                ..span
-            };
+            let span = self.span_of(touched.table, &span);
             let done = match watch.is_keyless() {
                 false => keyed(session, &span, watch, plan, touched, &mut sink).await?,
                 true if self.place.replay.is_some() => Ok(()),
@@ -425,6 +420,15 @@ impl Follower {
         Ok(Ok(begun))
     }
 
+    /// The part of `span` that a reloaded copy of the table does not contain yet.
+    fn span_of(&self, table: u32, span: &Span) -> Span {
+        let reloaded = self.request.since.get(&TableNo(table));
+        Span {
+            after: reloaded.map_or(0, |order| order.1).max(span.after),
+            ..*span
+        }
+    }
+
     /// In the first pass, tables without a key were read in snapshots that lie anywhere in the span,
     /// each its own: so their changes are told one by one, each with its own place in the log.
     async fn replay(
@@ -449,10 +453,8 @@ impl Follower {
             if !watch.is_keyless() {
                 continue;
             }
-            let span = Span {
-                after: done.get(&table).copied().unwrap_or(0).max(span.after),
-                ..*span
-            };
+            let mut span = self.span_of(table, span);
+            span.after = span.after.max(done.get(&table).copied().unwrap_or(0));
             let mut taker = Singly {
                 out,
                 place: &mut self.place,
