@@ -12,7 +12,8 @@ use crate::harness::process::Dir;
 fn hold_hook() -> String {
     let psql = bin().join("psql").display().to_string();
     let sql = "SELECT lo_from_bytea(9000 + $STERNA_ROUND, 'last')";
-    let shell = format!("{psql} -X \"$STERNA_URL\" -c \"{sql}\"");
+    let shell =
+        format!("PGPASSWORD=$TEST_DATABASE_PASSWORD {psql} -X \"$STERNA_URL\" -c \"{sql}\"");
     let hold = format!("{{ exec = [\"sh\", \"-c\", {shell:?}], timeout = \"120s\" }}");
     format!("hold = {hold}\nrelease = {{ exec = [\"true\"] }}\n")
 }

@@ -46,6 +46,8 @@ pub const GRANTS: &[(&[Account], Flavor, &str, &str)] = &[
         "SET_ANY_DEFINER, SYSTEM_USER, SHOW_ROUTINE",
         "*.*",
     ),
+    (WRITERS, Flavor::Any, "PROCESS", "*.*"),
+    (WRITERS, Flavor::Mysql, "SELECT", "performance_schema.*"),
     (&[Cutover], Flavor::Any, "RELOAD", "*.*"),
     (
         READERS,
