@@ -112,6 +112,7 @@ async fn a_standby_that_stops_replaying_slows_a_job_down() {
     let source = ids_sqlite(&cluster.dir.file("a.db"), ROWS).await;
     let primary = postgres::Server::start(&[]);
     primary.create("dst");
+    primary.sql("dst", "GRANT pg_read_all_stats TO job_target");
     let standby = primary.standby();
     standby.sql("postgres", "SELECT pg_wal_replay_pause()");
     let limits = "[throttle]\nmax_rate = { rows = \"500/s\" }\nmax_replica_lag = \"500ms\"\n\

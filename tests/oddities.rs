@@ -1,5 +1,6 @@
 //! Databases that hold what few do, and are copied all the same, or refused before anything is made.
 
+use crate::harness::accounts::use_superuser;
 use crate::harness::lab::{Kind, Lab};
 use crate::harness::oracle::values;
 use crate::harness::process::{Sterna, soon};
@@ -44,6 +45,7 @@ async fn a_database_without_tables_is_copied() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_view_over_two_databases_reads_that_of_the_target() {
     let lab = Lab::new(&[Kind::Mariadb]).await.expect("always there");
+    use_superuser(lab.dir.path(), "a view reads another database");
     let old = lab.database(Kind::Mariadb, "old").await;
     let source = lab.database(Kind::Mariadb, "src").await;
     let target = lab.database(Kind::Mariadb, "tgt").await;

@@ -14,7 +14,7 @@ const SHOP: [&str; 4] = [
     "CREATE TABLE orders (id int PRIMARY KEY, customer int NOT NULL REFERENCES customer (id))",
     "INSERT INTO orders VALUES (10, 1), (11, 1), (12, 2)",
 ];
-const PASSWORD: &str = "a secret";
+const PASSWORD: &str = crate::harness::postgres::ACCOUNT_PASSWORD;
 /// `sterna help exit-codes`: the databases differ.
 const DIFFERENT: i32 = 10;
 
@@ -241,7 +241,10 @@ async fn the_readme_runs_a_cluster() {
         "mysql://app@db1:3306/shop",
         &source.url.replace("root@", "app@"),
     );
-    readme.replace("postgres://app@db2:5432/shop", &target.url);
+    readme.replace(
+        "postgres://app@db2:5432/shop",
+        &target.url.replace("postgres@", "job_target@"),
+    );
     std::fs::write(dir.file("job.toml"), readme.blocks("toml")).expect("writable");
 
     let mut running = Vec::new();
