@@ -47,6 +47,10 @@ pub async fn read(host: &Host, spec: &JobSpec) -> Result<Vec<SchemaObject>> {
             let mut deed = role(deed.role, statements);
             // The two as they are at the target, before they are texts within a text.
             Engine::Postgres.dialect().rename_object(&mut deed, &moves);
+            // Quotes the names that PostgreSQL 16 reserves, which is harmless on older targets.
+            Engine::Postgres
+                .dialect()
+                .respell("16", Vec::new(), std::slice::from_mut(&mut deed));
             let [condition, sql] = deed.statements.as_slice() else {
                 continue;
             };
