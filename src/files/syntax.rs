@@ -10,6 +10,9 @@ use serde::de::{Deserialize, Deserializer, Error as _, MapAccess, SeqAccess, Vis
 use serde_saphyr::Spanned;
 use toml::de::{DeTable, DeValue};
 
+/// Twice the nesting of the deepest valid key. Parsing and dropping a tree recurse once for each level.
+const DEPTH_MAX: usize = 16;
+
 /// Parses `text` in the syntax that the extension of `path` names.
 pub fn tree(path: &Path, text: &str) -> Result<Node, Vec<FileProblem>> {
     let extension = path.extension().unwrap_or_default();
@@ -58,24 +61,26 @@ pub fn from_toml(text: &str) -> Result<Node, Vec<FileProblem>> {
     }
     Ok(Node {
         line: 1,
-        value: toml_table(root.get_ref(), &line_at),
+        value: toml_table(root.get_ref(), 0, &line_at),
     })
 }
 
-fn toml_table(table: &DeTable<'_>, line_at: &impl Fn(usize) -> u32) -> Value {
+fn toml_table(table: &DeTable<'_>, depth: usize, line_at: &impl Fn(usize) -> u32) -> Value {
     let entries = table.iter().map(|(key, value)| Entry {
         key: key.get_ref().to_string(),
         line: line_at(key.span().start),
         node: Node {
             line: line_at(value.span().start),
-            value: toml_value(value.get_ref(), line_at),
+            value: toml_value(value.get_ref(), depth + 1, line_at),
         },
     });
     Value::Map(entries.collect())
 }
 
-fn toml_value(value: &DeValue<'_>, line_at: &impl Fn(usize) -> u32) -> Value {
+fn toml_value(value: &DeValue<'_>, depth: usize, line_at: &impl Fn(usize) -> u32) -> Value {
     match value {
+        // An enclosing key is reported as unknown or of the wrong type.
+        _ if depth > DEPTH_MAX => Value::Null,
         DeValue::String(text) => Value::Text(text.to_string()),
         DeValue::Integer(number) => {
             match i64::from_str_radix(number.as_str(), number.radix()) {
@@ -90,16 +95,17 @@ fn toml_value(value: &DeValue<'_>, line_at: &impl Fn(usize) -> u32) -> Value {
         DeValue::Array(items) => {
             let items = items.iter().map(|item| Node {
                 line: line_at(item.span().start),
-                value: toml_value(item.get_ref(), line_at),
+                value: toml_value(item.get_ref(), depth + 1, line_at),
             });
             Value::List(items.collect())
         }
-        DeValue::Table(table) => toml_table(table, line_at),
+        DeValue::Table(table) => toml_table(table, depth, line_at),
     }
 }
 
 fn from_yaml(text: &str) -> Result<Node, Vec<FileProblem>> {
     let options = serde_saphyr::options! {
+        budget: serde_saphyr::budget! { max_depth: DEPTH_MAX, },
         strict_booleans: true,
         with_snippet: false,
         merge_keys: serde_saphyr::options::MergeKeyPolicy::Error,

@@ -13,6 +13,7 @@ use common::state::{Command, Entry, State};
 use common::status::{SpecStatus, jobs_status};
 
 use super::fuzz::{for_each_seed, mutate};
+use crate::harness::process::{Dir, Sterna};
 
 const TOML: &str = r#"name = "shop"
 accept = ["zero-date:orders.*"]
@@ -92,4 +93,15 @@ fn reading_takes_linear_time() {
         // Forty times the input takes 1,600 times as long if reading is quadratic. Retries absorb a busy machine.
         assert!((0..5).any(|_| time(12_000) < time(300) * 400), "{line}");
     }
+}
+
+/// The TOML parser bounds dotted keys and inline tables separately, so their depths multiply.
+#[tokio::test]
+async fn a_deeply_nested_file_is_refused() {
+    let dir = Dir::new();
+    let level = format!("{{{}a=", "a.".repeat(78));
+    let file = dir.file("deep.toml");
+    std::fs::write(&file, format!("a={}1{}", level.repeat(78), "}".repeat(78))).expect("writable");
+    let refused = Sterna::new(dir.path(), &["plan", "-f", &file]).run().await;
+    assert_eq!(refused.code, 2, "{refused}");
 }
