@@ -61,8 +61,6 @@ faults! {
     FollowAfterApply = "follow-after-apply": "Changes are in the target's open transaction, the mark is not.";
     FollowBeforeCommit = "follow-before-commit": "Changes are applied, their transaction is not committed.";
     FollowAfterCommit = "follow-after-commit": "Changes and mark are committed, the worker doesn't know.";
-    JoinBeforeReplay = "join-before-replay": "The source logs a reloaded table for the main job; the reload has not applied its last changes.";
-    JoinAfterReplay = "join-after-replay": "A reload has applied its last changes; the main job has not caught up with it.";
     JoinBeforeExchange = "join-before-exchange": "A table was copied again up to the log's end, the old copy is in its place.";
     JoinMidway = "join-midway": "The new copy is in its place, what is left of the old one is about to go (PostgreSQL, SQLite: nothing is done yet).";
     JoinAfterExchange = "join-after-exchange": "The old copy is gone, the mark doesn't know the new one.";
@@ -106,6 +104,8 @@ faults! {
     CutoverSwitched = "cutover-switched": "Clients were led to the new side.";
     CutoverReleased = "cutover-released": "Held clients go on.";
     CutoverDisarmed = "cutover-disarmed": "A side isn't guarded any more.";
+    JoinBeforeReplay = "join-before-replay": "The source logs a reloaded table for the main job; the reload has not applied its last changes.";
+    JoinAfterReplay = "join-after-replay": "A reload has applied its last changes; the main job has not caught up with it.";
 }
 
 impl fmt::Display for Fault {
