@@ -1,7 +1,15 @@
 //! What an account cannot see is reported with its `GRANT`, and is never taken for absent.
 
+use common::check::{End, Grade};
+use common::code::Code;
+use common::cutover::Stop;
+use common::id::JobUid;
+use common::job::{Endpoint, JobSpec};
 use mysql_async::prelude::Queryable;
 use serde_json::Value;
+use sqlx::{Connection, PgConnection};
+use worker::connector::{self, Current, GuardWork, Place, Role};
+use worker::secret::Secrets;
 
 use crate::harness::lab::{mysql, mysql_exec};
 use crate::harness::mysql9::Mysql9;
@@ -38,6 +46,32 @@ async fn check(source: &str, target: &str, name: &str) -> Value {
         .clone()
 }
 
+/// The grade and code of one of the checks before a cutover.
+async fn cutover_check(url: &str, place: Place, name: &str) -> (Grade, Option<Code>) {
+    let spec = JobSpec::new("shop", Endpoint::new(url), Endpoint::new(url));
+    let side = connector::open(&spec.source, &Secrets::default()).expect("a valid URL");
+    let work = GuardWork {
+        job: JobUid("0".repeat(32)),
+        name: "shop".to_owned(),
+        end: End::Source,
+        turn: 1,
+        tables: side
+            .inspect(Role::Source, &spec)
+            .await
+            .expect("inspected")
+            .tables,
+        stop: Stop::Triggers,
+        current: Current::always(),
+    };
+    let checks = side
+        .guardable()
+        .expect("a server")
+        .findings(&work, place)
+        .await;
+    let check = checks.iter().find(|check| check.name == name).expect(name);
+    (check.grade, check.code)
+}
+
 async fn select_only_account(port: u16) {
     let url = |user: &str, database: &str| format!("mysql://{user}@127.0.0.1:{port}/{database}");
     let mut admin = mysql(&url("root", "")).await;
@@ -61,6 +95,8 @@ async fn select_only_account(port: u16) {
         definitions.push(admin.query_first(show).await.expect(show).expect("one row"));
     }
     assert_eq!(definitions[0], definitions[1], "the foreign key is copied");
+    let triggers = cutover_check(&source, Place::Old, "way-back-triggers").await;
+    assert_eq!(triggers, (Grade::Failed, Some(Code::CheckFound)));
     let hidden = check(&source, &target, "visibility").await;
     assert_eq!(hidden["verdict"], "warning");
     let fixes = hidden["fixes"].as_array().expect("fixes");
@@ -139,6 +175,8 @@ async fn a_mariadb_replica_is_recognized_without_slave_monitor() {
     assert_eq!(primary.count("shop.item").await, 1);
 
     replica.exec("", &["STOP ALL SLAVES"]).await;
+    let gaps = cutover_check(&source, Place::Old, "write-stop-gaps").await;
+    assert_eq!(gaps, (Grade::Failed, Some(Code::NotVisible)));
     let refused = run(&["clone", &source, &file, "--follow"]).await;
     assert!(
         refused.code == 8 && refused.to_string().contains("GRANT SLAVE MONITOR"),
@@ -160,7 +198,7 @@ async fn hidden_postgres_load_and_lag_are_unknown() {
         "CREATE TABLE item (id int PRIMARY KEY); CREATE USER reader IN ROLE pg_read_all_data",
     );
     let _standby = server.standby();
-    let _other = <sqlx::PgConnection as sqlx::Connection>::connect(&server.url("shop"))
+    let _other = PgConnection::connect(&server.url("shop"))
         .await
         .expect("connected");
     let streaming =
@@ -179,10 +217,9 @@ async fn hidden_postgres_load_and_lag_are_unknown() {
     let notes = reported(&["clone", &source, &file, "--set", limit]).await;
     assert!(notes.contains(grant), "{notes}");
 
-    let endpoint = common::job::Endpoint::new(&source);
-    let connector = worker::connector::open(&endpoint, &worker::secret::Secrets::default())
-        .expect("a valid URL");
-    for expected in [Some(common::code::Code::NotVisible), None] {
+    let endpoint = Endpoint::new(&source);
+    let connector = connector::open(&endpoint, &Secrets::default()).expect("a valid URL");
+    for expected in [Some(Code::NotVisible), None] {
         let mut gauge = connector.gauge().await.expect("connected");
         for answer in [
             gauge.level("active_sessions").await,
@@ -227,4 +264,50 @@ async fn unlogged_tables_of_a_standby_are_left_out_and_named() {
             "{refused}"
         );
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn postgres_checks_notice_hidden_writers_and_rows() {
+    let server = postgres::Server::start(&[]);
+    server.create("shop");
+    server.sql("shop", "CREATE TABLE item (id int PRIMARY KEY); CREATE USER reader IN ROLE pg_read_all_data;
+        ALTER TABLE item ENABLE ROW LEVEL SECURITY; ALTER DATABASE shop SET session_replication_role = replica");
+    let mut writer = PgConnection::connect(&server.url("shop"))
+        .await
+        .expect("connected");
+    sqlx::raw_sql("BEGIN; INSERT INTO item VALUES (1)")
+        .execute(&mut writer)
+        .await
+        .expect("written");
+    let (url, dir) = (
+        server.url("shop").replace("postgres@", "reader@"),
+        Dir::new(),
+    );
+    for (place, name, grade, code) in [
+        (Place::New, "other-writers", Grade::Failed, Code::CheckFound),
+        (
+            Place::Old,
+            "write-stop-transactions",
+            Grade::Warning,
+            Code::NotVisible,
+        ),
+        (
+            Place::Old,
+            "write-stop-gaps",
+            Grade::Failed,
+            Code::CheckFound,
+        ),
+    ] {
+        assert_eq!(
+            cutover_check(&url, place, name).await,
+            (grade, Some(code)),
+            "{name}"
+        );
+    }
+    let file = format!("sqlite:{}", dir.file("copy.db"));
+    assert_eq!(
+        check(&url, &file, "long-transactions").await["code"],
+        "ST2019"
+    );
+    assert_eq!(check(&url, &file, "row-security").await["code"], "ST2006");
 }
