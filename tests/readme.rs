@@ -241,10 +241,8 @@ async fn the_readme_runs_a_cluster() {
         "mysql://app@db1:3306/shop",
         &source.url.replace("root@", "app@"),
     );
-    readme.replace(
-        "postgres://app@db2:5432/shop",
-        &target.url.replace("postgres@", "job_target@"),
-    );
+    let target_url = target.url.replace("postgres@", "job_target@");
+    readme.replace("postgres://app@db2:5432/shop", &target_url);
     std::fs::write(dir.file("job.toml"), readme.blocks("toml")).expect("writable");
 
     let mut running = Vec::new();

@@ -76,18 +76,7 @@ pub async fn run(script: &Script, servers: &Servers, dir: &Path, name: &str) -> 
         environment.stock_target,
     );
     let has_log = environment.source == Source::Configured;
-    if !has_log {
-        accounts::use_profile(dir, Profile::ReadOnlySource);
-    } else if script
-        .steps
-        .iter()
-        .any(|step| step.when != When::Before && step.sql.contains("binlog_format"))
-    {
-        accounts::use_superuser(
-            dir,
-            "statements in the binlog need TRIGGER on all databases",
-        );
-    }
+    choose_accounts(script, dir);
     let lending = async {
         tokio::join!(
             servers.lend(script.from, stock_source),
@@ -137,6 +126,21 @@ pub async fn run(script: &Script, servers: &Servers, dir: &Path, name: &str) -> 
     };
     timed("cleaning", Box::pin(giving_back)).await;
     Some(verdict.unwrap_or_else(|wrong| wrong))
+}
+
+fn choose_accounts(script: &Script, dir: &Path) {
+    if script.environment.source != Source::Configured {
+        accounts::use_profile(dir, Profile::ReadOnlySource);
+    } else if script
+        .steps
+        .iter()
+        .any(|step| step.when != When::Before && step.sql.contains("binlog_format"))
+    {
+        accounts::use_superuser(
+            dir,
+            "statements in the binlog need TRIGGER on all databases",
+        );
+    }
 }
 
 impl Run<'_> {
