@@ -4,6 +4,7 @@
 
 mod budget;
 pub mod computed;
+mod extent;
 
 use std::sync::{Arc, OnceLock};
 
@@ -222,11 +223,10 @@ fn parse(text: &str) -> Result<IdedExpr, ParseError> {
             "is too long: {TOKENS_MAX} words and signs, nested {DEPTH_MAX} deep, are read"
         ))
     };
-    let (tokens, depth) = extent(text);
+    let (tokens, depth) = extent::measure(text);
     if tokens > TOKENS_MAX || depth > DEPTH_MAX {
         return Err(too_long());
     }
-    // A quote in a comment or in a raw string hides tokens from `extent`, so the tree is bounded as well.
     let parser = PrattParser::new()
         .max_recursion_depth(budget::TREE_DEPTH_MAX)
         .max_expression_node_count(TOKENS_MAX * 10);
@@ -243,35 +243,6 @@ fn parse(text: &str) -> Result<IdedExpr, ParseError> {
         ));
     }
     Ok(program)
-}
-
-/// Words and signs, a quoted text being one, and the depth, for which what opens in quoted texts
-/// counts too.
-fn extent(text: &str) -> (usize, usize) {
-    let (mut tokens, mut depth, mut deepest) = (0, 0usize, 0);
-    let mut in_word = false;
-    let mut quote = None;
-    let (mut escaped, mut before) = (false, ' ');
-    for character in text.chars() {
-        let part = character.is_alphanumeric() || character == '_';
-        let apart = character.is_whitespace() || character == ',';
-        if quote.is_none() && !apart && !(part && in_word) {
-            tokens += 1;
-        }
-        in_word = part;
-        match (character, quote) {
-            ('(' | '[' | '{' | '?', _) => depth += 1,
-            ('!' | '-', _) if matches!(before, '!' | '-') => depth += 1,
-            (')' | ']' | '}', None) => depth = depth.saturating_sub(1),
-            ('"' | '\'', None) => quote = Some(character),
-            (closing, Some(open)) if closing == open && !escaped => quote = None,
-            _ => {}
-        }
-        before = character;
-        escaped = character == '\\' && !escaped;
-        deepest = deepest.max(depth);
-    }
-    (tokens, deepest)
 }
 
 enum Failed {

@@ -92,3 +92,23 @@ fn mutated_expressions_evaluate_or_are_refused() {
         }
     });
 }
+
+#[test]
+fn a_quote_cannot_hide_tokens() {
+    let chain = "+a".repeat(3_000);
+    for start in [
+        "// '\na",
+        r"r'\'",
+        r"bR'\'",
+        "''' ' '''",
+        "a.`'`",
+        r"1xr'\'",
+        r"'\''",
+    ] {
+        assert!(
+            check_bounds(&format!("({start}{chain}).trim()")).is_err(),
+            "{start}"
+        );
+    }
+    assert!(compile(&format!("a == '{chain}' // it's one token")).is_ok());
+}
