@@ -95,7 +95,7 @@ async fn a_mariadb_source_with_the_same_server_id_is_another_server() {
     );
     for server in [&*first, &second] {
         server.create("shop").await;
-        let account = "CREATE OR REPLACE USER plain@localhost IDENTIFIED BY 'secret'; GRANT SELECT, SHOW VIEW, TRIGGER, EVENT ON shop.* TO plain@localhost";
+        let account = "CREATE OR REPLACE USER plain IDENTIFIED BY 'secret'; GRANT SELECT, SHOW VIEW, TRIGGER, EVENT ON shop.* TO plain";
         server
             .exec("shop", &[ITEMS, "ANALYZE TABLE item", account])
             .await;
@@ -113,7 +113,7 @@ async fn a_mariadb_source_with_the_same_server_id_is_another_server() {
     relay.fail_over(second.port);
     hold.let_go();
     assert_fails(&job.finish(soon()).await, "ST2014");
-    first.exec("shop", &["DROP USER plain@localhost"]).await;
+    first.exec("shop", &["DROP USER plain"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

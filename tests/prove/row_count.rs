@@ -1,6 +1,7 @@
 //! Rows that a reader or its key ranges miss are noticed through the server's `COUNT(*)`.
 
 use super::relay::Relay;
+use crate::harness::hold::Hold;
 use crate::harness::lab::{Database, Kind, Lab};
 use crate::harness::postgres::Server;
 use crate::harness::process::{Dir, Finished, Sterna, soon};
@@ -135,4 +136,30 @@ async fn concurrent_writes_are_no_row_count_mismatch() {
         }
         assert_fails(&verify.finish(soon()).await, "ST6001");
     }
+}
+
+/// InnoDB's counters do not move with a write to MyISAM, and an UPDATE keeps the row count.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_updated_myisam_table_is_not_taken_for_unchanged() {
+    let lab = Lab::new(&[Kind::Mariadb]).await.expect("never off");
+    let source = lab.database(Kind::Mariadb, "myisam").await;
+    let target = lab.database(Kind::Sqlite, "myisam_copy").await;
+    source
+        .exec(&[
+            "CREATE TABLE t (id int PRIMARY KEY, v int) ENGINE=MyISAM",
+            "INSERT INTO t VALUES (1, 1)",
+        ])
+        .await;
+    let (job, hold) = (
+        lab.clone(&source, &target, &["--no-replay", "-o", "json"]),
+        Hold::new(),
+    );
+    let mut job = job
+        .env("STERNA_LOG", "warn")
+        .env("STERNA_FAULT", &hold.at("worker-before-commit"))
+        .spawn();
+    job.says("fault point stalls", soon()).await;
+    source.exec(&["UPDATE t SET v = 2"]).await;
+    hold.let_go();
+    assert_fails(&job.finish(soon()).await, "ST2005");
 }

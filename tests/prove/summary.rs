@@ -29,7 +29,7 @@ async fn summaries_name_the_columns_that_were_not_compared() {
                 name,
                 &source.url,
                 &target.url,
-                "--cast=text=timestamp",
+                "--cast=text=timestamp without time zone",
                 "--accept=type-cast:*",
             ],
         )

@@ -168,15 +168,13 @@ impl Errand {
             }
             TaskKind::Catalogue { mark } => survey(wire, log, self.lease, mark),
             TaskKind::Compare { table, .. } => compared(wire, log, self.lease, table),
-            TaskKind::CountRows(_) => TaskResult::Done,
             kind @ (TaskKind::Examine { .. } | TaskKind::Repair { .. }) => unreachable!("{kind:?}"),
             TaskKind::Inspect { .. } => {
                 TaskResult::Inspected(Box::new(scene::catalog(wire.target.dialect)))
             }
-            TaskKind::Create => {
-                wire.ask(session, |t| t.make_books(session))?;
-                TaskResult::Done
-            }
+            TaskKind::Create => wire
+                .ask(session, |t| t.make_books(session))
+                .map(|_| TaskResult::Done)?,
             TaskKind::Settle { .. } => TaskResult::Settled(if wire.rng.chance(500) {
                 Settled::Unmoved
             } else {
@@ -187,8 +185,8 @@ impl Errand {
             | TaskKind::ForeignKeys { .. }
             | TaskKind::LargeObjects { .. }
             | TaskKind::TakeBack
-            | TaskKind::Snapshot(_)
             | TaskKind::Objects => TaskResult::Done,
+            TaskKind::Snapshot(_) | TaskKind::CountRows(_) => TaskResult::Done,
             kind @ TaskKind::Verify { .. } => read_back(&kind, wire, session, tables)?,
             TaskKind::Resolve {
                 units,
