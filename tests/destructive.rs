@@ -1,6 +1,7 @@
 //! A job does not destroy rows that applications or other jobs wrote to its target.
 
 use crate::cutover::scene::Scene;
+use crate::harness::accounts::{Profile, use_profile};
 use crate::harness::lab::{Database, Kind, Lab};
 use crate::harness::process::{Dir, soon};
 
@@ -25,6 +26,11 @@ async fn active_side_is_protected(kind: Kind) {
     let source = lab.database(kind, "retired").await;
     let target = lab.database(kind, "active").await;
     let unrelated = lab.database(kind, "unrelated").await;
+    // The cutover account owns the target's tables.
+    use_profile(lab.dir.path(), Profile::Cutover);
+    if kind == Kind::Sqlite {
+        source.exec(&["PRAGMA journal_mode = WAL"]).await;
+    }
     source.exec(&[ITEM, "INSERT INTO item VALUES (1)"]).await;
     let extra = [
         "CREATE TABLE extra (id integer PRIMARY KEY)",

@@ -58,6 +58,7 @@ fn generate(seed: u64) -> Vec<u8> {
     }
     let mut text = value.to_string().into_bytes();
     text.pop();
+    text.extend(b",\n");
     let at = below(&mut random, text.len());
     match below(&mut random, 10) {
         0 => text[at] = random.next() as u8,
@@ -65,7 +66,6 @@ fn generate(seed: u64) -> Vec<u8> {
         2 => drop(text.splice(at..at, [b'['; 2_000])),
         _ => {}
     }
-    text.extend(b",\n");
     let seal = format!("  \"sha256\": \"{}\"\n}}\n", sha256(&text));
     text.extend(seal.bytes());
     text

@@ -23,19 +23,22 @@ pub struct AtRisk {
     has_rows: bool,
 }
 
-/// Which of `tables`, given by source and target name, the job would drop or truncate.
+/// Which of `tables`, given by source and target name, exist at the target. Unreadable tables are assumed to
+/// hold rows: a corrupt table is a reason for a restore and must not prevent it.
 pub async fn at_risk(
     target: &dyn Connector,
-    spec: &JobSpec,
-    tables: Vec<(TableRef, TableRef)>,
+    tables: &[(TableRef, TableRef)],
 ) -> Result<Vec<AtRisk>> {
-    if !spec.is_destructive() {
-        return Ok(Vec::new());
-    }
     let names: Vec<TableRef> = tables.iter().map(|(_, name)| name.clone()).collect();
-    let states = target.writable()?.occupied(&names).await?;
+    let states = match target.writable()?.occupied(&names).await {
+        Err(error) if error.failure.code != Code::Unreachable => {
+            vec![Occupied::HoldsRows; names.len()]
+        }
+        states => states?,
+    };
     let existing = tables
-        .into_iter()
+        .iter()
+        .cloned()
         .zip(states)
         .filter(|(_, state)| *state != Occupied::Absent);
     let at_risk = existing.map(|((source, target), state)| AtRisk {
@@ -62,12 +65,8 @@ pub async fn check(
             naming::target(spec, table, from.engine, to.engine),
         )
     };
-    let names = tables.iter().map(names).collect();
-    let checking = Box::pin(async {
-        let at_risk = at_risk(target, spec, names).await?;
-        find_cutover(source, target, spec, &at_risk).await
-    });
-    checking
+    let names: Vec<_> = tables.iter().map(names).collect();
+    Box::pin(find_cutover(source, target, spec, &names))
         .await
         .unwrap_or_else(|error| Some(super::failed(NAME, End::Target, &error)))
 }
@@ -77,13 +76,37 @@ pub async fn find_cutover(
     source: &dyn Connector,
     target: &dyn Connector,
     spec: &JobSpec,
-    tables: &[AtRisk],
+    tables: &[(TableRef, TableRef)],
 ) -> Result<Option<Check>> {
-    if tables.is_empty() || spec.overwrite_active_target {
+    if spec.overwrite_active_target || spec.target.is_archive() {
         return Ok(None);
     }
+    let at_target = target.guardable()?.gates(Role::Target).await?;
+    let at_source = if spec.source.is_archive() {
+        Gates::Known(Vec::new())
+    } else {
+        source.guardable()?.gates(Role::Source).await?
+    };
+    let has_none = |gates: &Gates| matches!(gates, Gates::Known(gates) if gates.is_empty());
+    if has_none(&at_source) && has_none(&at_target) {
+        return Ok(None);
+    }
+    Ok(evaluate(
+        spec,
+        at_source,
+        at_target,
+        &at_risk(target, tables).await?,
+    ))
+}
+
+fn evaluate(
+    spec: &JobSpec,
+    at_source: Gates,
+    at_target: Gates,
+    tables: &[AtRisk],
+) -> Option<Check> {
     let has_rows = tables.iter().any(|table| table.has_rows);
-    match target.guardable()?.gates(Role::Target).await? {
+    match at_target {
         Gates::Known(gates) => {
             for gate in gates.iter().filter(|gate| gate.is_open) {
                 // An empty table without guards may be from an earlier attempt of this job.
@@ -96,7 +119,7 @@ pub async fn find_cutover(
                         "the cutover of job {} left the target as the active side for {names}",
                         gate.job
                     );
-                    return Ok(Some(refusal(Code::TargetActive, found)));
+                    return Some(refusal(Code::TargetActive, found));
                 }
             }
         }
@@ -106,14 +129,12 @@ pub async fn find_cutover(
                 why.what
             );
             let fix = "-- or grant the account SELECT on the whole target database";
-            return Ok(Some(refusal(why.code, found).fix(fix)));
+            return Some(refusal(why.code, found).fix(fix));
         }
         Gates::Unknown(_) => {}
     }
-    if !has_rows || spec.source.is_archive() {
-        return Ok(None);
-    }
-    Ok(match source.guardable()?.gates(Role::Source).await? {
+    match at_source {
+        _ if !has_rows => None,
         Gates::Known(gates) => gates.iter().filter(|gate| !gate.is_open).find_map(|gate| {
             let tables = tables.iter().filter(|table| table.has_rows);
             let names = covered(gate, &spec.source, tables.map(|table| &table.source))?;
@@ -125,7 +146,7 @@ pub async fn find_cutover(
             let means = "cannot tell whether a completed cutover retired this source";
             Some(Check::warning(NAME, End::Source, why.code, why.what).means(means))
         }
-    })
+    }
 }
 
 /// Lists the `tables` that `gate` covers. Ignores case, because some servers do.

@@ -20,17 +20,15 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
 async fn check_before_destroying(ctx: &TaskContext) -> Result<()> {
     let (source, target, spec) = (ctx.source()?, ctx.target()?, &ctx.job.spec);
     let tables = ctx.plan()?.tables.iter();
-    let names = tables
+    let names: Vec<_> = tables
         .map(|table| (table.source.place(), table.target.place()))
         .collect();
-    let at_risk = active_target::at_risk(&*target, spec, names).await?;
-    if at_risk.is_empty() {
-        return Ok(());
+    if spec.source.is_archive() && !active_target::at_risk(&*target, &names).await?.is_empty() {
+        ctx.meter
+            .timed(Wait::Source, source.verify_checksums(spec))
+            .await?;
     }
-    ctx.meter
-        .timed(Wait::Source, source.verify_checksums(spec))
-        .await?;
-    let cutover = active_target::find_cutover(&*source, &*target, spec, &at_risk).await?;
+    let cutover = active_target::find_cutover(&*source, &*target, spec, &names).await?;
     checks::in_the_way(cutover.as_slice()).map_or(Ok(()), Err)
 }
 

@@ -380,6 +380,9 @@ impl Guardable for Sqlite {
     }
 
     async fn gates(&self, role: Role) -> Result<Gates> {
+        if !self.exists().await? {
+            return Ok(Gates::Known(Vec::new()));
+        }
         let mut session = Session::open(&self.path, role, Access::Read, 2).await?;
         let gates = list_gates(&mut session).await;
         session.close().await;
