@@ -30,6 +30,7 @@ async fn active_side_is_protected(kind: Kind) {
     use_profile(lab.dir.path(), Profile::Cutover);
     if kind == Kind::Sqlite {
         source.exec(&["PRAGMA journal_mode = WAL"]).await;
+        target.exec(&["PRAGMA journal_mode = WAL"]).await;
     }
     source.exec(&[ITEM, "INSERT INTO item VALUES (1)"]).await;
     let extra = [
@@ -37,7 +38,8 @@ async fn active_side_is_protected(kind: Kind) {
         "INSERT INTO extra VALUES (1)",
     ];
     unrelated.exec(&[ITEM, extra[0]]).await;
-    let scene = Scene::follow(Dir::new(), &source.url, &target.url, "reverse = false", &[]).await;
+    let reverse = format!("reverse = {}", kind == Kind::Sqlite);
+    let scene = Scene::follow(Dir::new(), &source.url, &target.url, &reverse, &[]).await;
     scene.lead("cutover").await;
     target
         .exec(&["INSERT INTO item VALUES (2)", extra[0], extra[1]])
