@@ -57,6 +57,7 @@ async fn active_side_is_protected(kind: Kind) {
 
     // After completion, only the source's closed gate is left.
     scene.complete_with(&[]).await;
+    target.exec(&["INSERT INTO item VALUES (3)"]).await;
     assert_refused(&lab, &source, &target, "recreate").await;
     lab.clone(
         &source,
@@ -65,7 +66,8 @@ async fn active_side_is_protected(kind: Kind) {
     )
     .ok()
     .await;
-    assert_eq!(target.says(HAS_NEW_ROW).await, Ok(false));
+    let is_overwritten = "SELECT count(*) = 0 FROM item WHERE id = 3";
+    assert_eq!(target.says(is_overwritten).await, Ok(true));
     if kind.is_mysql() {
         // The next test on this server expects no gate.
         source.exec(&["DROP TABLE item, sterna_gate"]).await;
