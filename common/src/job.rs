@@ -22,12 +22,27 @@ use crate::pattern::{self, Pattern};
 pub use crate::rules::SecretRef;
 use crate::rules::{TableRule, TypeCast};
 use crate::schema::TableSchema;
-use crate::snapshot::SnapshotOptions;
 use crate::throttle::Throttle;
 use crate::verify::{RepairOptions, VerifyOptions};
 
 const URL_FORMS: &str = "use sqlite:PATH, mysql://USER@HOST:PORT/DB, mariadb://… or postgres://…, or an \
                          archive's file:///PATH or s3://BUCKET/PATH";
+
+/// The `[snapshot]` section of a job file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SnapshotOptions {
+    /// Read a snapshot even if CDC is available.
+    pub always: bool,
+    /// Writes may be blocked briefly so that several sessions start at the same point.
+    pub lock: bool,
+}
+
+impl SnapshotOptions {
+    pub fn is_default(&self) -> bool {
+        *self == SnapshotOptions::default()
+    }
+}
 
 /// What to do with tables that are already at the target.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -10,22 +10,6 @@ use crate::id::{PartitionNo, TableNo};
 use crate::plan::PartitionSpec;
 use crate::schema::{KeyRange, SourceMark};
 
-/// The `[snapshot]` section of a job file.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct SnapshotOptions {
-    /// Read a snapshot even if CDC is available.
-    pub always: bool,
-    /// Writes may be blocked briefly so that several sessions start at the same point.
-    pub lock: bool,
-}
-
-impl SnapshotOptions {
-    pub fn is_default(&self) -> bool {
-        *self == SnapshotOptions::default()
-    }
-}
-
 /// See [`crate::task::TaskKind::Snapshot`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::net::Row;
 use crate::id::TableNo;
-use crate::job::JobSpec;
+use crate::job::{FollowMode, JobSpec};
 use crate::partition::Split;
 use crate::plan::TablePlan;
 use crate::rules::{ColumnRule, TableRule};
@@ -110,7 +110,7 @@ pub fn obstacle(
     if spec.target.is_archive() {
         // Parent rows are deleted routinely, so such a backup reads a snapshot and starts no chain. Keys are rarely
         // updated: with ON UPDATE alone the binlog stays usable, and with it incremental backups.
-        let must_not_fail = spec.chain.is_some() || spec.follow == super::FollowMode::Auto;
+        let must_not_fail = spec.chain.is_some() || spec.follow == FollowMode::Auto;
         let deletes = must_not_fail && action(&key.on_delete).is_some();
         (deletes || spec.allow_changing_source).then_some("an archive can't do the same")
     } else if spec.shares_tables() {

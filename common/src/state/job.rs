@@ -16,7 +16,7 @@ use crate::id::{JobId, JobUid, Millis, PartitionNo, TableNo, TaskNo, WorkerId};
 use crate::job::JobSpec;
 use crate::plan::Plan;
 use crate::schema::{Catalog, SourceMark};
-use crate::state::snapshot::SnapshotState;
+use crate::state::snapshot_state::SnapshotState;
 use crate::state::stage::CutOff;
 use crate::state::task::{OpenTasks, flip};
 use crate::state::{Cutover, Ending, Intent, Partition, Phase, Stage, Task};

@@ -36,6 +36,7 @@ mod round;
 mod row_count;
 mod servers;
 mod snapshot;
+mod snapshot_state;
 mod stage;
 mod task;
 mod tasks;

@@ -10,83 +10,15 @@
 mod holders;
 mod recopy;
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 use crate::code::{Code, Failure};
-use crate::id::{Millis, PartitionNo, TableNo, TaskNo, WorkerId};
+use crate::id::{Millis, TableNo, TaskNo};
 use crate::limits;
-use crate::schema::SourceMark;
-use crate::snapshot::{Counted, Outdated, SnapshotResult, SnapshotTask, SourceActivity};
+use crate::snapshot::{SnapshotResult, SnapshotTask, SourceActivity};
+use crate::state::snapshot_state::Step;
 use crate::state::{Job, Phase, SourceProof, State};
 use crate::task::{TaskKind, TaskResult};
-
-/// The steps of the phase, in order. A step ends when its tasks are done.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-enum Step {
-    #[default]
-    Closed,
-    Taking,
-    Importing,
-    Rechecking,
-    Discarding,
-    Copying,
-    /// Tables that snapshots do not cover are read a second time.
-    Confirming,
-    Probing,
-}
-
-/// What a job knows of its snapshot.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct SnapshotState {
-    step: Step,
-    taken_at: Millis,
-    /// See [`crate::snapshot::Opened::mark`].
-    mark: Option<SourceMark>,
-    /// The Import or Hold task of each worker.
-    members: BTreeMap<WorkerId, TaskNo>,
-    /// Workers that could not import this snapshot.
-    declined: BTreeSet<WorkerId>,
-    /// See [`crate::snapshot::OpenRequest::protected`].
-    protected: BTreeSet<TableNo>,
-    /// Snapshots lost through errors since the job was started or resumed.
-    failures: u16,
-    /// Copied partitions may differ from this snapshot.
-    needs_recheck: bool,
-    /// Partitions whose Recheck task found another digest.
-    changed: BTreeSet<PartitionNo>,
-    /// Rows that must leave the target before the copy continues.
-    outdated: Vec<Outdated>,
-    counted: Option<Counted>,
-    /// Tables that snapshots do not cover and that were written to during the copy.
-    unstable: BTreeSet<TableNo>,
-    /// The one pass that catches up with a source that has become idle has begun.
-    catching_up: bool,
-}
-
-impl SnapshotState {
-    pub(super) fn is_unused(&self) -> bool {
-        *self == SnapshotState::default()
-    }
-
-    /// For a job that enters the phase, which has no open tasks.
-    pub(super) fn restart(&mut self) {
-        self.step = Step::Closed;
-        self.members.clear();
-        self.failures = 0;
-    }
-
-    fn is_open(&self) -> bool {
-        !matches!(self.step, Step::Closed | Step::Taking | Step::Probing)
-    }
-
-    fn schema_as_planned(&self) -> bool {
-        self.counted
-            .as_ref()
-            .is_some_and(|counted| counted.schema_as_planned)
-    }
-}
 
 impl State {
     /// Takes every step that is due in the jobs that copy a snapshot.

@@ -1,0 +1,75 @@
+//! What the replicated state stores of a job's snapshot. `snapshot.rs` changes it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::id::{Millis, PartitionNo, TableNo, TaskNo, WorkerId};
+use crate::schema::SourceMark;
+use crate::snapshot::{Counted, Outdated};
+
+/// The steps of the Copying phase, in order. A step ends when its tasks are done.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Step {
+    #[default]
+    Closed,
+    Taking,
+    Importing,
+    Rechecking,
+    Discarding,
+    Copying,
+    /// Tables that snapshots do not cover are read a second time.
+    Confirming,
+    Probing,
+}
+
+/// What a job knows of its snapshot.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct SnapshotState {
+    pub(super) step: Step,
+    pub(super) taken_at: Millis,
+    /// See [`crate::snapshot::Opened::mark`].
+    pub(super) mark: Option<SourceMark>,
+    /// The Import or Hold task of each worker.
+    pub(super) members: BTreeMap<WorkerId, TaskNo>,
+    /// Workers that could not import this snapshot.
+    pub(super) declined: BTreeSet<WorkerId>,
+    /// See [`crate::snapshot::OpenRequest::protected`].
+    pub(super) protected: BTreeSet<TableNo>,
+    /// Snapshots lost through errors since the job was started or resumed.
+    pub(super) failures: u16,
+    /// Copied partitions may differ from this snapshot.
+    pub(super) needs_recheck: bool,
+    /// Partitions whose Recheck task found another digest.
+    pub(super) changed: BTreeSet<PartitionNo>,
+    /// Rows that must leave the target before the copy continues.
+    pub(super) outdated: Vec<Outdated>,
+    pub(super) counted: Option<Counted>,
+    /// Tables that snapshots do not cover and that were written to during the copy.
+    pub(super) unstable: BTreeSet<TableNo>,
+    /// The one pass that catches up with a source that has become idle has begun.
+    pub(super) catching_up: bool,
+}
+
+impl SnapshotState {
+    pub(super) fn is_unused(&self) -> bool {
+        *self == SnapshotState::default()
+    }
+
+    /// For a job that enters the phase, which has no open tasks.
+    pub(super) fn restart(&mut self) {
+        self.step = Step::Closed;
+        self.members.clear();
+        self.failures = 0;
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        !matches!(self.step, Step::Closed | Step::Taking | Step::Probing)
+    }
+
+    pub(super) fn schema_as_planned(&self) -> bool {
+        self.counted
+            .as_ref()
+            .is_some_and(|counted| counted.schema_as_planned)
+    }
+}
