@@ -11,7 +11,7 @@ use sqlx::{Connection, PgConnection};
 use worker::connector::{self, Current, GuardWork, Place, Role};
 use worker::secret::Secrets;
 
-use crate::harness::lab::{mysql, mysql_exec};
+use crate::harness::lab::{Kind, Lab, mysql, mysql_exec};
 use crate::harness::mysql9::Mysql9;
 use crate::harness::postgres;
 use crate::harness::process::{Dir, Finished, Sterna, clone, soon};
@@ -310,4 +310,35 @@ async fn postgres_checks_notice_hidden_writers_and_rows() {
         "ST2019"
     );
     assert_eq!(check(&url, &file, "row-security").await["code"], "ST2006");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mysql_target_that_may_be_the_primary_of_the_source_is_not_recreated() {
+    let (Some(source), Some(target)) = (
+        Lab::new(&[Kind::Mysql9]).await,
+        Lab::new(&[Kind::Mysql9]).await,
+    ) else {
+        return;
+    };
+    let [source_url, target_url] =
+        [&source, &target].map(|lab| lab.mysql9.as_ref().expect("lent").url(""));
+    let setup = "CREATE DATABASE namesake; CREATE TABLE namesake.item (id int PRIMARY KEY)";
+    let account = "CREATE USER glance; GRANT SELECT ON namesake.* TO glance";
+    mysql_exec(&source_url, &[setup, account]).await;
+    mysql_exec(&target_url, &[setup]).await;
+    let (from, to) = (
+        source_url.replace("root", "glance") + "namesake",
+        target_url + "namesake",
+    );
+    let args = [
+        "clone",
+        &from,
+        &to,
+        "--target-mode",
+        "recreate",
+        "--overwrite-active-target",
+    ];
+    let refused = run(&args[..5]).await;
+    assert_eq!(refused.json()["error"]["code"], "ST2019", "{refused}");
+    run(&args).await.expect_ok();
 }

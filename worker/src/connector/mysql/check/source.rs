@@ -26,7 +26,8 @@ pub async fn run(ask: &mut Asker<'_>) -> Vec<Check> {
     checks
 }
 
-/// Warns if the target could be this server's primary and the account cannot tell.
+/// Warns if the target could be this server's primary and the account cannot tell. Fails if the job would then
+/// destroy its own source. MariaDB shows running replication to every account, so only MySQL can get that far.
 async fn upstream(ask: &mut Asker<'_>) -> Result<Option<Check>> {
     let target = &ask.request.spec.target;
     let is_namesake = target.engine() == Some(Engine::Mysql)
@@ -36,8 +37,17 @@ async fn upstream(ask: &mut Asker<'_>) -> Result<Option<Check>> {
         return Ok(None);
     }
     let means = "if the target is its primary, writes to the target also change the source";
+    let spec = &ask.request.spec;
+    let may_destroy_source =
+        spec.is_destructive() && !spec.overwrite_active_target && !ask.session.facts.mariadb;
     Ok(match is_replica(&mut ask.session).await? {
         Probed::Known(_) => None,
+        Probed::Unknown(unknown) if may_destroy_source => {
+            let check = unknown.failed("upstream", ask.end, means);
+            Some(
+                check.fix("-- or, if the target is not its primary, add --overwrite-active-target"),
+            )
+        }
         Probed::Unknown(unknown) => Some(unknown.warning("upstream", ask.end, means)),
     })
 }
