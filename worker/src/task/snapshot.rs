@@ -17,12 +17,14 @@ use tokio::time::{Instant, sleep};
 
 use crate::connector::{Error, ReadRequest, Result, Role};
 use crate::meter::Wait;
+use crate::pace::UnitPace;
 use crate::task::examine::range::at_target;
 use crate::task::{altered, catalogue, verify};
 use crate::unit::TaskContext;
 
-/// Tables that are counted in one transaction, which keeps their locks.
+/// Small tables that are counted in one transaction, which keeps their locks.
 const COUNTED_TOGETHER: usize = 32;
+const SMALL_TABLE_BYTES: u64 = 16 << 20;
 /// The first interval at which a source is polled for writes; later ones double.
 const WATCH_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -61,7 +63,11 @@ async fn count(ctx: &TaskContext, check_schema: bool) -> Result<SnapshotResult> 
     let schema_as_planned = !check_schema || has_planned_schema(ctx).await?;
     let snapshot = ctx.shared.snapshots.of_job(ctx.lease.job)?;
     let mut tables = Vec::new();
-    for chunk in ctx.plan()?.tables.chunks(COUNTED_TOGETHER) {
+    // A task that is given back at each pause of the throttle would start over and might never finish.
+    let pace = UnitPace::patient(ctx.shared.paces.of(ctx.lease.job));
+    let chunks = ctx.plan()?.tables.chunks(COUNTED_TOGETHER);
+    let chunks: Vec<&[TablePlan]> = chunks.flat_map(|chunk| chunk.chunk_by(are_small)).collect();
+    for chunk in chunks {
         let whole = |table: &TablePlan| ReadRequest::source(table, Vec::new(), Vec::new());
         let requests: Vec<ReadRequest> = chunk.iter().map(whole).collect();
         let began = Instant::now();
@@ -73,12 +79,17 @@ async fn count(ctx: &TaskContext, check_schema: bool) -> Result<SnapshotResult> 
             Ok(counts) => tables.extend(counts),
             Err(error) => return Err(altered::if_any_changed(ctx, error).await),
         }
-        ctx.pass(began.elapsed(), &[End::Source], (0, 0)).await;
+        pace.pass(&ctx.shared.fresh, began.elapsed(), &[End::Source], (0, 0))
+            .await;
     }
     Ok(SnapshotResult::Counted(Counted {
         tables,
         schema_as_planned,
     }))
+}
+
+fn are_small(one: &TablePlan, next: &TablePlan) -> bool {
+    one.source.bytes_estimate.max(next.source.bytes_estimate) < SMALL_TABLE_BYTES
 }
 
 /// Whether the source, now that the snapshot is taken, still has the planned tables and columns and no others.
