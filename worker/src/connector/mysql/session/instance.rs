@@ -27,7 +27,8 @@ pub async fn confirm(host: &Host, session: &mut Session) -> Result<(), Failed> {
     // A container that is recreated on the same data gets a new host name.
     let uptime = session.row("SHOW GLOBAL STATUS LIKE 'Uptime'").await?;
     let uptime_ms = number(&uptime.unwrap_or_default(), 1) * 1_000;
-    let started_at_ms = sighting.seen_at_ms.saturating_sub(uptime_ms);
+    // Both times are whole seconds. A server that started in the second of the last sighting may have been running then.
+    let started_at_ms = sighting.seen_at_ms.saturating_sub(uptime_ms + 1);
     let persistent_id = session.cell(persistent_sql).await?.unwrap_or_default();
     let found = sighting.into_instance(persistent_id, started_at_ms);
     pin.confirm(&host.name, found)
