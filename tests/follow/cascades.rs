@@ -277,7 +277,9 @@ async fn a_backup_is_of_one_moment_unless_a_key_acts_meanwhile() {
     let run = |words: &[&str], state: &str| {
         Sterna::new(dir.path(), words).args(&["--state-dir", &dir.file(state)])
     };
-    let backup = |state| run(&["backup", "create", source, &archive], state);
+    // By default such a backup reads a snapshot: see `snapshot::recopy`.
+    let replay = ["--set", "follow.mode=\"point-in-time\""];
+    let backup = |state| run(&["backup", "create", source, &archive], state).args(&replay);
     let harmless = [
         "UPDATE post SET body = 'new'",
         "DELETE FROM vote WHERE post = 3",

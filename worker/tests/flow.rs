@@ -80,6 +80,8 @@ impl Rig {
         };
         let target = dir.path().join("target.db");
         let mut spec = JobSpec::new("flow", end(&source), end(&target));
+        // The fake leader orders no snapshot.
+        spec.follow = common::job::FollowMode::Off;
         (
             spec.split_bytes_min,
             spec.bucket_bytes,
