@@ -295,7 +295,7 @@ pub async fn not_carried(
         let what = if spec.target.is_archive() {
             "not in the backup, which stores only the columns that hold their OIDs"
         } else if spec.large_objects {
-            "copied when all else is there: the source's log doesn't tell of them"
+            "copied separately from the tables: CDC does not include them"
         } else {
             "not copied without --large-objects: columns that hold their numbers are, as numbers"
         };
