@@ -88,4 +88,17 @@ mod tests {
             assert!(error.what.contains("plan.json"), "{error}");
         }
     }
+
+    #[test]
+    fn serialized_format_matches_golden_files() {
+        // Serde cannot list these fields. Add a new field to the golden file too.
+        let _ = |PlannedRange {
+                     range: _,
+                     counts: _,
+                     listed: _,
+                 }: PlannedRange| ();
+        test_support::golden::GoldenFiles::default()
+            .json::<RepairPlan>("local/repair_plan")
+            .verify();
+    }
 }

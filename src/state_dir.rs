@@ -305,4 +305,11 @@ mod tests {
         assert_ne!(key("a", "bc"), key("ab", "c"));
         assert_eq!(key("a", "b"), key("a", "b"));
     }
+
+    #[test]
+    fn serialized_format_matches_golden_files() {
+        test_support::golden::GoldenFiles::default()
+            .json::<Identity>("local/state_directory")
+            .verify();
+    }
 }

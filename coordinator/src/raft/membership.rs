@@ -323,3 +323,15 @@ impl Consensus {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn serialized_format_matches_golden_files() {
+        test_support::golden::GoldenFiles::default()
+            .json::<PeerStatus>("raft/peer_status")
+            .verify();
+    }
+}

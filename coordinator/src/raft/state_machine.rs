@@ -347,3 +347,18 @@ impl RaftSnapshotBuilder<TypeConfig> for Machine {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::types::Vote;
+
+    #[test]
+    fn serialized_format_matches_golden_files() {
+        test_support::golden::GoldenFiles::default()
+            .message_pack::<Header>("raft/snapshot_header")
+            .message_pack::<LogEntry>("raft/log_entry")
+            .message_pack::<Vote>("raft/vote")
+            .verify();
+    }
+}

@@ -379,4 +379,11 @@ mod tests {
         let late = old.commit(&marked).await.expect_err("it was replaced");
         assert_eq!(late.class, ErrorClass::Fenced);
     }
+
+    #[test]
+    fn serialized_format_matches_golden_files() {
+        test_support::golden::GoldenFiles::default()
+            .json::<Commit>("archive/incremental_commit")
+            .verify();
+    }
 }

@@ -394,4 +394,12 @@ mod tests {
         assert_eq!(unit_of(&file), Some((PartitionNo(17), Epoch(3))));
         assert_eq!(unit_of("data/orders-1f3a9c02/m1-e1-0.parquet"), None);
     }
+
+    #[test]
+    fn serialized_format_matches_golden_files() {
+        test_support::golden::GoldenFiles::default()
+            .json::<Opened>("archive/backup_start")
+            .json::<End>("archive/transaction_outcome")
+            .verify();
+    }
 }

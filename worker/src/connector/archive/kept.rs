@@ -156,4 +156,17 @@ mod tests {
         );
         assert_ne!(folder("Orders"), folder("orders"));
     }
+
+    #[test]
+    fn serialized_format_matches_golden_files() {
+        // Serde cannot list these fields. Add a new field to the golden file too.
+        let _ = |Table {
+                     folder: _,
+                     form: _,
+                     schema: _,
+                 }: Table| ();
+        test_support::golden::GoldenFiles::default()
+            .json::<Schema>("archive/schema")
+            .verify();
+    }
 }

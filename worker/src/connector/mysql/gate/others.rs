@@ -160,3 +160,15 @@ fn times(count: u64) -> String {
         count => format!("{count} times"),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn serialized_format_matches_golden_files() {
+        test_support::golden::GoldenFiles::default()
+            .json::<Noted>("database/mysql_write_detection")
+            .verify();
+    }
+}

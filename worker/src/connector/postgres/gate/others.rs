@@ -299,4 +299,11 @@ mod tests {
             assert_eq!((told.rows, told.named.len()), wanted, "{rows:?}");
         }
     }
+
+    #[test]
+    fn serialized_format_matches_golden_files() {
+        test_support::golden::GoldenFiles::default()
+            .json::<Noted>("database/postgres_write_detection")
+            .verify();
+    }
 }
