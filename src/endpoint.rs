@@ -232,19 +232,11 @@ pub fn one_spelling(url: &str) -> String {
 
 /// `%40` -> `@`.
 pub fn decode(text: &str) -> std::result::Result<String, String> {
-    let wrong = || "has a password with a % that isn't followed by two hex digits: write %25";
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let [first, tail @ ..] = rest {
-        rest = tail;
-        if *first != b'%' {
-            bytes.push(*first);
-            continue;
-        }
-        let digits = rest.get(..2).and_then(|two| std::str::from_utf8(two).ok());
-        let byte = digits.and_then(|two| u8::from_str_radix(two, 16).ok());
-        bytes.push(byte.ok_or_else(wrong)?);
-        rest = &rest[2..];
+    let wrong = "has a password with a % that isn't followed by two hex digits: write %25";
+    let bytes: Vec<u8> = percent_encoding::percent_decode_str(text).collect();
+    // The decoder passes invalid escapes through. Each valid one shortens the text by two bytes.
+    if bytes.len() + 2 * text.matches('%').count() != text.len() {
+        return Err(wrong.to_owned());
     }
     String::from_utf8(bytes).map_err(|_| "has a password that is not UTF-8".to_owned())
 }
