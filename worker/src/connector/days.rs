@@ -85,12 +85,9 @@ pub fn time(cell: &[u8]) -> Option<(i64, usize)> {
     Some((us, part.len()))
 }
 
-/// As [`day`] reads it.
+/// Converts days since 1970-01-01 to year, month and day. `day` must be within years 1 to 9999.
 #[inline(always)]
-pub fn print_day(out: &mut Vec<u8>, day: i64) -> Result<(), String> {
-    if !DAYS.contains(&day) {
-        return Err("has a day that no database has".to_owned());
-    }
+pub fn date_from_unix_days(day: i64) -> (u32, u32, u32) {
     // In quarters of days, a century and a year are whole numbers long (Neri and Schneider).
     let quarters = 4 * (day + MARCH_FIRST) as u32 + 3;
     let (centuries, rest) = (quarters / 146_097, (quarters % 146_097) | 3);
@@ -102,6 +99,16 @@ pub fn print_day(out: &mut Vec<u8>, day: i64) -> Result<(), String> {
     } else {
         (year + 1, month - 9)
     };
+    (year, month, of_month)
+}
+
+/// As [`day`] reads it.
+#[inline(always)]
+pub fn print_day(out: &mut Vec<u8>, day: i64) -> Result<(), String> {
+    if !DAYS.contains(&day) {
+        return Err("has a day that no database has".to_owned());
+    }
+    let (year, month, of_month) = date_from_unix_days(day);
     let ([y1, y2], [y3, y4]) = (paired((year / 100).into()), paired((year % 100).into()));
     let ([m1, m2], [d1, d2]) = (paired(month.into()), paired(of_month.into()));
     out.extend_from_slice(&[y1, y2, y3, y4, b'-', m1, m2, b'-', d1, d2]);

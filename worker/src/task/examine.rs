@@ -14,11 +14,12 @@ use common::code::Code;
 use common::limits::{DIFFERENCES_PER_RANGE, PAIRED_ROWS_MAX};
 use common::plan::PartitionSpec;
 use common::task::TaskResult;
+use common::throttle::End;
 use common::verify::fold::{Buckets, Hashes, buckets_for};
 use common::verify::pair::{Suspect, counts, pair};
 use common::verify::{Difference, Examined};
 
-use self::range::{End, Range};
+use self::range::Range;
 use crate::connector::{Error, Result};
 use crate::unit::TaskContext;
 

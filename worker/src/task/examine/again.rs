@@ -16,11 +16,12 @@ use std::time::Duration;
 use common::id::JobUid;
 use common::job::Purpose;
 use common::limits::{LOOK_AGAIN_MS, LOOK_AGAIN_ROUNDS, POSITION_WAIT_MS};
+use common::throttle::End;
 use common::verify::Class;
 use common::verify::pair::{Rows, Suspect, classes, state};
 use tokio::time::{Instant, sleep};
 
-use super::range::{End, Range};
+use super::range::Range;
 use crate::connector::Result;
 
 /// The suspects that are differences, and those of which nothing is proven.

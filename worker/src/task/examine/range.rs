@@ -12,7 +12,7 @@ use common::fault::Fault;
 use common::job::Purpose;
 use common::plan::TablePlan;
 use common::schema::{CellForm, Engine, KeyBound, KeyRange};
-use common::throttle;
+use common::throttle::End;
 use common::value::RowBatch;
 use common::verify::Difference;
 use common::verify::fold::{Folder, Hashes, Words, words_of};
@@ -28,13 +28,6 @@ use crate::unit::TaskContext;
 
 /// How often a range without a snapshot is read again before a wrong row count is an error.
 const RECOUNTS: usize = 8;
-
-/// Which end is read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum End {
-    Source,
-    Target,
-}
 
 /// A set of rows of one table that both ends read alike.
 pub(crate) struct Range<'a> {
@@ -174,10 +167,6 @@ impl<'a> Range<'a> {
         let filtered = Arc::new(AtomicU64::new(0));
         let opening = Box::pin(self.open(end, &room, Arc::clone(&filtered)));
         let mut reader = self.ctx.meter.timed(wait, opening).await?;
-        let at = match end {
-            End::Source => throttle::End::Source,
-            End::Target => throttle::End::Target,
-        };
         let (began, mut since, mut seen) = (Instant::now(), Instant::now(), 0);
         while let Some(batch) = self.ctx.meter.timed(wait, reader.next()).await? {
             self.check_width(&batch)?;
@@ -190,7 +179,7 @@ impl<'a> Range<'a> {
             self.ctx.shared.metrics.add_rows(Side::Read, rows, bytes);
             faults::point(Fault::VerifyMidway).await?;
             let worked = self.ctx.pace.portion.worked(since.elapsed());
-            self.ctx.pass(worked, &[at], (rows, bytes)).await;
+            self.ctx.pass(worked, &[end], (rows, bytes)).await;
             if let Some(pace) = self.pace {
                 // Each end has half. A server waits for a reader some 60 s.
                 let due = Duration::from_secs_f64(seen as f64 * 2.0 / pace.max(1) as f64);
@@ -273,7 +262,7 @@ impl<'a> Range<'a> {
         let folded = tokio::try_join!(source.fold(request), target.fold(there));
         if let Ok((Some(digest), _)) = &folded {
             let size = (digest.rows, self.bytes_of(digest.rows));
-            let ends = throttle::End::ALL;
+            let ends = End::ALL;
             self.ctx.pass(began.elapsed(), &ends, size).await;
         }
         match folded {

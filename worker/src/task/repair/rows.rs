@@ -8,14 +8,14 @@ use common::code::Code;
 use common::epoch::Unit;
 use common::id::TableNo;
 use common::limits::{REPAIR_BYTES, REPAIR_ROWS};
-use common::throttle;
+use common::throttle::End;
 use common::value::RowBatch;
 use common::verify::fold::Hashes;
 use common::verify::pair::Suspect;
 use tokio::time::Instant;
 
 use crate::connector::{ApplyWork, Error, Result, TargetApplier};
-use crate::task::examine::range::{End, Range};
+use crate::task::examine::range::Range;
 
 /// Which way rows move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -131,7 +131,7 @@ impl<'a, 'b> Moved<'a, 'b> {
     pub async fn rest(&mut self) {
         let worked = std::mem::take(&mut self.worked);
         let size = std::mem::take(&mut self.written);
-        let ends = [throttle::End::Target];
+        let ends = [End::Target];
         self.range.ctx.pass(worked, &ends, size).await;
     }
 }

@@ -2,6 +2,7 @@
 //! they are. Bytes whose length the caller has checked.
 
 use super::number::{digits, pad};
+use crate::connector::days::date_from_unix_days;
 
 fn big(bytes: &[u8]) -> u64 {
     bytes
@@ -98,8 +99,7 @@ fn instant(out: &mut Vec<u8>, seconds: u64, stored: u64, fraction: u8) {
     if seconds == 0 && stored == 0 {
         ymd(out, 0, 0, 0);
     } else {
-        let (year, month, day) = civil(seconds / 86_400);
-        ymd(out, year, month, day);
+        write_unix_date(out, seconds);
     }
     out.push(b' ');
     let of_day = seconds % 86_400;
@@ -107,25 +107,15 @@ fn instant(out: &mut Vec<u8>, seconds: u64, stored: u64, fraction: u8) {
     part(out, stored, fraction);
 }
 
-/// The date of a day of Unix time (H. Hinnant's algorithm, for days since 1970).
-fn civil(day: u64) -> (u64, u64, u64) {
-    let since = day + 719_468;
-    let (era, of_era) = (since / 146_097, since % 146_097);
-    let year = (of_era - of_era / 1_460 + of_era / 36_524 - of_era / 146_096) / 365;
-    let of_year = of_era - (365 * year + year / 4 - year / 100);
-    let shifted = (5 * of_year + 2) / 153;
-    let month = if shifted < 10 {
-        shifted + 3
-    } else {
-        shifted - 9
-    };
-    let day = of_year - (153 * shifted + 2) / 5 + 1;
-    (year + era * 400 + u64::from(month <= 2), month, day)
+/// Appends the UTC date of a 32-bit Unix timestamp.
+fn write_unix_date(out: &mut Vec<u8>, seconds: u64) {
+    let (year, month, day) = date_from_unix_days((seconds / 86_400) as i64);
+    ymd(out, year.into(), month.into(), day.into());
 }
 
 /// Of tables made before MySQL 5.6, or by MariaDB with mysql56_temporal_format off.
 pub mod old {
-    use super::{civil, digits, hms, instant, little, pad, ymd};
+    use super::{digits, hms, instant, little, pad, write_unix_date, ymd};
 
     /// Bytes of a TIME, DATETIME, TIMESTAMP with a fraction (MariaDB only).
     pub const TIME: [usize; 7] = [3, 4, 4, 5, 5, 5, 6];
@@ -190,8 +180,7 @@ pub mod old {
         if seconds == 0 && part == 0 {
             ymd(out, 0, 0, 0);
         } else {
-            let (year, month, day) = civil(seconds / 86_400);
-            ymd(out, year, month, day);
+            write_unix_date(out, seconds);
         }
         out.push(b' ');
         let of_day = seconds % 86_400;
