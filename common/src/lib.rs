@@ -64,6 +64,7 @@ pub mod shape;
 pub mod shell;
 pub mod size;
 pub mod snapshot;
+pub mod sql;
 pub mod state;
 pub mod status;
 pub mod task;

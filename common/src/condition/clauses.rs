@@ -82,18 +82,11 @@ pub fn is_of_check(part: &str, engine: Engine) -> bool {
 
 /// What follows WHERE in the definition of an index.
 pub fn where_clause(create: &str, engine: Engine) -> Option<String> {
-    let words = words(create, engine);
-    let mut depth = 0;
-    let mut last = None;
-    for (at, placed) in words.iter().enumerate() {
-        match placed.word {
-            Word::Mark("(") => depth += 1,
-            Word::Mark(")") => depth -= 1,
-            _ if depth == 0 && is(&words, at, "where") => last = Some(placed.end),
-            _ => {}
-        }
-    }
-    last.map(|end| create[end..].trim().to_owned())
+    let tokens = engine.syntax().tokens(create);
+    let keyword = tokens
+        .filter(|token| token.depth == 0 && token.is_keyword("where"))
+        .last()?;
+    Some(create[keyword.end()..].trim().to_owned())
 }
 
 /// The definition of an index, or of a key that ALTER TABLE adds, for its table under another name. None = it names

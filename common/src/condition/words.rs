@@ -1,7 +1,7 @@
-//! A condition's text in its smallest parts, by the dialect it is written in.
+//! Groups SQL tokens into the numbers, operators and literals that the condition parser reads.
 
-use crate::engine::Lexis;
 use crate::schema::Engine;
+use crate::sql::lexer::{Syntax, Token, TokenKind};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Word {
@@ -32,73 +32,48 @@ const MARKS: [&str; 21] = [
 ];
 
 pub fn words(sql: &str, engine: Engine) -> Vec<Placed> {
-    let lexis = &engine.facts().lexis;
+    let syntax = engine.syntax();
     let mut found = Vec::new();
-    let mut at = 0;
-    while let Some(first) = sql[at..].chars().next() {
-        let start = at;
-        let rest = &sql[at..];
-        let (word, length) = match first {
-            _ if first.is_whitespace() => (None, first.len_utf8()),
-            // The other engines keep definitions in words of their own.
-            '-' if lexis.comments && rest.starts_with("--") => {
-                (None, rest.find('\n').unwrap_or(rest.len()))
-            }
-            '/' if lexis.comments && rest.starts_with("/*") => {
-                (None, rest.find("*/").map_or(rest.len(), |end| end + 2))
-            }
-            _ => {
-                let (word, length) = word(rest, first, lexis);
-                (Some(word), length)
-            }
-        };
-        at += length;
-        found.extend(word.map(|word| Placed {
-            word,
-            start,
-            end: at,
-        }));
+    let mut start = 0;
+    while let Some(token) = syntax.first_token(&sql[start..]) {
+        if matches!(token.kind, TokenKind::Whitespace | TokenKind::Comment) {
+            start += token.text.len();
+            continue;
+        }
+        let (word, length) = classify(&sql[start..], token, syntax);
+        let end = start + length;
+        found.push(Placed { word, start, end });
+        start = end;
     }
     found
 }
 
-fn word(rest: &str, first: char, lexis: &Lexis) -> (Word, usize) {
-    let escapes = lexis.escapes;
-    match first {
-        '\'' => text(rest, escapes),
-        '"' if lexis.double_quoted_texts => text(rest, escapes),
-        '"' | '`' => {
-            let (name, length) = quoted(rest, first, false);
-            (Word::Name(name), length)
-        }
-        '[' if lexis.bracketed_names => match rest.find(']') {
-            Some(end) => (Word::Name(rest[1..end].to_owned()), end + 1),
-            None => (Word::Other, rest.len()),
-        },
-        _ if first.is_ascii_digit() => number(rest),
-        '.' if rest[1..].starts_with(|c: char| c.is_ascii_digit()) => number(rest),
-        _ if first.is_alphabetic() || first == '_' => {
-            let part = |c: char| c.is_alphanumeric() || c == '_' || c == '$';
-            let length = rest.find(|c| !part(c)).unwrap_or(rest.len());
-            let bare = rest[..length].to_lowercase();
-            let literal = rest[length..].starts_with('\'');
-            match bare.as_str() {
-                // The character set of what follows, and PostgreSQL's text with escapes.
-                "_utf8mb4" | "_utf8mb3" | "_utf8" | "_latin1" if literal && escapes => {
-                    let (word, more) = text(&rest[length..], true);
-                    (word, length + more)
+/// Classifies the start of `rest`, whose first token is `token`. Also returns the bytes consumed.
+fn classify(rest: &str, token: Token<'_>, syntax: Syntax) -> (Word, usize) {
+    let length = token.text.len();
+    let digits = rest.strip_prefix('.').unwrap_or(rest);
+    match token.kind {
+        TokenKind::String => (Word::Text(token.value()), length),
+        TokenKind::QuotedIdentifier if token.is_closed => (Word::Name(token.value()), length),
+        _ if digits.starts_with(|c: char| c.is_ascii_digit()) => number(rest),
+        TokenKind::Word if rest.starts_with(|c: char| c.is_alphabetic() || c == '_') => {
+            let bare = token.text.to_lowercase();
+            let next = syntax.first_token(&rest[length..]);
+            let Some(literal) = next.filter(|next| next.text.starts_with('\'')) else {
+                return (Word::Bare(bare), length);
+            };
+            let word = match bare.as_str() {
+                // Character set introducers. Other prefixes, as in x'ff', change the value.
+                "_utf8mb4" | "_utf8mb3" | "_utf8" | "_latin1" if syntax.backslash_escapes => {
+                    Word::Text(literal.value())
                 }
-                "e" if literal && lexis.escaped_texts => {
-                    let (word, more) = text(&rest[length..], true);
-                    (word, length + more)
-                }
-                _ if literal => (Word::Other, length + text(&rest[length..], escapes).1),
-                _ => (Word::Bare(bare), length),
-            }
+                _ => Word::Other,
+            };
+            (word, length + literal.text.len())
         }
         _ => match MARKS.into_iter().find(|mark| rest.starts_with(*mark)) {
             Some(mark) => (Word::Mark(mark), mark.len()),
-            None => (Word::Other, first.len_utf8()),
+            None => (Word::Other, length),
         },
     }
 }
@@ -114,36 +89,4 @@ fn number(rest: &str) -> (Word, usize) {
     } else {
         (Word::Other, length)
     }
-}
-
-fn text(rest: &str, escapes: bool) -> (Word, usize) {
-    let quote = rest.chars().next().unwrap_or('\'');
-    let (text, length) = quoted(rest, quote, escapes);
-    (Word::Text(text), length)
-}
-
-/// What stands between two quotes, a doubled one being one of the text; and the length of it all.
-fn quoted(rest: &str, quote: char, escapes: bool) -> (String, usize) {
-    let mut text = String::new();
-    let mut characters = rest.char_indices().skip(1).peekable();
-    while let Some((at, character)) = characters.next() {
-        match character {
-            '\\' if escapes => match characters.next() {
-                Some((_, 'n')) => text.push('\n'),
-                Some((_, 'r')) => text.push('\r'),
-                Some((_, 't')) => text.push('\t'),
-                Some((_, '0')) => text.push('\0'),
-                Some((_, other)) => text.push(other),
-                None => {}
-            },
-            _ if character == quote => {
-                if characters.next_if(|(_, next)| *next == quote).is_none() {
-                    return (text, at + quote.len_utf8());
-                }
-                text.push(quote);
-            }
-            other => text.push(other),
-        }
-    }
-    (text, rest.len())
 }

@@ -25,6 +25,7 @@ pub use self::dialect::{Dialect, Ends, Kin, Mapping, Renamed};
 pub use self::facts::{Comments, Facts, Flavour, Fold, Keys, Lexis, Longest, Names, Objects};
 pub use self::sqlite::HIDDEN_ROWID;
 use crate::schema::{EndpointFacts, Engine};
+use crate::sql::lexer::{CommentStyle, Syntax};
 
 impl Engine {
     /// The engine's folder.
@@ -48,6 +49,25 @@ impl Engine {
 
     pub fn facts(self) -> &'static Facts {
         self.dialect().facts()
+    }
+
+    /// The lexical rules for table definitions and expressions from this engine's catalog.
+    pub fn syntax(self) -> Syntax {
+        let lexis = &self.facts().lexis;
+        Syntax {
+            backtick_identifiers: true,
+            bracket_identifiers: lexis.bracketed_names,
+            double_quoted_strings: lexis.double_quoted_texts,
+            backslash_escapes: lexis.escapes,
+            escape_strings: lexis.escaped_texts,
+            // Catalogs use dollar quoting only for function bodies.
+            dollar_strings: false,
+            comments: if lexis.comments {
+                CommentStyle::Standard
+            } else {
+                CommentStyle::None
+            },
+        }
     }
 
     /// As people write it.

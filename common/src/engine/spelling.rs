@@ -2,6 +2,7 @@
 //! own catalogue by itself. None = not known here.
 
 use crate::schema::{CanonicalType, Engine};
+use crate::sql::lexer::Syntax;
 
 /// What a type of `engine` can hold.
 pub fn canonical(engine: Engine, spelled: &str) -> Option<CanonicalType> {
@@ -32,7 +33,8 @@ impl Spelled {
             });
         };
         let (inner, tail) = rest.rsplit_once(')')?;
-        let texts = texts(inner);
+        let labels = Syntax::STANDARD.strings(inner);
+        let texts: Vec<String> = labels.map(|label| label.value()).collect();
         let numbers = if texts.is_empty() {
             inner.split(',').map(|n| n.trim().parse().ok()).collect()
         } else {
@@ -71,26 +73,6 @@ impl Spelled {
             scale: scale.min(u32::from(u16::MAX)) as u16,
         }
     }
-}
-
-/// The quoted texts of `'a','it''s'`.
-fn texts(inner: &str) -> Vec<String> {
-    let mut found = Vec::new();
-    let mut current: Option<String> = None;
-    let mut characters = inner.chars().peekable();
-    while let Some(character) = characters.next() {
-        match (&mut current, character) {
-            (None, '\'') => current = Some(String::new()),
-            (None, _) => {}
-            (Some(text), '\'') if characters.peek() == Some(&'\'') => {
-                characters.next();
-                text.push('\'');
-            }
-            (Some(_), '\'') => found.extend(current.take()),
-            (Some(text), other) => text.push(other),
-        }
-    }
-    found
 }
 
 /// Whether a type is one for texts by its name.

@@ -6,10 +6,12 @@ mod defaults;
 pub mod definition;
 mod introducers;
 
-use self::definition::{PREFIXED_KEY, left_out, literal_length, spell_out};
+use self::definition::{PREFIXED_KEY, left_out, spell_out};
 use super::keys;
 use crate::engine::Mapping;
-use crate::schema::{CanonicalType, Column, EndpointFacts, Index, IndexColumn, TableSchema};
+use crate::schema::{
+    CanonicalType, Column, EndpointFacts, Engine, Index, IndexColumn, TableSchema,
+};
 
 /// The longest DECIMAL fraction of MySQL; MariaDB has 38 digits.
 const MYSQL_SCALE_MAX: u16 = 30;
@@ -229,9 +231,10 @@ fn options(table: &TableSchema, to_mariadb: bool, target: &EndpointFacts) -> Str
             options.push_str(&format!(" COLLATE={collation}"));
         }
     }
-    let comment = own[comment_at..].strip_prefix(" COMMENT='");
-    if let Some(length) = comment.and_then(literal_length) {
-        options.push_str(&own[comment_at..comment_at + " COMMENT='".len() + length]);
+    if let Some(rest) = own[comment_at..].strip_prefix(" COMMENT=")
+        && let Some(comment) = Engine::Mysql.syntax().strings(rest).next()
+    {
+        options.extend([" COMMENT=", comment.text]);
     }
     options
 }
@@ -387,7 +390,10 @@ mod tests {
             definition::unquoted("`a CHECK (` int COMMENT 'it''s INVISIBLE' x"),
             " int COMMENT  x"
         );
-        assert_eq!(literal_length("it''s \\' x' ROW_FORMAT"), Some(11));
+        let (literal, _) = Engine::Mysql
+            .syntax()
+            .split_first("'it''s \\' x' ROW_FORMAT");
+        assert_eq!(literal, "'it''s \\' x'");
     }
 
     #[test]

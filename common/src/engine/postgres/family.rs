@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::engine::Kin;
 use crate::schema::{Member, TableSchema};
+use crate::sql::lexer::Syntax;
 
 /// See [`crate::engine::Dialect::parents`].
 pub fn parents(tables: &[&TableSchema]) -> Vec<Option<usize>> {
@@ -25,32 +26,10 @@ pub fn kin(table: &TableSchema) -> Option<Kin<'_>> {
 }
 
 fn inherited(definition: &str) -> Option<Vec<&str>> {
-    const START: &str = ") INHERITS (";
-    let start = unquoted(definition).find(|at| definition[*at..].starts_with(START))?;
-    let list = &definition[start + START.len()..];
-    let (mut parents, mut from) = (Vec::new(), 0);
-    for at in unquoted(list).filter(|at| list[*at..].starts_with([',', ')'])) {
-        parents.push(list[from..at].trim_start());
-        if list[at..].starts_with(')') {
-            break;
-        }
-        from = at + 1;
-    }
-    Some(parents)
-}
-
-/// Where the characters are that are in no quoted name and no literal.
-fn unquoted(text: &str) -> impl Iterator<Item = usize> {
-    let mut inside = None;
-    text.char_indices().filter_map(move |(at, character)| {
-        match (inside, character) {
-            (None, '\'' | '"') => inside = Some(character),
-            (None, _) => return Some(at),
-            (Some(quote), _) if quote == character => inside = None,
-            (Some(_), _) => {}
-        }
-        None
-    })
+    let syntax = Syntax::STANDARD;
+    let clause = &definition[syntax.find(definition, ") INHERITS (")?..];
+    let parents = syntax.split(&clause[syntax.parenthesized(clause)?], ",");
+    Some(parents.into_iter().map(str::trim_start).collect())
 }
 
 /// What a table's definition calls it.
@@ -72,12 +51,7 @@ fn attachment(table: &TableSchema) -> Option<(&str, &str)> {
 
 /// The name that a text begins with, and the rest.
 fn split_name(text: &str) -> (&str, &str) {
-    let mut quoted = false;
-    let end = text.find(|c| {
-        quoted ^= c == '"';
-        c == ' ' && !quoted
-    });
-    text.split_at(end.unwrap_or(text.len()))
+    text.split_at(Syntax::STANDARD.find(text, " ").unwrap_or(text.len()))
 }
 
 #[cfg(test)]

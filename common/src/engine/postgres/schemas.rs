@@ -7,6 +7,7 @@ use super::words::{Token, each_text, tokens};
 use crate::code::{Code, Failure};
 use crate::engine::Renamed;
 use crate::schema::{SchemaObject, TableSchema};
+use crate::sql::lexer::Syntax;
 
 /// What a schema of the source is called at the target.
 type Moves = BTreeMap<String, String>;
@@ -62,12 +63,10 @@ const ARE_NAMES: [&str; 8] = [
 
 /// A name as the catalogue has it.
 fn plain(name: &str) -> String {
-    match name
-        .strip_prefix('"')
-        .and_then(|name| name.strip_suffix('"'))
-    {
-        Some(inner) => inner.replace("\"\"", "\""),
-        None => name.to_owned(),
+    if name.starts_with('"') {
+        Syntax::STANDARD.unquote(name)
+    } else {
+        name.to_owned()
     }
 }
 
@@ -105,7 +104,7 @@ fn moved(text: &str, moves: &Moves) -> Option<String> {
         let new = match token {
             Token::Name(name) => moves.get(&plain(name)),
             Token::Text(inner) if names_relation(&tokens, at) => {
-                let inner = inner[1..inner.len() - 1].replace("''", "'");
+                let inner = Syntax::STANDARD.first_token(inner)?.value();
                 out.push_str(&format!("'{}'", moved(&inner, moves)?.replace('\'', "''")));
                 continue;
             }
@@ -184,7 +183,7 @@ fn names_schema(tokens: &[Token<'_>], at: usize) -> bool {
 
 /// A text that is the name of a schema: as it is in a path, as SQL for a function.
 fn of_text(text: &str, moves: &Moves, is_sql: bool) -> String {
-    let inner = text[1..text.len() - 1].replace("''", "'");
+    let inner = Syntax::STANDARD.unquote(text);
     let name = if is_sql { plain(&inner) } else { inner.clone() };
     let new = moves
         .get(&name)

@@ -1,6 +1,7 @@
 //! The words of definitions as a server writes them.
 
 use crate::schema::{ColumnDefault, TableSchema};
+use crate::sql::lexer::{Syntax, TokenKind};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Token<'a> {
@@ -30,53 +31,19 @@ impl<'a> Token<'a> {
     }
 }
 
-pub fn tokens<'a>(text: &'a str) -> Vec<Token<'a>> {
-    let mut all = Vec::new();
-    let mut rest = text;
-    while let Some(first) = rest.chars().next() {
-        let is_name = |c: char| c.is_alphanumeric() || c == '_' || c == '$';
-        let until = |end: Option<usize>| end.unwrap_or(rest.len());
-        let (end, make): (usize, fn(&'a str) -> Token<'a>) = match first {
-            '"' => (quoted(rest, '"'), Token::Name),
-            '\'' => (quoted(rest, '\''), Token::Text),
-            '$' => (body(rest), Token::Body),
-            c if c.is_whitespace() => {
-                (until(rest.find(|c: char| !c.is_whitespace())), Token::Blank)
-            }
-            c if is_name(c) => (until(rest.find(|c| !is_name(c))), Token::Name),
-            c => (c.len_utf8(), Token::Sign),
-        };
-        let (token, after) = rest.split_at(end);
-        all.push(make(token));
-        rest = after;
-    }
-    all
-}
-
-/// Where a text in quotes ends; one within is doubled.
-fn quoted(text: &str, quote: char) -> usize {
-    let mut rest = 1;
-    loop {
-        let Some(end) = text[rest..].find(quote) else {
-            return text.len();
-        };
-        rest += end + 1;
-        if !text[rest..].starts_with(quote) {
-            return rest;
-        }
-        rest += 1;
-    }
-}
-
-/// Where `$tag$…$tag$` ends; a dollar that begins none is a sign.
-fn body(text: &str) -> usize {
-    let is_tag = |tag: &str| tag.chars().all(|c| c.is_alphanumeric() || c == '_');
-    let tag = text[1..].find('$').map(|end| &text[..end + 2]);
-    let Some(tag) = tag.filter(|tag| is_tag(&tag[1..tag.len() - 1])) else {
-        return 1;
+pub fn tokens(text: &str) -> Vec<Token<'_>> {
+    let syntax = Syntax {
+        dollar_strings: true,
+        ..Syntax::STANDARD
     };
-    let end = text[tag.len()..].find(tag);
-    end.map_or(text.len(), |end| end + 2 * tag.len())
+    let tokens = syntax.tokens(text).map(|token| match token.kind {
+        TokenKind::Word | TokenKind::QuotedIdentifier => Token::Name(token.text),
+        TokenKind::String => Token::Text(token.text),
+        TokenKind::DollarString => Token::Body(token.text),
+        TokenKind::Whitespace | TokenKind::Comment => Token::Blank(token.text),
+        TokenKind::Symbol => Token::Sign(token.text),
+    });
+    tokens.collect()
 }
 
 /// Changes every text of a table's definition.

@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 use common::code::ErrorClass;
 use common::fault::Fault;
 use common::job::TargetMode;
-use common::schema::{ObjectStage, SchemaObject};
+use common::schema::{Engine, ObjectStage, SchemaObject};
+use common::sql::lexer::Syntax;
 
 use super::error::{Failed, LACKS_RIGHT, MISSING};
 use super::fence::BESIDE;
@@ -355,23 +356,11 @@ fn with_invoker(routine: &str) -> String {
 
 /// Where the parameter list's closing parenthesis is.
 fn closing(routine: &str) -> Option<usize> {
-    let (mut depth, mut quote) = (0, None);
-    for (at, character) in routine.char_indices() {
-        match (quote, character) {
-            (Some(open), c) if c == open => quote = None,
-            (Some(_), _) => {}
-            (None, '`' | '\'' | '"') => quote = Some(character),
-            (None, '(') => depth += 1,
-            (None, ')') => {
-                depth -= 1;
-                if depth == 0 {
-                    return Some(at);
-                }
-            }
-            (None, _) => {}
-        }
-    }
-    None
+    let syntax = Syntax {
+        backslash_escapes: false,
+        ..Engine::Mysql.syntax()
+    };
+    Some(syntax.parenthesized(routine)?.end)
 }
 
 fn named(mut failed: Failed, object: &SchemaObject) -> Failed {

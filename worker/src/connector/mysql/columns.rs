@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use common::schema::{CanonicalType, Column, ColumnDefault, Generated};
+use common::schema::{CanonicalType, Column, ColumnDefault, Engine, Generated};
 
-use super::quote::{text, unquoted};
+use super::quote::text;
 use super::session::{Session, TextRow};
 use super::types::{self, Kind, RawType};
 use crate::connector::Result;
@@ -112,8 +112,8 @@ fn default_of(text: &str, extra: &str, mariadb: bool, raw: &RawType) -> Option<C
     if lower == "null" {
         return None;
     }
-    if let Some(quoted) = text.strip_prefix('\'').and_then(|t| t.strip_suffix('\'')) {
-        return Some(ColumnDefault::Literal(unquote(quoted)));
+    if text.starts_with('\'') && text[1..].ends_with('\'') {
+        return Some(ColumnDefault::Literal(Engine::Mysql.syntax().unquote(text)));
     }
     let number = text.parse::<f64>().is_ok();
     Some(if number {
@@ -128,9 +128,9 @@ pub fn expression_of(text: &str) -> ColumnDefault {
     let quoted = text
         .strip_prefix("_utf8mb4")
         .filter(|rest| rest.starts_with('\''));
-    let whole = quoted.filter(|quoted| unquoted(quoted.as_bytes()).1 == quoted.len());
-    match whole.and_then(|quoted| quoted.get(1..quoted.len() - 1)) {
-        Some(inner) => ColumnDefault::Literal(unquote(inner)),
+    let literal = quoted.and_then(|quoted| Engine::Mysql.syntax().first_token(quoted));
+    match literal.filter(|literal| literal.is_closed && Some(literal.text) == quoted) {
+        Some(literal) => ColumnDefault::Literal(literal.value()),
         None => ColumnDefault::Expression(text.to_owned()),
     }
 }
@@ -142,28 +142,6 @@ fn unescaped(expression: &str) -> String {
     while let Some(character) = characters.next() {
         match character {
             '\\' => plain.extend(characters.next()),
-            other => plain.push(other),
-        }
-    }
-    plain
-}
-
-fn unquote(quoted: &str) -> String {
-    let mut plain = String::with_capacity(quoted.len());
-    let mut characters = quoted.chars();
-    while let Some(character) = characters.next() {
-        match character {
-            '\'' => {
-                characters.next();
-                plain.push('\'');
-            }
-            '\\' => match characters.next() {
-                Some('n') => plain.push('\n'),
-                Some('r') => plain.push('\r'),
-                Some('0') => plain.push('\0'),
-                Some(other) => plain.push(other),
-                None => plain.push('\\'),
-            },
             other => plain.push(other),
         }
     }

@@ -9,6 +9,7 @@ use common::schema::{
     CanonicalType, CheckConstraint, Column, ColumnDefault, Engine, ForeignKey, Index, IndexColumn,
     TableSchema,
 };
+use common::sql::lexer::TokenKind;
 
 use super::quote::{hex, ident, unquoted};
 
@@ -69,26 +70,7 @@ pub fn read_create(create: &str, table: &mut TableSchema) {
 
 /// The lines of a definition; a name or a text may hold line breaks of its own.
 pub fn lines(definition: &str) -> Vec<&str> {
-    let mut lines = Vec::new();
-    let (mut start, mut inside, mut escaped) = (0, None, false);
-    for (at, character) in definition.char_indices() {
-        match (inside, character) {
-            // What follows a backslash within a text is part of it; a doubled quote ends one text
-            // and begins another, which makes no difference here.
-            (Some('\''), _) if escaped => escaped = false,
-            (Some('\''), '\\') => escaped = true,
-            (Some(quote), _) if quote == character => inside = None,
-            (Some(_), _) => {}
-            (None, '`' | '\'') => inside = Some(character),
-            (None, '\n') => {
-                lines.push(&definition[start..at]);
-                start = at + 1;
-            }
-            (None, _) => {}
-        }
-    }
-    lines.push(&definition[start..]);
-    lines
+    Engine::Mysql.syntax().split(definition, "\n")
 }
 
 /// MariaDB's JSON is a LONGTEXT with a check, of which only this definition tells.
@@ -216,20 +198,9 @@ fn foreign_key(item: &str) -> Option<ForeignKey> {
 
 /// The first quoted name of `item` and what follows it.
 fn quoted(item: &str) -> Option<(String, &str)> {
-    let start = item.find('`')? + 1;
-    let mut name = String::new();
-    let mut characters = item[start..].char_indices().peekable();
-    while let Some((at, character)) = characters.next() {
-        if character != '`' {
-            name.push(character);
-            continue;
-        }
-        if characters.next_if(|(_, next)| *next == '`').is_none() {
-            return Some((name, &item[start + at + 1..]));
-        }
-        name.push('`');
-    }
-    None
+    let mut tokens = Engine::Mysql.syntax().tokens(item);
+    let name = tokens.find(|token| token.kind == TokenKind::QuotedIdentifier && token.is_closed)?;
+    Some((name.value(), &item[name.end()..]))
 }
 
 /// The columns in `(…)`; empty if any part is an expression.
@@ -309,14 +280,13 @@ pub fn without_place(options: &str) -> Option<String> {
     }
     // It stands behind the comment, which may say anything.
     let folder = " DATA DIRECTORY=";
-    let mut at = 0;
-    while let Some(found) = kept[at..].find('\'') {
-        let open = at + found;
-        at = open + unquoted(&kept.as_bytes()[open..]).1;
-        if kept[..open].ends_with(folder) {
-            kept.replace_range(open - folder.len()..at, "");
-            break;
-        }
+    let clause = Engine::Mysql
+        .syntax()
+        .strings(&kept)
+        .find(|path| kept[..path.start].ends_with(folder))
+        .map(|path| path.start - folder.len()..path.end());
+    if let Some(clause) = clause {
+        kept.replace_range(clause, "");
     }
     (kept != options).then_some(kept)
 }

@@ -6,7 +6,7 @@
 
 use std::ops::Range;
 
-use common::schema::{CanonicalType, CellForm, Column, ColumnDefault};
+use common::schema::{CanonicalType, CellForm, Column, ColumnDefault, Engine};
 
 use super::definition::lines;
 use super::error::{Failed, SYNTAX_ERROR};
@@ -234,13 +234,8 @@ async fn read_labels(
 
 /// Where the texts of a type stand, with their quotes.
 fn literals(native_type: &str) -> Vec<Range<usize>> {
-    let (mut found, mut end) = (Vec::new(), 0);
-    while let Some(gap) = native_type[end..].find('\'') {
-        let start = end + gap;
-        end = start + unquoted(&native_type.as_bytes()[start..]).1;
-        found.push(start..end);
-    }
-    found
+    let labels = Engine::Mysql.syntax().strings(native_type);
+    labels.map(|label| label.start..label.end()).collect()
 }
 
 /// SHOW CREATE TABLE has expressions as they are.
@@ -297,19 +292,7 @@ fn inner(term: &str) -> Option<&str> {
 
 /// Where the term stands that follows a keyword among a column's clauses.
 fn after(clauses: &str, keyword: &str) -> Option<Range<usize>> {
-    let bytes = clauses.as_bytes();
-    let (mut terms, mut start, mut at, mut depth) = (Vec::new(), 0, 0, 0);
-    while let Some(byte) = bytes.get(at) {
-        match byte {
-            b'\'' | b'`' => at += unquoted(&bytes[at..]).1 - 1,
-            b'(' => depth += 1,
-            b')' => depth -= 1,
-            b' ' | b',' if depth == 0 => terms.push(std::mem::replace(&mut start, at + 1)..at),
-            _ => {}
-        }
-        at += 1;
-    }
-    terms.push(start..bytes.len());
+    let terms = Engine::Mysql.syntax().split_top_level(clauses, &[' ', ',']);
     let is_before = |term: &Range<usize>| clauses[term.clone()] != *keyword;
     terms.into_iter().skip_while(is_before).nth(1)
 }

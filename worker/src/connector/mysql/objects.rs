@@ -13,6 +13,7 @@ use common::code::{Code, ErrorClass};
 use common::engine::archive;
 use common::job::JobSpec;
 use common::schema::{Engine, ObjectStage, SchemaObject, TableSchema};
+use common::sql::lexer::{Syntax, TokenKind};
 
 use self::shown::show;
 use super::error::{Failed, NO_SUCH_TABLE};
@@ -416,29 +417,19 @@ pub fn definer(create: &str) -> Option<(&str, std::ops::Range<usize>)> {
 
 /// Bytes of the quoted name `text` begins with.
 fn quoted_length(text: &str) -> Option<usize> {
-    let mut characters = text.char_indices();
-    let (_, quote) = characters.next().filter(|(_, c)| ['`', '"'].contains(c))?;
-    let mut characters = characters.peekable();
-    while let Some((at, character)) = characters.next() {
-        if character == quote && characters.next_if(|(_, next)| *next == quote).is_none() {
-            return Some(at + 1);
-        }
-    }
-    None
+    let ansi_quotes = Syntax {
+        double_quoted_strings: false,
+        ..Engine::Mysql.syntax()
+    };
+    let name = ansi_quotes.first_token(text)?;
+    (name.kind == TokenKind::QuotedIdentifier && name.is_closed).then_some(name.end())
 }
 
 /// Every quoted name in a statement as the server writes it.
 fn idents_in(sql: &str) -> BTreeSet<String> {
-    let mut names = BTreeSet::new();
-    let mut rest = sql;
-    while let Some(start) = rest.find('`') {
-        let Some(length) = quoted_length(&rest[start..]) else {
-            break;
-        };
-        names.insert(rest[start + 1..start + length - 1].replace("``", "`"));
-        rest = &rest[start + length..];
-    }
-    names
+    let tokens = Engine::Mysql.syntax().tokens(sql);
+    let names = tokens.filter(|token| token.kind == TokenKind::QuotedIdentifier && token.is_closed);
+    names.map(|name| name.value()).collect()
 }
 
 #[cfg(test)]

@@ -1,7 +1,10 @@
 //! Definitions that name the database they are in: at the target it may have another name, and the source's may
 //! be at the same server.
 
-use super::quote::{ident, unquoted};
+use common::schema::Engine;
+use common::sql::lexer::{Syntax, TokenKind};
+
+use super::quote::ident;
 
 /// Stands before a name of a view's own database until it is known what that is called at the target. Whoever doesn't
 /// know of it reads a comment.
@@ -90,28 +93,29 @@ fn is_sequence(piece: &Piece<'_>) -> bool {
 fn pieces(view: &str) -> Vec<Piece<'_>> {
     let mut pieces = Vec::new();
     let mut reader = Reader::default();
-    let length = |from: usize| unquoted(&view.as_bytes()[from..]).1;
-    let (mut begin, mut at) = (0, 0);
-    while let Some(found) = memchr::memchr2(b'\'', b'`', &view.as_bytes()[at..]) {
-        let open = at + found;
-        reader.pass(&view[at..open]);
-        at = open + length(open);
-        if view[open..].starts_with('\'') {
-            reader.is_table = false;
+    let mut tokens = Engine::Mysql
+        .syntax()
+        .tokens(view)
+        .filter(|token| token.kind != TokenKind::Whitespace);
+    let mut begin = 0;
+    while let Some(token) = tokens.next() {
+        if token.kind != TokenKind::QuotedIdentifier {
+            reader.is_table = reader.is_before_table(&token.text.to_ascii_lowercase());
             continue;
         }
-        let mut parts = vec![&view[open..at]];
-        while view[at..].starts_with(".`") {
-            let part = at + 1;
-            at = part + length(part);
-            parts.push(&view[part..at]);
+        let (mut parts, mut end) = (vec![token.text], token.end());
+        while view[end..].starts_with(".`")
+            && let Some(part) = tokens.nth(1)
+        {
+            parts.push(part.text);
+            end = part.end();
         }
         pieces.push(Piece {
-            before: &view[begin..open],
+            before: &view[begin..token.start],
             parts,
             is_table: std::mem::take(&mut reader.is_table),
         });
-        begin = at;
+        begin = end;
     }
     pieces.push(Piece {
         before: &view[begin..],
@@ -131,15 +135,6 @@ struct Reader {
 }
 
 impl Reader {
-    fn pass(&mut self, text: &str) {
-        let mut rest = text.trim_start();
-        while !rest.is_empty() {
-            let (word, after) = rest.split_at(word_length(rest));
-            self.is_table = self.is_before_table(&word.to_ascii_lowercase());
-            rest = after.trim_start();
-        }
-    }
-
     fn is_before_table(&mut self, word: &str) -> bool {
         match word {
             "select" => {
@@ -163,31 +158,18 @@ impl Reader {
     }
 }
 
-/// Bytes of the word that `text` begins with, or of one character that is of none.
-fn word_length(text: &str) -> usize {
-    match text.find(|c| !is_of_word(c)) {
-        Some(0) => text.chars().next().map_or(0, char::len_utf8),
-        Some(end) => end,
-        None => text.len(),
-    }
-}
-
-fn is_of_word(c: char) -> bool {
-    c.is_alphanumeric() || c == '_' || c == '$'
-}
-
 /// A trigger's definition without the database before its name and its table's, which MariaDB keeps as they were
 /// typed: a trigger is always where its table is.
 pub fn without_home(trigger: &str) -> String {
+    // Before the trigger body, double quotes can only enclose identifiers (ANSI_QUOTES).
+    let syntax = Syntax {
+        double_quoted_strings: false,
+        ..Engine::Mysql.syntax()
+    };
     let mut short = String::with_capacity(trigger.len());
     let (mut rest, mut last) = (trigger, "");
     while !rest.is_empty() {
-        let length = if rest.starts_with(['`', '"', '\'']) {
-            unquoted(rest.as_bytes()).1
-        } else {
-            word_length(rest)
-        };
-        let (word, after) = rest.split_at(length);
+        let (word, after) = syntax.split_first(rest);
         let follows = |lead: &str| last.eq_ignore_ascii_case(lead);
         let is_name = follows("trigger") || follows("exists") || follows("on");
         if word.trim().is_empty() {

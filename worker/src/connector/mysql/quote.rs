@@ -6,6 +6,7 @@
 use std::fmt::Write;
 
 use common::schema::TableSchema;
+use common::sql::lexer::read_quoted;
 
 /// A quoted identifier.
 pub fn ident(name: &str) -> String {
@@ -131,30 +132,7 @@ pub fn readable(bytes: Vec<u8>) -> String {
 
 /// The bytes between the quote that `literal` begins with and its like, and the length of it all.
 pub fn unquoted(literal: &[u8]) -> (Vec<u8>, usize) {
-    let quote = literal.first().copied().unwrap_or(b'\'');
-    let mut value = Vec::new();
-    let mut bytes = literal.iter().copied().enumerate().skip(1).peekable();
-    while let Some((at, byte)) = bytes.next() {
-        match byte {
-            b'\\' if quote == b'\'' => value.push(match bytes.next() {
-                Some((_, b'0')) => 0,
-                Some((_, b'n')) => b'\n',
-                Some((_, b'r')) => b'\r',
-                Some((_, b't')) => b'\t',
-                Some((_, b'Z')) => 26,
-                Some((_, other)) => other,
-                None => b'\\',
-            }),
-            _ if byte == quote => {
-                if bytes.next_if(|(_, next)| *next == quote).is_none() {
-                    return (value, at + 1);
-                }
-                value.push(quote);
-            }
-            other => value.push(other),
-        }
-    }
-    (value, literal.len())
+    read_quoted(literal, literal.starts_with(b"'"))
 }
 
 /// Appends `bytes` as hex digits.

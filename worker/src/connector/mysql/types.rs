@@ -1,7 +1,7 @@
 //! MySQL's types: what they are between engines, how a cell is selected so that nothing of it is
 //! lost, and how it is loaded so that the server changes nothing.
 
-use common::schema::{CanonicalType, CellForm, Column};
+use common::schema::{CanonicalType, CellForm, Column, Engine};
 
 use super::quote::{ident, quoted_text};
 
@@ -81,32 +81,8 @@ fn is_spatial(word: &str) -> bool {
 
 /// The texts of `enum('a','it''s')`.
 pub fn members(column_type: &str) -> Vec<String> {
-    let inner = column_type
-        .split_once('(')
-        .map_or("", |(_, rest)| rest.trim_end_matches(')'));
-    let mut members = Vec::new();
-    let mut current: Option<String> = None;
-    let mut characters = inner.chars().peekable();
-    while let Some(character) = characters.next() {
-        match (&mut current, character) {
-            (None, '\'') => current = Some(String::new()),
-            (None, _) => {}
-            (Some(member), '\'') if characters.peek() == Some(&'\'') => {
-                characters.next();
-                member.push('\'');
-            }
-            (Some(_), '\'') => members.extend(current.take()),
-            (Some(member), '\\') => match characters.next() {
-                Some('n') => member.push('\n'),
-                Some('r') => member.push('\r'),
-                Some('0') => member.push('\0'),
-                Some(other) => member.push(other),
-                None => {}
-            },
-            (Some(member), other) => member.push(other),
-        }
-    }
-    members
+    let labels = Engine::Mysql.syntax().strings(column_type);
+    labels.map(|label| label.value()).collect()
 }
 
 /// What kind of column it is on this server, by its native type.

@@ -5,6 +5,7 @@
 use common::job::Reload;
 use common::plan::TablePlan;
 use common::schema::{Engine, TableRef, TableSchema};
+use common::sql::lexer::Syntax;
 
 use super::inspect_tables::ATTACH;
 use super::quote::{ident, qualified};
@@ -64,8 +65,8 @@ fn with_stand_ins(
         let name = last(parent);
         let schema = parent[..parent.len() - name.len()].strip_suffix('.');
         let place = TableRef {
-            schema: schema.map(unquoted),
-            name: unquoted(name),
+            schema: schema.map(|schema| Syntax::STANDARD.unquote(schema)),
+            name: Syntax::STANDARD.unquote(name),
         };
         let beside = reload.schema(place.schema.as_deref());
         let model = if copied.contains(&place) {
@@ -84,13 +85,6 @@ fn with_stand_ins(
     }
     let [from, to] = [parents, &stand_ins].map(|of| format!(") INHERITS ({})", of.join(", ")));
     made + &native.replacen(&from, &to, 1)
-}
-
-fn unquoted(name: &str) -> String {
-    let quoted = name
-        .strip_prefix('"')
-        .and_then(|rest| rest.strip_suffix('"'));
-    quoted.map_or_else(|| name.to_owned(), |name| name.replace("\"\"", "\""))
 }
 
 fn move_beside(target: &mut TableSchema, reload: &Reload) {
@@ -204,47 +198,20 @@ fn within(name: &str, schema: &str) -> String {
 }
 
 fn last(name: &str) -> &str {
-    let mut start = 0;
-    let mut quoted = false;
-    for (at, character) in name.char_indices() {
-        match character {
-            '"' => quoted = !quoted,
-            '.' if !quoted => start = at + 1,
-            _ => {}
-        }
-    }
-    &name[start..]
+    Syntax::STANDARD.split(name, ".").pop().unwrap_or(name)
 }
 
 /// Where a name, with or without a schema, ends.
 fn name_end(text: &str) -> usize {
-    let mut quoted = false;
-    for (at, character) in text.char_indices() {
-        match character {
-            '"' => quoted = !quoted,
-            ' ' | '(' | ')' | ',' | ';' if !quoted => return at,
-            _ => {}
-        }
-    }
-    text.len()
+    Syntax::STANDARD
+        .unquoted_offsets(text)
+        .find(|at| text[*at..].starts_with([' ', '(', ')', ',', ';']))
+        .unwrap_or(text.len())
 }
 
 /// The statements of a text that the server takes as one: what is in quotes ends none.
 fn statements(text: &str) -> Vec<&str> {
-    let (mut all, mut start, mut inside) = (Vec::new(), 0, None);
-    for (at, character) in text.char_indices() {
-        match (inside, character) {
-            (None, '\'' | '"') => inside = Some(character),
-            (Some(quote), _) if quote == character => inside = None,
-            (None, ';') if text[at..].starts_with(";\n") => {
-                all.push(&text[start..at]);
-                start = at + 2;
-            }
-            _ => {}
-        }
-    }
-    all.push(&text[start..]);
-    all
+    Syntax::STANDARD.split(text, ";\n")
 }
 
 #[cfg(test)]

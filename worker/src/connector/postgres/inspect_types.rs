@@ -1,6 +1,6 @@
 //! Which canonical type a PostgreSQL type is, and which defaults mean the same everywhere.
 
-use common::schema::{CanonicalType, ColumnDefault};
+use common::schema::{CanonicalType, ColumnDefault, Engine};
 
 /// Behind the point of a money in most databases.
 pub const MONEY_DIGITS: u16 = 2;
@@ -145,22 +145,8 @@ fn literal(expression: &str) -> Option<String> {
     if bare.parse::<f64>().is_ok() && digits(bare.trim_start_matches('-')) {
         return Some(bare.to_owned());
     }
-    let escaped = expression.strip_prefix("E'");
-    let mut rest = escaped.or_else(|| expression.strip_prefix('\''))?.chars();
-    let mut value = String::new();
-    loop {
-        match rest.next()? {
-            '\\' if escaped.is_some() => value.push(rest.next()?),
-            '\'' => match rest.next() {
-                Some('\'') => value.push('\''),
-                after => {
-                    let cast: String = after.into_iter().chain(rest).collect();
-                    return is_cast(&cast).then_some(value);
-                }
-            },
-            other => value.push(other),
-        }
-    }
+    let string = Engine::Postgres.syntax().strings(expression).next()?;
+    (string.start == 0 && is_cast(&expression[string.end()..])).then(|| string.value())
 }
 
 /// Nothing, or `::some type(1,2)`.

@@ -2,6 +2,8 @@
 //! come or get them here too. A table that is copied again needs them, and rows that have a label
 //! change with its name, as they did there.
 
+use common::sql::lexer::Syntax;
+
 /// The statements after which the type that `before` made is the one that `now` makes; None = it isn't
 /// a change of labels alone, or one that can't be told from another.
 pub fn change(before: &str, now: &str) -> Option<Vec<String>> {
@@ -43,12 +45,7 @@ fn labels(create: &str) -> Option<(&str, Vec<&str>)> {
         .strip_prefix("CREATE TYPE ")?
         .split_once(" AS ENUM (")?;
     let list = list.strip_suffix(')')?;
-    // A quote within a label is doubled.
-    let mut quoted = false;
-    let labels = list.split(|c: char| {
-        quoted ^= c == '\'';
-        c == ',' && !quoted
-    });
+    let labels = Syntax::STANDARD.split(list, ",").into_iter();
     let labels = labels.map(str::trim).filter(|label| !label.is_empty());
     Some((name, labels.collect()))
 }

@@ -7,6 +7,7 @@ use common::condition;
 use common::schema::{
     Column, ColumnDefault, Engine, ForeignKey, Generated, Index, IndexColumn, Partial, TableSchema,
 };
+use common::sql::lexer::Syntax;
 
 use super::fence::is_bookkeeping;
 use super::session::{Arguments, Row, Session, args, bind, cell};
@@ -173,13 +174,12 @@ fn default_value(text: &str) -> Option<ColumnDefault> {
         _ => {}
     }
     // What would be a name elsewhere is a text here, in double quotes or bare.
-    for (quote, doubled) in [("'", "''"), ("\"", "\"\"")] {
-        let inner = text
-            .strip_prefix(quote)
-            .and_then(|text| text.strip_suffix(quote));
-        if let Some(inner) = inner.filter(|inner| !inner.replace(doubled, "").contains(quote)) {
-            return Some(ColumnDefault::Literal(inner.replace(doubled, quote)));
-        }
+    if let Some(token) = Syntax::STANDARD.first_token(text)
+        && token.is_quoted()
+        && token.is_closed
+        && token.text == text
+    {
+        return Some(ColumnDefault::Literal(token.value()));
     }
     let is_word = text.starts_with(char::is_alphabetic)
         && text.chars().all(|c| c.is_alphanumeric() || c == '_');
@@ -319,29 +319,10 @@ pub async fn next_value(session: &mut Session, table: &str) -> Result<Option<u64
 
 /// Whether a statement has a keyword outside of quotes and comments.
 fn has_word(sql: &str, word: &str) -> bool {
-    let mut plain = String::new();
-    let mut rest = sql;
-    while let Some(start) = rest.find(['\'', '"', '`', '[', '-', '/']) {
-        plain.push_str(&rest[..start]);
-        let tail = &rest[start..];
-        let end = match tail.as_bytes() {
-            [b'-', b'-', ..] => tail.find('\n').unwrap_or(tail.len()),
-            [b'/', b'*', ..] => tail.find("*/").map_or(tail.len(), |end| end + 2),
-            [b'-' | b'/', ..] => 1,
-            [b'[', ..] => tail.find(']').map_or(tail.len(), |end| end + 1),
-            // A doubled quote reads as two quoted pieces, which is all the same here.
-            [quote, ..] => tail[1..]
-                .find(char::from(*quote))
-                .map_or(tail.len(), |end| end + 2),
-            [] => break,
-        };
-        plain.push(' ');
-        rest = &tail[end..];
-    }
-    plain.push_str(rest);
-    plain
-        .split(|c: char| !c.is_ascii_alphanumeric() && c != '_')
-        .any(|found| found.eq_ignore_ascii_case(word))
+    Engine::Sqlite
+        .syntax()
+        .tokens(sql)
+        .any(|token| token.is_keyword(word))
 }
 
 #[cfg(test)]

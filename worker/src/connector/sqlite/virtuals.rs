@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use common::schema::{ObjectStage, SchemaObject, TableSchema};
+use common::schema::{Engine, ObjectStage, SchemaObject, TableSchema};
 
 use super::clauses::undo;
 use super::session::{Session, args, cell, quote};
@@ -72,20 +72,8 @@ fn module_of(create: &str) -> Option<(String, &str)> {
 
 /// What follows the name that `text` begins with.
 fn after_name(text: &str) -> Option<&str> {
-    let close = match text.chars().next()? {
-        '[' => ']',
-        quote @ ('"' | '\'' | '`') => quote,
-        _ => return text.find(char::is_whitespace).map(|end| &text[end..]),
-    };
-    let mut rest = &text[1..];
-    loop {
-        rest = &rest[rest.find(close)? + 1..];
-        // A doubled quote is one of the name's own.
-        match rest.strip_prefix(close).filter(|_| close != ']') {
-            Some(inner) => rest = inner,
-            None => return Some(rest),
-        }
-    }
+    let name = Engine::Sqlite.syntax().first_token(text)?;
+    name.is_closed.then(|| &text[name.end()..])
 }
 
 /// The value of `name = value` among a module's arguments.

@@ -1,7 +1,7 @@
 //! What only a table's own definition says, and its columns and indexes don't.
 
 use crate::engine::Mapping;
-use crate::schema::{ColumnDefault, Index, IndexColumn, TableSchema};
+use crate::schema::{ColumnDefault, Engine, Index, IndexColumn, TableSchema};
 
 /// See [`prefixed_key`].
 pub const PREFIXED_KEY: &str = "primary_prefix";
@@ -87,31 +87,9 @@ pub fn left_out(table: &TableSchema, mapping: &mut Mapping) {
 
 /// A definition without its quoted names and texts.
 pub fn unquoted(text: &str) -> String {
-    let (mut quote, mut is_escaped) = (None, false);
-    let keep = |character: &char| {
-        match (quote, *character) {
-            _ if is_escaped => is_escaped = false,
-            (Some('\''), '\\') => is_escaped = true,
-            (Some(open), c) if open == c => quote = None,
-            (None, '`' | '\'') => quote = Some(*character),
-            (None, _) => return true,
-            _ => {}
-        }
-        false
-    };
-    text.chars().filter(keep).collect()
-}
-/// Bytes up to and with the quote that ends a literal.
-pub fn literal_length(inner: &str) -> Option<usize> {
-    let mut bytes = inner.bytes().enumerate().peekable();
-    while let Some((at, byte)) = bytes.next() {
-        match byte {
-            b'\\' => {
-                bytes.next();
-            }
-            b'\'' if bytes.next_if(|(_, next)| *next == b'\'').is_none() => return Some(at + 1),
-            _ => {}
-        }
-    }
-    None
+    let tokens = Engine::Mysql.syntax().tokens(text);
+    tokens
+        .filter(|token| !token.is_quoted())
+        .map(|token| token.text)
+        .collect()
 }

@@ -1,8 +1,7 @@
 //! MySQL names the character set before each text of an expression: `_utf8mb4'é'`. MariaDB takes that, and keeps another
 //! text (`xC3xA9`), or with a quote in it one that it can't read again (measured on 10.11).
 
-use super::definition::literal_length;
-use crate::schema::{Column, ColumnDefault};
+use crate::schema::{Column, ColumnDefault, Engine};
 
 /// Has a column's expression do without them.
 pub fn remove(column: &mut Column) {
@@ -15,10 +14,11 @@ pub fn remove(column: &mut Column) {
 }
 
 fn without(expression: &str) -> String {
+    let syntax = Engine::Mysql.syntax();
     let (mut plain, mut rest) = (String::new(), expression);
     while !rest.is_empty() {
-        let (word, after) = first_word(rest);
-        let (literal, beyond) = first_word(after.trim_start());
+        let (word, after) = syntax.split_first(rest);
+        let (literal, beyond) = syntax.split_first(after.trim_start());
         let is_quoted = literal.starts_with('\'');
         let Some(charset) = word
             .strip_prefix('_')
@@ -38,18 +38,6 @@ fn without(expression: &str) -> String {
         rest = beyond;
     }
     plain
-}
-
-/// A text, a name, a word or one other character; and what follows it.
-fn first_word(text: &str) -> (&str, &str) {
-    let is_part = |c: char| c.is_alphanumeric() || c == '_';
-    let length = match text.chars().next() {
-        Some('\'') => literal_length(&text[1..]).map(|length| length + 1),
-        Some('`') => text[1..].find('`').map(|end| end + 2),
-        Some(first) if is_part(first) => text.find(|c| !is_part(c)),
-        other => other.map(char::len_utf8),
-    };
-    text.split_at(length.unwrap_or(text.len()))
 }
 
 #[cfg(test)]

@@ -1,5 +1,8 @@
 //! A statement's words, as the server that ran it reads them.
 
+use common::schema::Engine;
+use common::sql::lexer::{CommentStyle, Syntax, TokenKind};
+
 /// By what rules.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Dialect {
@@ -9,6 +12,24 @@ pub struct Dialect {
     pub plain_backslash: bool,
     /// What is in `/*M! … */` was executed.
     pub mariadb: bool,
+}
+
+impl Dialect {
+    fn syntax(self) -> Syntax {
+        // The server logs a versioned comment that it skipped as a plain comment, so every
+        // versioned comment in the binlog was executed.
+        let prefixes: &[&str] = if self.mariadb {
+            &["/*!", "/*M!"]
+        } else {
+            &["/*!"]
+        };
+        Syntax {
+            double_quoted_strings: !self.ansi_quotes,
+            backslash_escapes: !self.plain_backslash,
+            comments: CommentStyle::Versioned(prefixes),
+            ..Engine::Mysql.syntax()
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,29 +47,15 @@ pub struct Words(Vec<Token>);
 impl Words {
     pub fn of(sql: &str, dialect: Dialect) -> Words {
         let mut found = Vec::new();
-        let mut rest = sql;
-        while let Some(first) = rest.chars().next() {
-            let length = first.len_utf8();
-            if first.is_whitespace() {
-                rest = &rest[length..];
-            } else if let Some(comment) = comment(rest, dialect) {
-                rest = &rest[comment..];
-            } else if ['`', '"', '\''].contains(&first) {
-                let is_name = first == '`' || (first == '"' && dialect.ansi_quotes);
-                let (text, end) = quoted(rest, first, !is_name && !dialect.plain_backslash);
-                found.push(if is_name {
-                    Token::Word(text, true)
-                } else {
-                    Token::Text(text)
-                });
-                rest = &rest[end..];
-            } else if is_of_word(first) {
-                let end = rest.find(|c| !is_of_word(c)).unwrap_or(rest.len());
-                found.push(Token::Word(rest[..end].to_owned(), false));
-                rest = &rest[end..];
-            } else {
-                found.push(Token::Sign(first));
-                rest = &rest[length..];
+        for token in dialect.syntax().tokens(sql) {
+            match token.kind {
+                TokenKind::Whitespace | TokenKind::Comment => {}
+                TokenKind::Word => found.push(Token::Word(token.value(), false)),
+                TokenKind::QuotedIdentifier => found.push(Token::Word(token.value(), true)),
+                TokenKind::String | TokenKind::DollarString => {
+                    found.push(Token::Text(token.value()))
+                }
+                TokenKind::Symbol => found.extend(token.text.chars().map(Token::Sign)),
             }
         }
         // One that ends a statement says nothing.
@@ -118,59 +125,6 @@ impl Words {
         }
         Some((None, first, at + 1))
     }
-}
-
-fn is_of_word(c: char) -> bool {
-    c.is_alphanumeric() || c == '_' || c == '$' || !c.is_ascii()
-}
-
-/// Length of what must be skipped, if a comment begins here. A server writes down a comment that it
-/// didn't execute as a plain one, so the content of `/*!50100 … */` is part of the statement, and
-/// only its ends are skipped.
-fn comment(rest: &str, dialect: Dialect) -> Option<usize> {
-    let line = || Some(rest.find('\n').map_or(rest.len(), |at| at + 1));
-    let dashes = rest.strip_prefix("--");
-    if rest.starts_with('#')
-        || dashes.is_some_and(|after| after.is_empty() || after.starts_with(char::is_whitespace))
-    {
-        return line();
-    }
-    if rest.starts_with("*/") {
-        return Some(2);
-    }
-    let executed: &[&str] = if dialect.mariadb {
-        &["/*!", "/*M!"]
-    } else {
-        &["/*!"]
-    };
-    for start in executed {
-        if let Some(inner) = rest.strip_prefix(start) {
-            let digits = inner.bytes().take(6).take_while(u8::is_ascii_digit).count();
-            return Some(start.len() + if digits < 5 { 0 } else { digits });
-        }
-    }
-    rest.starts_with("/*")
-        .then(|| rest.find("*/").map_or(rest.len(), |at| at + 2))
-}
-
-/// What is in quotes, and where it ends. A doubled quote stands for itself, and so does what
-/// follows a backslash where it is `escaping`.
-fn quoted(rest: &str, quote: char, escaping: bool) -> (String, usize) {
-    let mut text = String::new();
-    let mut chars = rest.char_indices().skip(1).peekable();
-    while let Some((at, c)) = chars.next() {
-        if c == '\\' && escaping {
-            text.extend(chars.next().map(|(_, c)| c));
-        } else if c != quote {
-            text.push(c);
-        } else if chars.peek().is_some_and(|(_, next)| *next == quote) {
-            chars.next();
-            text.push(quote);
-        } else {
-            return (text, at + 1);
-        }
-    }
-    (text, rest.len())
 }
 
 #[cfg(test)]

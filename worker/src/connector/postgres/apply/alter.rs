@@ -6,6 +6,7 @@ use common::job::TargetMode;
 use common::limits;
 use common::plan::TablePlan;
 use common::schema::{Column, ColumnDefault, TableSchema};
+use common::sql::lexer::{Syntax, TokenKind};
 
 use crate::connector::changes::{lost_indexes, other_defaults};
 use crate::connector::postgres::define::keys::foreign_keys;
@@ -133,7 +134,11 @@ fn refuse_unknown(column: &Column, plan: &TablePlan) -> Result<()> {
 
 /// No function is called in it.
 fn is_constant(expression: &str) -> bool {
-    let outside: String = expression.split('\'').step_by(2).collect();
+    let outside: String = Syntax::STANDARD
+        .tokens(expression)
+        .filter(|token| token.kind != TokenKind::String)
+        .map(|token| token.text)
+        .collect();
     let upper = outside.to_ascii_uppercase();
     let moments = ["CURRENT", "LOCALTIME", "SESSION_USER", "USER"];
     let is_call = |(at, _): (usize, &str)| {

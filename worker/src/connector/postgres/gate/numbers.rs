@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use common::cutover::Number;
 use common::id::TableNo;
 use common::limits;
+use common::sql::lexer::Syntax;
 use serde::Deserialize;
 
 use super::super::inspect_sql::{SCHEMAS, ask, own};
@@ -78,12 +79,6 @@ pub async fn read(host: &Host, work: &GuardWork) -> Result<Vec<Number>> {
     Ok(numbers)
 }
 
-/// An identifier of SQL as a name.
-fn bare(ident: &str) -> String {
-    let quoted = { ident.strip_prefix('"') }.and_then(|ident| ident.strip_suffix('"'));
-    quoted.map_or_else(|| ident.to_owned(), |name| name.replace("\"\"", "\""))
-}
-
 /// Another engine's columns count upwards from 1 only. What doesn't is told by the sequence's own name,
 /// which only a server knows that has it too; below 0 by the same 64 bits.
 fn number(sequence: &Sequence, next: i64) -> Number {
@@ -91,7 +86,7 @@ fn number(sequence: &Sequence, next: i64) -> Number {
     match (u64::try_from(next), of_column) {
         (Ok(next), (Some(table), Some(column))) if sequence.step > 0 => Number {
             table: Some(TableNo(table.saturating_sub(1))),
-            name: bare(column),
+            name: Syntax::STANDARD.unquote(column),
             next,
         },
         _ => Number {

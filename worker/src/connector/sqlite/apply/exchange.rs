@@ -5,7 +5,7 @@ use common::code::Code;
 use common::job::Reload;
 use common::limits;
 use common::plan::TablePlan;
-use common::schema::TableSchema;
+use common::schema::{Engine, TableSchema};
 
 use crate::connector::sqlite::ddl;
 use crate::connector::sqlite::session::{Session, args, cell, quote};
@@ -28,24 +28,8 @@ fn renamed(sql: &str, name: &str) -> String {
     let Some((start, rest)) = STARTS.iter().find_map(parts) else {
         return sql.to_owned();
     };
-    let end = match rest.chars().next() {
-        Some(open @ ('"' | '`' | '[' | '\'')) => {
-            let close = if open == '[' { ']' } else { open };
-            let mut at = 1;
-            loop {
-                match rest[at..].find(close) {
-                    // Doubled, it is a part of the name.
-                    Some(found) if close != ']' && rest[at + found + 1..].starts_with(close) => {
-                        at += found + 2;
-                    }
-                    Some(found) => break at + found + 1,
-                    None => break rest.len(),
-                }
-            }
-        }
-        _ => rest.find([' ', '(', '\n', '\t']).unwrap_or(rest.len()),
-    };
-    format!("{start}{}{}", quote(name), &rest[end..])
+    let (_, after_name) = Engine::Sqlite.syntax().split_first(rest);
+    format!("{start}{}{after_name}", quote(name))
 }
 
 /// Inside the open transaction; what isn't beside any more was exchanged before.

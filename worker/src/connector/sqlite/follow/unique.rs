@@ -2,7 +2,7 @@
 //! trigger, so they are looked for before. Too many is harmless, one too few would be a lost change.
 
 use common::code::Code;
-use common::schema::TableSchema;
+use common::schema::{Engine, TableSchema};
 
 use crate::connector::sqlite::rowid::rowid_name;
 use crate::connector::sqlite::session::{Row, Session, args, cell, quote};
@@ -110,46 +110,12 @@ fn new_row(table: &TableSchema) -> String {
 
 /// The terms of a CREATE INDEX statement without ASC and DESC, and its WHERE clause.
 fn parts(statement: &str) -> Option<(Vec<String>, Option<String>)> {
-    let mut terms = Vec::new();
-    let mut depth = 0u32;
-    let mut start = None;
-    let mut rest = None;
-    let mut places = statement.char_indices();
-    while let Some((at, c)) = places.next() {
-        match c {
-            '\'' | '"' | '`' | '[' => {
-                let end = if c == '[' { ']' } else { c };
-                places.by_ref().find(|(_, found)| *found == end)?;
-            }
-            '-' if statement[at..].starts_with("--") => {
-                places.by_ref().find(|(_, found)| *found == '\n')?;
-            }
-            '/' if statement[at..].starts_with("/*") => {
-                let end = at + statement[at..].find("*/")? + 1;
-                places.by_ref().find(|(found, _)| *found >= end)?;
-            }
-            '(' => {
-                depth += 1;
-                if depth == 1 {
-                    start = Some(at + 1);
-                }
-            }
-            ',' if depth == 1 => {
-                terms.push(term(&statement[start?..at]));
-                start = Some(at + 1);
-            }
-            ')' => {
-                depth = depth.checked_sub(1)?;
-                if depth == 0 {
-                    terms.push(term(&statement[start?..at]));
-                    rest = Some(statement[at + 1..].trim());
-                    break;
-                }
-            }
-            _ => {}
-        }
-    }
-    let rest = rest?;
+    let syntax = Engine::Sqlite.syntax();
+    let range = syntax.parenthesized(statement)?;
+    let rest = statement[range.end + 1..].trim();
+    let list = &statement[range];
+    let items = syntax.split_top_level(list, &[',']).into_iter();
+    let terms = items.map(|item| term(&list[item])).collect();
     let filter = match rest.get(..5) {
         Some(word) if word.eq_ignore_ascii_case("where") => Some(rest[5..].trim().to_owned()),
         _ => None,
