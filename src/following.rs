@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use common::code::Failure;
 use common::job::JobSpec;
 use common::schema::Engine;
 use common::state::{Intent, Phase};
@@ -39,20 +38,6 @@ pub fn kept(status: &JobStatus, spec: &JobSpec) -> Option<String> {
     Some(format!("{give_up}: until then the source {what}"))
 }
 
-/// A job that ended with its process isn't reached by `sterna reload`: the command that goes on with it
-/// copies tables again.
-pub fn by_the_same_command(failure: &mut Failure, job: &str) {
-    let asked = format!("sterna reload -j {job} -t ");
-    for fix in &mut failure.fixes {
-        if let Some(tables) = fix.strip_prefix(&asked) {
-            *fix = format!("the same command with --reload {tables}");
-        }
-        for resume in ["`sterna resume`", "resume the job"] {
-            *fix = fix.replace(resume, "the same command again");
-        }
-    }
-}
-
 /// For a line of progress, while changes are applied; else nothing.
 pub fn parts(status: &JobStatus) -> Vec<String> {
     let Some(follow) = &status.follow else {
@@ -69,7 +54,7 @@ pub fn parts(status: &JobStatus) -> Vec<String> {
     if status.intent == Intent::Pause {
         parts = vec!["paused".to_owned()];
     }
-    parts.extend(lag(follow));
+    parts.extend(lag(follow).map(|lag| format!("lag {lag}")));
     let rows = output::count(follow.applied.rows());
     parts.push(format!("{rows} changes applied"));
     let rate = follow.applied_per_second.rows();
@@ -80,10 +65,10 @@ pub fn parts(status: &JobStatus) -> Vec<String> {
     parts
 }
 
-/// `lag 0.1 s, 12 KiB`
+/// Formats the replication lag, for example `0.1 s, 12 KiB`.
 fn lag(follow: &FollowStatus) -> Option<String> {
     let ms = follow.lag_ms?;
-    let mut text = format!("lag {}", seconds(ms));
+    let mut text = seconds(ms);
     if let Some(bytes) = follow.lag_bytes.filter(|bytes| *bytes > 0) {
         text.push_str(&format!(", {}", output::bytes(bytes)));
     }
@@ -129,7 +114,7 @@ pub fn lines(status: &JobStatus) -> Vec<String> {
         lines.push(format!("position    {position}  (secured)"));
     }
     if let Some(lag) = lag(follow) {
-        lines.push(format!("lag         {}", lag.trim_start_matches("lag ")));
+        lines.push(format!("lag         {lag}"));
         lines.push(format!("headroom    {}", headroom(follow)));
         lines.push(format!(
             "read        {}",

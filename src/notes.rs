@@ -3,30 +3,21 @@
 
 use std::collections::BTreeMap;
 
+use common::note::Note;
+
 /// As many notes are one.
 const ALIKE: usize = 3;
-const NOT_CARRIED: &str = "not carried to another engine";
-/// Words by which what stands before a colon is a sentence, not a name.
-const VERBS: [&str; 5] = [" is ", " are ", " has ", " have ", " doesn't "];
-
-/// What the note is about, and what it says of that.
-fn parts(note: &str) -> Option<(&str, &str)> {
-    let carried = note.strip_suffix(NOT_CARRIED);
-    match carried.and_then(|note| note.strip_suffix(" is ")) {
-        Some(about) => Some((about, NOT_CARRIED)),
-        None => note.split_once(": "),
-    }
-}
 
 pub fn folded<'a>(notes: impl IntoIterator<Item = &'a str>) -> Vec<String> {
     let notes: Vec<&str> = notes.into_iter().collect();
     let mut alike: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for (about, says) in notes.iter().filter_map(|note| parts(note)) {
-        alike.entry(says).or_default().push(about);
+    for note in notes.iter().copied().filter_map(Note::parse) {
+        alike.entry(note.statement).or_default().push(note.subject);
     }
     let mut lines = Vec::new();
     for note in notes {
-        let all = parts(note).and_then(|(_, says)| Some((says, alike.get_mut(says)?)));
+        let all = Note::parse(note)
+            .and_then(|note| Some((note.statement, alike.get_mut(note.statement)?)));
         match all {
             Some((says, all)) if all.len() >= ALIKE => lines.push(one(says, &std::mem::take(all))),
             // The first of them has said it.
@@ -38,8 +29,8 @@ pub fn folded<'a>(notes: impl IntoIterator<Item = &'a str>) -> Vec<String> {
 }
 
 fn one(says: &str, all: &[&str]) -> String {
-    let is_sentence = |about: &&str| VERBS.iter().any(|verb| about.contains(verb));
-    if all.iter().any(is_sentence) {
+    // A subject of several words may be a clause, which must stay in front of the statement.
+    if all.iter().any(|subject| subject.contains(' ')) {
         format!("{}: {says}", all.join("; "))
     } else {
         format!("{says}: {}", all.join(", "))
@@ -69,7 +60,7 @@ mod tests {
         let lines = [
             "text is compared: a, b, c",
             "a: other",
-            "not carried to another engine: view Order Totals, view w, trigger x",
+            "view Order Totals; view w; trigger x: not migrated to a different engine",
             "accounts are not carried",
             "b: other",
             "index i is not made; index j is not made; index k is not made: too long",

@@ -5,6 +5,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::legacy;
+use crate::remedy::{Action, Remedy, RunMode, StepKind, action_text};
+
 /// How a failed step is treated. Classified once, in the connector's `error.rs`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -18,7 +21,7 @@ pub enum ErrorClass {
 }
 
 macro_rules! codes {
-    ($( $name:ident = $code:literal, $exit:literal, $title:literal, $effect:literal, $fix:literal; )*) => {
+    ($( $name:ident = $code:literal, $exit:literal, $title:literal, $effect:literal, $fix:literal $(then $action:ident)?; )*) => {
         /// A stable error code. Codes are never reused.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         pub enum Code { $( #[doc = $title] #[serde(rename = $code)] $name, )* }
@@ -45,83 +48,242 @@ macro_rules! codes {
             }
             /// What to do.
             pub fn fix(self) -> &'static str {
-                match self { $(Code::$name => $fix),* }
+                match self { $(Code::$name => concat!($fix $(, ", then ", action_text!($action))?)),* }
+            }
+            /// The typed form of [`Code::fix`].
+            pub fn remedy(self) -> Remedy {
+                let kind = self.step_kind();
+                match self { $(Code::$name => Remedy::new(kind, $fix)$(.then(Action::$action))?),* }
             }
         }
     };
 }
 
 codes! {
-    Usage = "ST1001", 2, "the command or a URL in it is not valid", "nothing was changed", "see `sterna help`";
-    JobFile = "ST1002", 2, "the job file is not valid", "nothing was changed", "mend the lines named above and run the command again";
-    NoTableMatches = "ST1003", 8, "a table pattern matches nothing", "nothing was changed", "check the pattern against the source's table names";
-    JobExists = "ST1004", 7, "a job of this name is already there", "nothing was changed", "give the job another name, or `sterna cancel` the one that is there";
-    NoSuchJob = "ST1005", 6, "there is no such job", "nothing was changed", "`sterna jobs` lists the jobs";
-    StateDirBusy = "ST1006", 7, "another sterna process works with this state directory", "nothing was changed; the other process goes on", "wait for it, or stop it with Ctrl-C and run the same command to resume";
-    WrongState = "ST1007", 7, "the job is not in a state where that is possible", "nothing was changed", "`sterna status` shows the job's phase";
-    StateDirOther = "ST1008", 7, "the state directory belongs to another migration or coordinator", "nothing was changed", "give each source and target their own --state-dir";
-    OptionFixed = "ST1011", 7, "an option of a job can't be changed any more", "nothing was changed; the job stays as it is", "give it as it was to go on, or cancel the job and begin anew";
-    Unreachable = "ST2001", 5, "a database can't be reached", "nothing was lost; what was committed stays", "check host, port and network, then run the same command to resume";
-    AccessDenied = "ST2002", 4, "the database refused the user or password", "nothing was lost; what was committed stays", "check user and password, then run the same command to resume";
-    NoSuchDatabase = "ST2003", 8, "the database does not exist", "nothing was changed", "create it, or correct the name in the URL";
-    UnsupportedType = "ST2004", 8, "a column has a type that can't be moved exactly", "nothing was changed", "exclude the table with -x, or wait for a version that supports the type";
-    SourceChanged = "ST2005", 1, "the source was written to while it was copied", "the target holds rows from different moments; the source is untouched", "stop the writers and run again with --target-mode recreate, or accept it with --allow-changing-source";
-    Privileges = "ST2006", 4, "the user lacks a privilege that is needed", "nothing was lost; what was committed stays", "grant it (`sterna check` with the same arguments prints the statement), then run the same command";
-    UnsupportedTable = "ST2007", 8, "a table can't be moved as it is", "nothing was changed", "exclude the table with -x";
-    SourceFailed = "ST2008", 1, "reading the source failed", "nothing was lost; what was committed stays", "mend the cause and run the same command to resume";
-    RuleInvalid = "ST2010", 8, "a rule of the job doesn't fit the source", "nothing was changed", "mend the rules named above; docs/rules.md says what each can do";
-    LossNotAccepted = "ST2011", 8, "a column's values would change and that is not accepted", "nothing was changed", "accept it by name with --accept, choose another type, or drop the column in the job file";
-    LogUnusable = "ST2012", 8, "the source's log can't be followed", "nothing was changed", "change what is named above at the source, or copy without following: --no-replay";
-    LogLost = "ST2013", 1, "the source no longer has the changes that are to be read next", "everything up to the recorded position stays at the target; what came after can't be replayed", "keep more of the log at the source, and copy again with --target-mode recreate";
-    SourceOther = "ST2014", 1, "the source is another server than the one that was copied", "everything up to the recorded position stays; nothing of the other server was applied", "make the URL lead to the server that was copied and run `sterna resume`; after a failover copy again with --target-mode recreate";
-    SchemaDrift = "ST2015", 1, "a table of the source was changed while its changes were followed", "everything up to the change stays; the position is kept", "copy the table again, alone: `sterna reload -j JOB -t TABLE`, or `--reload TABLE` beside the same `sterna clone`; `--drift apply` does so by itself";
-    OpenTransaction = "ST2016", 1, "a transaction at the source did not end while following was being set up", "nothing was copied yet", "end the transaction named above and run the same command";
-    NothingToCopy = "ST2017", 8, "the source holds nothing that can be copied", "nothing was changed", "check the database's name in the URL, and its schema: ?schema=";
-    TlsFailed = "ST2018", 5, "a secure connection to the database could not be established", "nothing was lost; what was committed stays", "correct the TLS options in the URL or the server's TLS configuration, then run the same command to resume";
-    NotVisible = "ST2019", 4, "the server does not show something that the job depends on", "what is not visible is neither copied nor checked", "run the statement named above, then run the same command";
-    SnapshotLost = "ST2021", 1, "the consistent snapshot of the source was lost repeatedly", "nothing was lost; copied partitions are checked against a new snapshot when the job resumes", "stop what ends long transactions on the source (on a standby: set hot_standby_feedback = on), then run the same command to resume";
-    TargetNotEmpty = "ST3001", 8, "the target already holds tables of these names", "nothing was changed", "name an empty database, or choose --target-mode append, truncate or recreate";
-    TargetReadOnly = "ST3002", 8, "the target can't be written to", "what was committed stays; nothing else was changed", "make it writable and run the same command to resume, or name another target";
-    TargetRejected = "ST3003", 1, "the target rejected a statement", "the partition was rolled back; what was committed stays", "mend the cause and run the same command to resume";
-    NotTransactional = "ST3004", 8, "a target table's storage engine has no transactions", "nothing was changed", "use InnoDB on the target";
-    TargetFull = "ST3005", 1, "the target has no space left", "the partition was rolled back; what was committed stays", "make space and run the same command to resume";
-    TargetDiffers = "ST3006", 8, "a table of the target has other columns than planned", "nothing was changed", "choose --target-mode recreate, or mend the table";
-    TargetMissing = "ST3007", 8, "a table that is to be followed is not at the target", "nothing was changed", "copy it first with `sterna clone`, or leave it out with -x";
-    TargetIsSource = "ST3008", 8, "the target is the source, or tied to it by replication", "nothing was changed", "name another database as the target";
-    TargetActive = "ST3009", 8, "the target may hold application writes made after a cutover", "nothing was dropped or truncated", "choose another target; to discard the target's rows, add --overwrite-active-target (job file: `overwrite_active = true` under [target])";
-    SharedTableTruncated = "ST3010", 1, "a source table was truncated, but its target table may hold rows from other sources", "the TRUNCATE was not applied; the target keeps all rows up to the recorded position", "cancel the job, delete the rows that it added to the target, and start it again";
-    TargetOther = "ST3011", 1, "the target is not the server that the job wrote to, or has lost committed transactions", "the target may lack rows that were copied; the source is untouched", "point the URL at the server that the job wrote to and resume, or copy again with --target-mode recreate";
-    ValueChanged = "ST4001", 1, "the target would have changed a value", "the partition was rolled back; what was committed stays", "see the warning above; exclude the table or mend the value at the source";
-    NotRepresentable = "ST4002", 1, "a value can't be written in the target's type", "the partition was rolled back; what was committed stays", "mend the value at the source, or exclude the table";
-    RuleFailed = "ST4003", 1, "a rule of the job can't be applied to a row", "the partition was rolled back; what was committed stays", "mend the expression so that it has an answer for that row, or mend the row at the source";
-    ReplayMismatch = "ST4004", 1, "a change of the source doesn't fit the target's rows", "the change was rolled back; everything up to the recorded position stays", "find out who else wrote to the target, mend the row named above, then `sterna resume`";
-    ArchiveDamaged = "ST5001", 12, "a backup is damaged", "nothing was changed; tables that aren't named above can still be restored", "restore the whole tables with -t, or an older backup, and make a new one";
-    ArchiveNewer = "ST5002", 8, "a backup has a newer format than this version can read", "nothing was changed; the backup is as good as it was", "use the version of sterna that wrote it, or a newer one";
-    NoSuchBackup = "ST5003", 6, "there is no such backup", "nothing was changed", "`sterna backup list ARCHIVE` lists what is there";
-    ArchiveKey = "ST5004", 4, "the archive's key is missing, or isn't the right one", "nothing was changed; the backup is as good as it was", "name the file that `age-keygen` wrote in the archive's URL: ?age=FILE";
-    AmbiguousBackup = "ST5005", 8, "the latest backup is partial, and no recent backup has all requested tables", "nothing was changed", "name a backup (`sterna backup list ARCHIVE`, then `restore --backup NAME`), or select tables with -t and -x";
-    Differences = "ST6001", 10, "the target differs from what was read at the source", "rows differ; the source is untouched", "find out who wrote to the target, then run again with --target-mode recreate";
-    NotVerified = "ST6002", 11, "the result could not be verified", "the copy is complete but unproven", "run the same command again";
-    Inconclusive = "ST6003", 11, "rows kept changing while they were compared", "nothing was changed; neither equal nor different is proven for the rows named above", "verify a job that follows with `sterna verify -j JOB`, or stop the writers, and run it again";
-    SchemaDiffers = "ST6004", 10, "the target's schema differs from what the source's calls for", "comparing has changed nothing", "see the differences above; mend the target, or run `sterna clone` with --target-mode recreate";
-    RepairPlan = "ST6005", 2, "the repair plan is not valid", "nothing was changed", "make a new one: `sterna verify SOURCE TARGET --plan FILE`";
-    RepairFailed = "ST6006", 10, "rows still differ after they were repaired", "what was repaired stays; the source is untouched", "find out who else writes to the target, then verify and repair again";
-    RowCountMismatch = "ST6007", 1, "the number of rows read differs from the server's COUNT(*)", "the table is not verified and its copy may be incomplete; the source is untouched", "look for a proxy or setting that limits results and for a corrupt index on the table, correct the cause, then run the command again; a copy must start over with --target-mode recreate";
-    CheckFailed = "ST1009", 8, "a check failed", "nothing was changed", "run the statements above, then the same command";
-    CheckFound = "ST1010", 8, "a setting or right is not as a migration needs it", "nothing was changed", "run the statement beside it";
-    InDoubt = "ST7001", 14, "a transaction's outcome is unknown", "it is prepared in the target and holds its locks", "see `sterna operator txn list`; run the same command to resolve it";
-    CutoverRefused = "ST7002", 13, "a cutover isn't possible now", "nothing was changed; applications write where they did", "mend what is named above; `sterna cutover --dry-run` looks again";
-    CutoverAborted = "ST7003", 13, "a cutover was given up before its commit point", "applications write where they did before, and no row was lost", "mend the cause named above and run `sterna cutover` again";
-    AuthorityUnknown = "ST7004", 14, "it isn't known which side has the authority", "exactly one side takes writes; which one is in the cluster's log", "`sterna cutover status -j JOB` says it as soon as a coordinator answers";
-    HookFailed = "ST7005", 13, "a hook of a cutover failed", "before the commit point everything is as it was; after it the hook is called until it works", "mend the program or server named above; deploy/switch/README.md says what hooks are told and asked for";
-    NoLeader = "ST8001", 20, "no coordinator leads: the quorum is lost or not there yet", "workers stop by themselves; nothing is lost", "start the missing coordinators";
-    StateDirFull = "ST8002", 75, "the state directory has no space left", "the last step was not recorded and will be done again; nothing is lost", "make space and run the same command to resume";
-    StateDirDamaged = "ST8003", 1, "the state directory can't be read", "nothing of it is served; what is committed on the target stays", "start again; if it says the same, restore the directory, or remove it: other coordinators hand over everything, one alone starts over with --target-mode recreate";
-    NoCoordinator = "ST8004", 5, "no coordinator answers", "nothing was changed", "check the addresses in -C or STERNA_ADDR";
-    Interrupted = "ST8005", 130, "stopped by a signal", "everything committed stays; work in flight was rolled back", "run the same command to resume";
-    TimedOut = "ST8006", 124, "the time given to wait has passed", "the job goes on", "wait again";
-    NotBuilt = "ST9001", 1, "this part is not built yet", "nothing was changed", "see CHANGELOG.md for what this version can do";
-    Internal = "ST9999", 1, "something inside Sterna is wrong", "unknown; what the ledger lists is committed", "report it with the events of the job";
+    Usage = "ST1001", 2, "invalid command or URL",
+        "nothing was changed",
+        "see `sterna help`";
+    JobFile = "ST1002", 2, "invalid job file",
+        "nothing was changed",
+        "correct the reported lines, then run the command again";
+    NoTableMatches = "ST1003", 8, "a table pattern matches no table",
+        "nothing was changed",
+        "compare the pattern with the table names on the source";
+    JobExists = "ST1004", 7, "a job with this name already exists",
+        "nothing was changed",
+        "choose a different name, or inspect the existing job with `sterna status` and cancel it if it is no longer needed";
+    NoSuchJob = "ST1005", 6, "job not found",
+        "nothing was changed",
+        "list the jobs with `sterna jobs`";
+    StateDirBusy = "ST1006", 7, "the state directory is in use by another Sterna process",
+        "nothing was changed; the other process is still running",
+        "wait for the other process, or stop it with Ctrl-C and run the same command to resume";
+    WrongState = "ST1007", 7, "the operation is not allowed in the job's current state",
+        "nothing was changed",
+        "check the job's phase with `sterna status`";
+    StateDirOther = "ST1008", 7, "the state directory belongs to another migration or coordinator",
+        "nothing was changed",
+        "use a separate --state-dir for each pair of source and target";
+    OptionFixed = "ST1011", 7, "a job option can no longer be changed",
+        "nothing was changed; the job keeps its current options",
+        "restore the original value to continue, or cancel the job and start a new one";
+    Unreachable = "ST2001", 5, "a server is unreachable or did not respond in time",
+        "no data was lost; committed rows remain on the target",
+        "check the host, port, network and server load, then run the same command to resume";
+    AccessDenied = "ST2002", 4, "authentication failed",
+        "no data was lost; committed rows remain on the target",
+        "check the user name and password, then run the same command to resume";
+    NoSuchDatabase = "ST2003", 8, "the database does not exist",
+        "nothing was changed",
+        "create the database, or correct its name in the URL";
+    UnsupportedType = "ST2004", 8, "a column type cannot be migrated without loss",
+        "nothing was changed",
+        "exclude the table with -x";
+    SourceChanged = "ST2005", 1, "the source was modified during the copy",
+        "the target is not a consistent snapshot; the source is unchanged",
+        "accept an inconsistent copy with --allow-changing-source; or stop all writes to the source" then Recreate;
+    Privileges = "ST2006", 4, "a required privilege is missing",
+        "no data was lost; committed rows remain on the target",
+        "grant the privilege (`sterna check` with the same arguments prints the statement), then run the same command again";
+    UnsupportedTable = "ST2007", 8, "a table cannot be migrated with its current definition",
+        "nothing was changed",
+        "exclude the table with -x";
+    SourceFailed = "ST2008", 1, "reading from the source failed",
+        "no data was lost; committed rows remain on the target",
+        "fix the reported cause, then run the same command to resume";
+    RuleInvalid = "ST2010", 8, "a transformation rule does not match the source schema",
+        "nothing was changed",
+        "correct the reported rules in the job file";
+    LossNotAccepted = "ST2011", 8, "a lossy column conversion has not been accepted",
+        "nothing was changed",
+        "accept the reported loss with --accept, choose another type with --cast, or drop the column in the job file";
+    LogUnusable = "ST2012", 8, "the source's change log cannot be used for change data capture (CDC)",
+        "nothing was changed",
+        "make the reported changes on the source, or copy without CDC by adding --no-replay";
+    LogLost = "ST2013", 1, "the source's change log no longer contains the required position",
+        "the target keeps all changes up to the last checkpoint; later changes cannot be replayed",
+        "increase binlog or WAL retention on the source if the log was purged" then Recreate;
+    SourceOther = "ST2014", 1, "the source is not the server that was copied",
+        "the target keeps all changes up to the last checkpoint; nothing from the other server was applied",
+        "point the URL at the original server and resume; or, after a failover, point it at the new primary" then Recreate;
+    SchemaDrift = "ST2015", 1, "the schema of a source table changed during replication",
+        "the target keeps all changes before the schema change; the checkpoint is preserved",
+        "reload the table with `sterna reload -j JOB -t TABLE`, or add `--reload TABLE` to the same `sterna clone` command; `--drift apply` handles schema changes automatically";
+    OpenTransaction = "ST2016", 1, "an open transaction on the source prevented replication from starting",
+        "nothing has been copied yet",
+        "wait for the reported transaction or have its owner end it, then run the same command again";
+    NothingToCopy = "ST2017", 8, "the source contains nothing to copy",
+        "nothing was changed",
+        "check the database name and the ?schema= parameter in the URL";
+    TlsFailed = "ST2018", 5, "a secure connection to the database could not be established",
+        "no data was lost; committed rows remain on the target",
+        "correct the TLS options in the URL or the server's TLS configuration, then run the same command to resume";
+    NotVisible = "ST2019", 4, "information that the job needs is not visible to the database user",
+        "anything that is not visible is neither copied nor checked",
+        "run the reported statement, then run the same command again";
+    SnapshotLost = "ST2021", 1, "the consistent snapshot of the source was lost repeatedly",
+        "no data was lost; copied partitions are checked against a new snapshot when the job resumes",
+        "allow long-running transactions on the source (on a standby, set hot_standby_feedback = on), then run the same command to resume";
+    TargetNotEmpty = "ST3001", 8, "the target already contains tables with the same names",
+        "nothing was changed",
+        "use an empty database, or set --target-mode to append (keeps existing rows), truncate (deletes them) or recreate (drops the tables)";
+    TargetReadOnly = "ST3002", 8, "the target is read-only",
+        "committed rows remain on the target; nothing else was changed",
+        "check that the URL points to a writable primary, then run the same command to resume";
+    TargetRejected = "ST3003", 1, "the target rejected a statement",
+        "the current partition was rolled back; committed rows remain on the target",
+        "fix the reported cause, then run the same command to resume";
+    NotTransactional = "ST3004", 8, "a target table uses a non-transactional storage engine",
+        "nothing was changed",
+        "convert the target table to InnoDB";
+    TargetFull = "ST3005", 1, "the target is out of disk space",
+        "the current partition was rolled back; committed rows remain on the target",
+        "free or add disk space on the target, then run the same command to resume";
+    TargetDiffers = "ST3006", 8, "the columns of a target table do not match the plan",
+        "nothing was changed",
+        "alter the target table to match; or confirm that the target tables can be dropped" then Recreate;
+    TargetMissing = "ST3007", 8, "a table to be replicated does not exist on the target",
+        "nothing was changed",
+        "copy the table first with `sterna clone`, or exclude it with -x";
+    TargetIsSource = "ST3008", 8, "the target is the source database, or is linked to it by replication",
+        "nothing was changed",
+        "use a different database as the target";
+    TargetActive = "ST3009", 8, "the target may contain application writes made after a cutover",
+        "nothing was dropped or truncated",
+        "choose another target; to discard the target's rows, add --overwrite-active-target (job file: `overwrite_active = true` under [target])";
+    SharedTableTruncated = "ST3010", 1, "a source table was truncated, but its target table may contain rows from other sources",
+        "the TRUNCATE was not applied; the target keeps all rows up to the last checkpoint",
+        "cancel the job, delete the rows that it added to the target, and start it again";
+    TargetOther = "ST3011", 1, "the target is not the server that the job wrote to, or has lost committed transactions",
+        "the target may be missing rows that were copied; the source is unchanged",
+        "point the URL at the original server and resume; or confirm that the target tables can be dropped" then Recreate;
+    ValueChanged = "ST4001", 1, "the target would have altered a value",
+        "the current partition was rolled back; committed rows remain on the target",
+        "correct the reported value on the source, or exclude the table with -x";
+    NotRepresentable = "ST4002", 1, "a value cannot be represented in the target column's type",
+        "the current partition was rolled back; committed rows remain on the target",
+        "correct the reported value on the source, or exclude the table with -x";
+    RuleFailed = "ST4003", 1, "a transformation rule failed on a row",
+        "the current partition was rolled back; committed rows remain on the target",
+        "change the expression to handle the reported row, or correct the row on the source";
+    ReplayMismatch = "ST4004", 1, "a replicated change conflicts with the rows on the target",
+        "the change was rolled back; the target keeps all changes up to the last checkpoint",
+        "compare the reported row on the source and the target, correct it on the target" then Resume;
+    ArchiveDamaged = "ST5001", 12, "a backup is damaged",
+        "nothing was changed; tables that are not reported can still be restored",
+        "restore the undamaged tables with -t or restore an older backup, and take a new full backup";
+    ArchiveNewer = "ST5002", 8, "the backup format is newer than this version supports",
+        "nothing was changed; the backup is unaffected",
+        "use the Sterna version that wrote the backup, or a newer one";
+    NoSuchBackup = "ST5003", 6, "backup not found",
+        "nothing was changed",
+        "list the backups with `sterna backup list ARCHIVE`";
+    ArchiveKey = "ST5004", 4, "the archive's encryption key is missing or incorrect",
+        "nothing was changed; the backup is unaffected",
+        "add ?age=FILE to the archive URL, where FILE is the key file written by `age-keygen`";
+    AmbiguousBackup = "ST5005", 8, "the latest backup is partial, and no recent backup has all requested tables",
+        "nothing was changed",
+        "choose a backup (`sterna backup list ARCHIVE`, then `restore --backup NAME`), or select tables with -t and -x";
+    Differences = "ST6001", 10, "verification found differences between source and target",
+        "some target rows do not match the source; the source is unchanged",
+        "list the differing rows with `sterna verify` and report a bug if no other session or trigger wrote them; save any target rows that you need" then Recreate;
+    NotVerified = "ST6002", 11, "the copy could not be verified",
+        "the copy is complete but unverified",
+        "run the same command again";
+    Inconclusive = "ST6003", 11, "verification was inconclusive because rows kept changing",
+        "nothing was changed; the reported rows may or may not match",
+        "for a replicating job, use `sterna verify -j JOB`; otherwise stop all writes and verify again";
+    SchemaDiffers = "ST6004", 10, "the target schema does not match the source schema",
+        "the comparison changed nothing",
+        "correct the reported differences on the target; or drop and copy the tables again with `sterna clone --target-mode recreate`";
+    RepairPlan = "ST6005", 2, "invalid repair plan",
+        "nothing was changed",
+        "create a new plan with `sterna verify SOURCE TARGET --plan FILE`";
+    RepairFailed = "ST6006", 10, "rows still differ after the repair",
+        "repaired rows remain on the target; the source is unchanged",
+        "check whether other sessions, triggers or column types alter these rows on the target, then verify and repair again";
+    RowCountMismatch = "ST6007", 1, "the number of rows read differs from the server's COUNT(*)",
+        "the table is not verified and its copy may be incomplete; the source is unchanged",
+        "check for a corrupt index and for a proxy or setting that limits results, and fix the cause; a verification can be repeated; for a copy, confirm that the target tables can be dropped" then Recreate;
+    CheckFailed = "ST1009", 8, "a preflight check failed",
+        "nothing was changed",
+        "apply the reported fixes, then run the same command again";
+    CheckFound = "ST1010", 8, "a required server setting or privilege is missing",
+        "nothing was changed",
+        "apply the fix that `sterna check` prints for this check";
+    InDoubt = "ST7001", 14, "the outcome of a prepared transaction is unknown",
+        "the transaction remains prepared on the target and holds its locks",
+        "run the same command to resolve the transaction; `sterna operator txn list` shows its state";
+    CutoverRefused = "ST7002", 13, "the job is not ready for a cutover",
+        "nothing was changed; applications still write to the same database",
+        "fix the reported problems, then check again with `sterna cutover --dry-run`";
+    CutoverAborted = "ST7003", 13, "the cutover was aborted before its commit point",
+        "applications still write to the same database; no data was lost",
+        "fix the reported cause, then run `sterna cutover` again";
+    AuthorityUnknown = "ST7004", 14, "the outcome of the cutover is unknown",
+        "exactly one database is the active side; the cluster's Raft log records which",
+        "run `sterna cutover status -j JOB` as soon as a coordinator is reachable";
+    HookFailed = "ST7005", 13, "a cutover hook failed",
+        "before the commit point the cutover is rolled back; after it the hook is retried until it succeeds",
+        "fix the reported program or server; deploy/switch/README.md describes the hook interface";
+    NoLeader = "ST8001", 20, "the cluster has no leader because it has no quorum",
+        "workers pause automatically; no data was lost",
+        "start the missing coordinators";
+    StateDirFull = "ST8002", 75, "the state directory is out of disk space",
+        "the last step was not recorded and will be repeated; no data was lost",
+        "free or add disk space, then run the same command to resume";
+    StateDirDamaged = "ST8003", 1, "the state directory cannot be read",
+        "this coordinator serves no requests; committed rows remain on the target",
+        "restart Sterna; if the error persists, move the directory aside: a cluster member recovers its state from the other coordinators, while a single coordinator loses its jobs. Never recreate a target that applications have written to since a cutover";
+    NoCoordinator = "ST8004", 5, "no coordinator is reachable",
+        "nothing was changed",
+        "check the addresses in -C or STERNA_ADDR";
+    Interrupted = "ST8005", 130, "interrupted by a signal",
+        "committed rows remain on the target; uncommitted work was rolled back",
+        "run the same command to resume";
+    TimedOut = "ST8006", 124, "timed out while waiting for the job",
+        "the job is still running",
+        "wait again with `sterna wait`, or check progress with `sterna status`";
+    NotBuilt = "ST9001", 1, "this feature is not implemented",
+        "nothing was changed",
+        "see CHANGELOG.md for the features of this version";
+    Internal = "ST9999", 1, "internal error",
+        "unknown; partitions recorded in the ledger are committed",
+        "report a bug and include the output of `sterna events`";
+}
+
+impl Code {
+    fn step_kind(self) -> StepKind {
+        match self {
+            Code::TargetNotEmpty | Code::SchemaDiffers => StepKind::RecreateTables,
+            Code::SchemaDrift
+            | Code::TargetDiffers
+            | Code::TargetOther
+            | Code::ReplayMismatch
+            | Code::Differences => StepKind::ChangeTarget,
+            _ => StepKind::General,
+        }
+    }
 }
 
 impl fmt::Display for Code {
@@ -142,6 +304,53 @@ pub struct Failure {
     /// The one table that following stopped at: a new copy of it is a way on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub table: Option<String>,
+    /// Boxed to keep `Result<_, Failure>` small.
+    #[serde(
+        default,
+        rename = "remedies",
+        skip_serializing_if = "FailureDetails::has_no_remedies"
+    )]
+    pub details: Box<FailureDetails>,
+}
+
+/// The typed values from which the text of a [`Failure`] was rendered.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct FailureDetails {
+    remedies: Vec<RenderedRemedy>,
+    #[serde(skip)]
+    server_error: Option<ServerError>,
+}
+
+impl FailureDetails {
+    fn has_no_remedies(&self) -> bool {
+        self.remedies.is_empty()
+    }
+}
+
+/// Links an entry of [`Failure::fixes`] to its remedy, even if callers reorder that list or a later
+/// version renders the remedy differently.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct RenderedRemedy {
+    fix: String,
+    remedy: Remedy,
+}
+
+/// An error as a database reported it. Available only in the process that received it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ServerError {
+    pub code: ServerCode,
+    /// The server's message, followed by any details. Does not include the server's address.
+    pub message: String,
+}
+
+/// A database's own identifier for an error.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ServerCode {
+    Number(u32),
+    SqlState(String),
+    /// The driver did not provide a code.
+    Unknown,
 }
 
 impl Failure {
@@ -151,6 +360,7 @@ impl Failure {
             what: what.into(),
             fixes: Vec::new(),
             table: None,
+            details: Box::default(),
         }
     }
 
@@ -163,6 +373,55 @@ impl Failure {
     pub fn fix(mut self, fix: impl Into<String>) -> Failure {
         self.fixes.push(fix.into());
         self
+    }
+
+    /// Adds advice that depends on the kind of job or on how the job is run.
+    pub fn remedy(mut self, remedy: impl Into<Remedy>) -> Failure {
+        self.add_remedies([remedy.into()]);
+        self
+    }
+
+    /// Appends `remedies` to [`Failure::fixes`].
+    pub fn add_remedies(&mut self, remedies: impl IntoIterator<Item = Remedy>) {
+        for remedy in remedies {
+            self.push_rendered(remedy, RunMode::Cluster);
+        }
+    }
+
+    /// Replaces all fixes by `remedies`, rendered for `mode`.
+    pub fn set_remedies(&mut self, remedies: Vec<Remedy>, mode: RunMode) {
+        self.fixes.clear();
+        self.details.remedies.clear();
+        for remedy in remedies {
+            self.push_rendered(remedy, mode);
+        }
+    }
+
+    fn push_rendered(&mut self, remedy: Remedy, mode: RunMode) {
+        let fix = remedy.render(mode);
+        self.fixes.push(fix.clone());
+        self.details.remedies.push(RenderedRemedy { fix, remedy });
+    }
+
+    /// The typed form of each entry of [`Failure::fixes`].
+    pub fn remedies(&self) -> Vec<Remedy> {
+        let typed = |fix: &String| {
+            let known = self.details.remedies.iter().find(|known| known.fix == *fix);
+            known.map_or_else(|| legacy::remedy(fix), |known| known.remedy.clone())
+        };
+        self.fixes.iter().map(typed).collect()
+    }
+
+    /// Records the database error that caused this failure.
+    pub fn caused_by(mut self, code: ServerCode, message: impl Into<String>) -> Failure {
+        let message = message.into();
+        self.details.server_error = Some(ServerError { code, message });
+        self
+    }
+
+    /// The database error that caused this failure, if any.
+    pub fn server_error(&self) -> Option<&ServerError> {
+        self.details.server_error.as_ref()
     }
 }
 

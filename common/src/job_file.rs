@@ -73,8 +73,6 @@ pub struct FileProblem {
     pub message: String,
 }
 
-const UNKNOWN_KEY: &str = "is not a known key";
-
 /// Reads the tree: the job, or everything that is wrong with it, in order of lines.
 pub fn read(root: &Node) -> Result<JobSpec, Vec<FileProblem>> {
     let mut check = Check::default();
@@ -109,6 +107,8 @@ struct Check {
     problems: Vec<FileProblem>,
     /// Index over `problems`.
     problem_paths: BTreeSet<String>,
+    /// The paths in `problems` that are not valid keys.
+    unknown_paths: BTreeSet<String>,
     lines: BTreeMap<String, u32>,
 }
 
@@ -188,7 +188,8 @@ impl Check {
                     Some(near) => format!("did you mean `{near}`?"),
                     None => format!("known here: {}", known.join(", ")),
                 };
-                self.add(entry.line, &path, format!("{UNKNOWN_KEY}; {hint}"));
+                self.add(entry.line, &path, format!("is not a known key; {hint}"));
+                self.unknown_paths.insert(path);
             } else if fields.insert(entry.key.as_str(), &entry.node).is_some() {
                 self.add(entry.line, &path, "is there twice");
             }
@@ -248,7 +249,10 @@ impl Check {
         if let Some(node) = fields.get("version")
             && node.value != Value::Int(VERSION)
         {
-            self.add(node.line, "version", "only version 1 is known");
+            match node.value {
+                Value::Int(_) => self.add(node.line, "version", "only version 1 is known"),
+                _ => self.wrong_type(node, "version", "the unquoted integer 1"),
+            }
         }
         let name = self.text(&fields, "name", true).unwrap_or_default();
         let (source, _) = self.endpoint(&fields, "source", &["url", "user", "password"]);

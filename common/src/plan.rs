@@ -18,6 +18,7 @@ use crate::job::{FollowMode, JobSpec, TargetMode};
 use crate::limits;
 use crate::mapping::{self, Mapped};
 use crate::naming;
+use crate::note::Note;
 use crate::partition::{Split, buckets_of, partitions_of};
 use crate::rules::TableRule;
 use crate::schema::{
@@ -444,10 +445,7 @@ fn bounded(plan: Plan) -> Result<Plan, Failure> {
 
 /// What a plan says of an object that is left behind.
 pub fn not_carried(object: &SchemaObject) -> String {
-    format!(
-        "{} {} is not carried to another engine",
-        object.kind, object.name
-    )
+    Note::not_migrated(&format!("{} {}", object.kind, object.name)).to_string()
 }
 
 /// Without the rules of others: for a table that isn't in the catalog one would be a mistake.

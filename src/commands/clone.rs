@@ -5,6 +5,7 @@ use common::archive::is_archive;
 use common::change::FollowMode;
 use common::code::{Code, Failure};
 use common::job::{JobSpec, TargetMode, VerifyMode};
+use common::remedy::RunMode;
 use common::status::{JobStatus, TableStatus};
 use worker::secret::Secrets;
 
@@ -87,10 +88,10 @@ fn finished(
     global: &Global,
 ) -> Result<u8> {
     run::completed(status).map_err(|mut failure| {
-        following::by_the_same_command(&mut failure, &status.job);
+        failure.set_remedies(failure.remedies(), RunMode::Embedded);
         if let Some(kept) = following::kept(status, spec) {
             if failure.fixes.is_empty() {
-                failure.fixes.push(failure.code.fix().to_owned());
+                failure.set_remedies(vec![failure.code.remedy()], RunMode::Embedded);
             }
             failure.fixes.push(kept);
         }

@@ -73,8 +73,7 @@ impl Bars {
         }
         // Where changes are applied it is among the parts.
         if compared.is_some() || !follows {
-            let limit = super::limit(status);
-            parts.extend(limit.map(|limit| limit.replace(" of the workers' time", "")));
+            parts.extend(super::limit(status));
         }
         if status.phase > Phase::Copying && !follows && compared.is_none() {
             let (done, total) = (status.tasks.done, status.tasks.total);

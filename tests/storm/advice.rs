@@ -60,13 +60,18 @@ fn way(line: &str) -> Option<Way> {
         "ALTER ", "SET ", "CREATE ", "DROP ", "GRANT ", "DELETE ", "UPDATE ",
     ];
     if sql.iter().any(|word| line.starts_with(word)) {
-        return Some(match line.split_once(" at the target") {
-            Some((sql, _)) => Way::AtTarget(sql.to_owned()),
-            None => Way::AtSource(line.to_owned()),
-        });
+        return Some(
+            match line
+                .split_once(" on the target")
+                .or(line.split_once(" at the target"))
+            {
+                Some((sql, _)) => Way::AtTarget(sql.to_owned()),
+                None => Way::AtSource(line.to_owned()),
+            },
+        );
     }
     // Nobody here has: a new copy would hide why the target refuses.
-    if line.contains("if somebody has altered or dropped it at the target") {
+    if line.contains("if it was altered or dropped on the target") {
         return None;
     }
     if let Some(tables) = value(line, "--reload ") {

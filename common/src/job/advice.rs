@@ -3,38 +3,45 @@
 use super::{JobSpec, TargetMode};
 use crate::code::{Code, Failure};
 use crate::pattern;
+use crate::remedy::{Action, Remedy, RunMode, StepKind};
 use crate::shell::shell_quoted;
 
-const RELOAD: &str = "sterna reload -j ";
-const RECREATE: &str = "--target-mode recreate";
-const APPLY: &str = "--drift apply";
-/// Words of ways on that a backup hasn't.
-const OF_DATABASES: [&str; 5] = [
-    RELOAD,
-    APPLY,
-    "at the target",
-    "sterna repair",
-    "sterna clone ",
-];
-const NEW_BACKUP: &str =
-    "the same command again begins a new backup; in a cluster, cancel the job and apply it again";
+const NEW_BACKUP: &str = "running the same command again begins a new backup; in a cluster, cancel the job and apply it again";
+const RESTART_APPEND: &str = "cancel the job, delete the rows that it added, and start it again";
 
 impl JobSpec {
     /// The command that copies `tables` again, whose names have commas between.
     pub fn reload_command(&self, tables: &str) -> String {
-        self.reload_pattern_command(&pattern::escape(tables))
+        self.reload_action(tables).render(RunMode::Cluster)
     }
 
-    /// The command that copies the tables matching `patterns` again.
-    pub(crate) fn reload_pattern_command(&self, patterns: &str) -> String {
-        format!("{RELOAD}{} -t {}", self.name, shell_quoted(patterns))
+    /// The action that reloads `tables`, a comma-separated list of names.
+    pub fn reload_action(&self, tables: &str) -> Action {
+        self.reload_pattern_action(&pattern::escape(tables))
     }
 
-    /// The same as a way on, with what it does.
+    /// The action that reloads the tables matching `patterns`.
+    pub(crate) fn reload_pattern_action(&self, patterns: &str) -> Action {
+        Action::Reload {
+            job: self.name.clone(),
+            tables: shell_quoted(patterns),
+        }
+    }
+
+    /// [`JobSpec::reload_action`] with a description of its effect.
+    pub fn reload_remedy(&self, tables: &str) -> Remedy {
+        let which = if tables.contains(',') {
+            "these tables"
+        } else {
+            "this table"
+        };
+        Remedy::from(self.reload_action(tables))
+            .effect(format!("copies only {which} again and resumes the job"))
+    }
+
+    /// [`JobSpec::reload_remedy`] as text.
     pub fn reload_advice(&self, tables: &str) -> String {
-        let command = self.reload_command(tables);
-        let them = if tables.contains(',') { "them" } else { "it" };
-        format!("{command}: copies {them} again, alone, and the job goes on")
+        self.reload_remedy(tables).render(RunMode::Cluster)
     }
 
     /// Whether only a new beginning helps: rows at the target may be wrong, or the backup that they come from is gone.
@@ -76,55 +83,64 @@ impl JobSpec {
     /// application's tables aren't to be dropped unawares, and one that holds rows of others can't be copied again.
     pub fn advised(&self, mut failure: Failure) -> Failure {
         if self.misses_its_backup(&failure) {
-            let anew =
-                format!("run again with {RECREATE}: begins anew, from a backup that is there");
-            failure = failure.fix(anew);
+            let restart =
+                Remedy::from(Action::Recreate).effect("restarts from a backup that still exists");
+            failure = failure.remedy(restart);
         }
-        let mut fixes = failure.fixes.clone();
-        // These two codes advise whoever restores.
-        if fixes.is_empty() && !self.misses_own_files(&failure) {
-            fixes.push(failure.code.fix().to_owned());
-        }
-        let has = |word: &str| fixes.iter().any(|fix| fix.contains(word));
-        let (recreates, reloads, applies) = (has(RECREATE), has(RELOAD), has(APPLY));
+        let mut remedies = self.remedies_or_default(&failure);
+        let recreates = remedies.iter().any(Remedy::recreates_tables);
+        let reloads = remedies.iter().any(Remedy::reloads_tables);
         let last = if self.is_lost_backup(&failure) {
-            fixes.retain(|fix| !OF_DATABASES.iter().any(|word| fix.contains(word)));
-            fixes.retain(|fix| !fix.starts_with("run again"));
-            for fix in &mut fixes {
-                *fix = fix.replace(&format!(" with {RECREATE}"), "");
-            }
+            remedies = remedies.into_iter().filter_map(before_new_backup).collect();
             match self.since() {
                 Some(_) => self.full_backup(),
                 None => NEW_BACKUP.to_owned(),
             }
         } else if self.shares_tables() && (recreates || reloads) {
-            fixes.retain(|fix| !fix.contains(RELOAD) && !fix.contains(APPLY));
-            if applies {
-                let goes_on = "goes on, unless a table would have to be copied again";
-                fixes.insert(
-                    0,
-                    format!("{APPLY} (`drift = \"apply\"` in the job file): {goes_on}"),
-                );
+            let applies_drift = remedies.iter().any(Remedy::applies_drift);
+            remedies.retain(|remedy| !remedy.reloads_tables() && !remedy.applies_drift());
+            if applies_drift {
+                let effect = "resumes the job unless a table would have to be reloaded";
+                remedies.insert(0, Remedy::apply_drift().effect(effect));
             }
-            let anew = "cancel the job, remove the rows that it has added, and begin anew";
             if recreates {
-                format!("mind that {RECREATE} drops the rows of others too; to keep them, {anew}")
+                format!(
+                    "warning: --target-mode recreate also drops rows from other sources; to keep them, {RESTART_APPEND}"
+                )
             } else {
-                anew.to_owned()
+                RESTART_APPEND.to_owned()
             }
         } else if self.target_mode == TargetMode::Truncate && recreates {
-            format!(
-                "mind that {RECREATE} drops the target's own tables; to keep them, cancel the job and begin anew"
-            )
+            "warning: --target-mode recreate drops the target's own tables; to keep their definitions, \
+             cancel the job and start it again".to_owned()
         } else {
             return failure;
         };
-        if !fixes.contains(&last) {
-            fixes.push(last);
+        let last = Remedy::step(last);
+        if !remedies.contains(&last) {
+            remedies.push(last);
         }
-        failure.fixes = fixes;
+        failure.set_remedies(remedies, RunMode::Cluster);
         failure
     }
+
+    fn remedies_or_default(&self, failure: &Failure) -> Vec<Remedy> {
+        // The default advice for missing or damaged files is meant for a restore.
+        if !failure.fixes.is_empty() || self.misses_own_files(failure) {
+            return failure.remedies();
+        }
+        match failure.code {
+            Code::SchemaDrift => vec![self.reload_remedy("TABLE"), Remedy::apply_drift()],
+            code => vec![code.remedy()],
+        }
+    }
+}
+
+/// The part of `remedy` that still applies when a backup must start over: a manual step that does
+/// not involve the target.
+fn before_new_backup(remedy: Remedy) -> Option<Remedy> {
+    let applies = matches!(remedy.kind, StepKind::General | StepKind::ExcludeTable);
+    (applies && !remedy.step.is_empty()).then(|| Remedy::new(remedy.kind, remedy.step))
 }
 
 #[cfg(test)]
@@ -136,18 +152,18 @@ mod tests {
     fn nobody_is_led_to_drop_what_the_job_did_not_make() {
         let mut spec = JobSpec::new("j", Endpoint::new("sqlite:a"), Endpoint::new("sqlite:b"));
         let lost = Failure::new(Code::LogLost, "gone");
-        let altered = Failure::new(Code::SchemaDrift, "altered").fix(spec.reload_advice("t"));
+        let altered = Failure::new(Code::SchemaDrift, "altered").remedy(spec.reload_remedy("t"));
         let away = Failure::new(Code::Unreachable, "away");
         assert_eq!(spec.advised(lost.clone()), lost);
         spec.target_mode = TargetMode::Truncate;
         assert!(spec.advised(lost.clone()).fixes[1].contains("the target's own tables"));
         assert_eq!(spec.advised(altered.clone()), altered);
         spec.target_mode = TargetMode::Append;
-        assert!(spec.advised(lost).fixes[1].contains("the rows of others"));
-        let anew = "cancel the job, remove the rows that it has added, and begin anew";
-        assert_eq!(spec.advised(altered).fixes, [anew]);
-        let fixes = spec.advised(Failure::new(Code::SchemaDrift, "")).fixes;
-        assert!(fixes[0].starts_with(APPLY) && fixes[1] == anew, "{fixes:?}");
+        assert!(spec.advised(lost).fixes[1].contains("rows from other sources"));
+        assert_eq!(spec.advised(altered).fixes, [RESTART_APPEND]);
+        let drift = spec.advised(Failure::new(Code::SchemaDrift, ""));
+        assert!(drift.remedies()[0].applies_drift());
+        assert_eq!(drift.fixes[1], RESTART_APPEND);
         assert_eq!(spec.advised(away.clone()), away);
     }
 
@@ -155,12 +171,12 @@ mod tests {
     fn a_backup_is_begun_anew() {
         let spec = JobSpec::new("j", Endpoint::new("sqlite:a"), Endpoint::new("file:///b"));
         let altered = Failure::new(Code::SchemaDrift, "altered")
-            .fix(spec.reload_advice("t"))
-            .fix("DROP TABLE u at the target");
+            .remedy(spec.reload_remedy("t"))
+            .remedy(Remedy::on_target("DROP TABLE u"));
         assert_eq!(spec.advised(altered).fixes, [NEW_BACKUP]);
         let lost = spec.advised(Failure::new(Code::LogLost, "gone"));
-        let more = "keep more of the log at the source, and copy again";
-        assert_eq!(lost.fixes, [more, NEW_BACKUP]);
+        let retention = Code::LogLost.remedy().step;
+        assert_eq!(lost.fixes, [retention.as_str(), NEW_BACKUP]);
         let pruned = spec.advised(Failure::new(Code::NoSuchBackup, "pruned"));
         assert_eq!(pruned.fixes, [NEW_BACKUP]);
         assert!(!spec.is_lost_backup(&Failure::new(Code::Unreachable, "away")));

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Check, Fields, FileProblem, Node, UNKNOWN_KEY, Value, has_password, join};
+use super::{Check, Fields, FileProblem, Node, Value, has_password, join};
 use crate::engine::theirs;
 use crate::job::Endpoint;
 use crate::throttle::{
@@ -24,11 +24,7 @@ const KEYS: [&str; 8] = [
 
 /// Reads a tree that has these two keys and nothing else.
 pub fn read_throttle(root: &Node) -> Result<Throttle, Vec<FileProblem>> {
-    let mut check = Check::default();
-    check.lines.insert(String::new(), root.line);
-    let fields = check.fields(root, "", &["throttle", "windows"]);
-    let throttle = check.throttle(&fields);
-    check.problems.sort();
+    let (throttle, check) = check_throttle(root);
     if check.problems.is_empty() {
         Ok(throttle)
     } else {
@@ -38,9 +34,20 @@ pub fn read_throttle(root: &Node) -> Result<Throttle, Vec<FileProblem>> {
 
 /// Keys of such a tree that don't exist, whatever their values.
 pub fn unknown_keys(root: &Node) -> Vec<FileProblem> {
-    let problems = read_throttle(root).err().unwrap_or_default();
-    let unknown = |problem: &FileProblem| problem.message.starts_with(UNKNOWN_KEY);
-    problems.into_iter().filter(unknown).collect()
+    let (_, mut check) = check_throttle(root);
+    check
+        .problems
+        .retain(|problem| check.unknown_paths.contains(&problem.path));
+    check.problems
+}
+
+fn check_throttle(root: &Node) -> (Throttle, Check) {
+    let mut check = Check::default();
+    check.lines.insert(String::new(), root.line);
+    let fields = check.fields(root, "", &["throttle", "windows"]);
+    let throttle = check.throttle(&fields);
+    check.problems.sort();
+    (throttle, check)
 }
 
 impl Check {

@@ -163,9 +163,7 @@ impl Job {
             expected.rows, found.rows
         );
         let mut failure = Failure::new(Code::Differences, what);
-        failure.fixes.extend(self.reload_command(table).map(|command| {
-            format!("{command}: copies it again, alone, and the job goes on; find out who wrote to the target")
-        }));
+        failure.add_remedies(self.reload_remedy(table));
         failure
     }
 }

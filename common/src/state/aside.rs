@@ -10,6 +10,7 @@ use crate::id::TableNo;
 use crate::job::{DriftMode, JobSpec, only};
 use crate::naming::as_typed;
 use crate::plan::TablePlan;
+use crate::remedy::{Action, Remedy, RunMode, StepKind};
 use crate::schema::TableSchema;
 use crate::state::{Job, Phase};
 
@@ -66,13 +67,13 @@ impl Job {
     }
 
     /// The command that repeats a failed reload. `key` is a table's name, or the user's pattern if planning failed.
-    pub(crate) fn retry_reload_command(&self, key: &str) -> String {
+    pub(crate) fn retry_reload_action(&self, key: &str) -> Action {
         let mut tables = self.plan.iter().flat_map(|plan| &plan.tables);
         if self.apart.newcomers.contains(key) || tables.any(|table| table.source.full_name() == key)
         {
-            self.spec.reload_command(key)
+            self.spec.reload_action(key)
         } else {
-            self.spec.reload_pattern_command(key)
+            self.spec.reload_pattern_action(key)
         }
     }
 
@@ -188,21 +189,24 @@ impl Job {
     }
 
     /// What copies the table again, alone; None = nothing does, in this job or at this time.
-    pub(super) fn reload_command(&self, table: TableNo) -> Option<String> {
+    pub(super) fn reload_remedy(&self, table: TableNo) -> Option<Remedy> {
         let spec = &self.spec;
         let is_own = spec.reload.is_none() && spec.reverse.is_none() && !spec.target.is_archive();
         let may = is_own && spec.makes_tables() && self.is_followed() && !self.is_cutting_over();
         let table = self.plan.as_ref()?.tables.get(table.0 as usize)?;
-        may.then(|| spec.reload_command(&table.source.full_name()))
+        may.then(|| spec.reload_remedy(&table.source.full_name()))
     }
 
     /// A table that somebody has altered or dropped at the target refuses every attempt.
     pub(super) fn with_reload(&self, table: TableNo, failure: Failure) -> Failure {
         let is_bare = failure.code == Code::TargetRejected && failure.fixes.is_empty();
-        match self.reload_command(table).filter(|_| is_bare) {
-            Some(command) => failure.fix(Code::TargetRejected.fix()).fix(format!(
-                "{command}: if somebody has altered or dropped it at the target, copies it again, alone"
-            )),
+        match self.reload_remedy(table).filter(|_| is_bare) {
+            Some(reload) => {
+                let effect = "recreates this table if it was altered or dropped on the target";
+                failure
+                    .remedy(Code::TargetRejected.remedy())
+                    .remedy(reload.effect(effect))
+            }
             None => failure,
         }
     }
@@ -245,10 +249,10 @@ impl Job {
             .collect();
         let what = format!("{} (every other table is followed)", told.join("; "));
         let mut failure = Failure::new(Code::SchemaDrift, what);
-        failure.fixes = match self.not_reloaded.get(&first) {
+        failure.add_remedies(match self.not_reloaded.get(&first) {
             Some(why) => self.ways_on(&first, why),
-            None => vec![self.spec.reload_command(&first)],
-        };
+            None => vec![self.spec.reload_action(&first).into()],
+        });
         Some(failure)
     }
 
@@ -263,29 +267,29 @@ impl Job {
             failure
                 .what
                 .push_str(&format!("; {table} could not be copied: {}", why.what));
-            failure.fixes = self.ways_on(table, why);
+            failure.set_remedies(self.ways_on(table, why), RunMode::Cluster);
         }
         failure
     }
 
     /// For a table whose copy has failed: to try the same again is none.
-    fn ways_on(&self, table: &str, why: &Failure) -> Vec<String> {
-        let again = self.retry_reload_command(table);
+    fn ways_on(&self, table: &str, why: &Failure) -> Vec<Remedy> {
+        let again = Remedy::from(self.retry_reload_action(table));
         let mut fixes = match why.code {
             // It was altered again and again, and its advice is about the copy's own job.
             Code::SchemaDrift => vec![again],
             _ if self.spec.shares_tables() => Vec::new(),
             _ => {
-                let mut fixes = why.fixes.clone();
-                fixes.retain(|fix| !fix.contains(" -x "));
-                fixes.push(format!("{again}: once that is mended"));
+                let mut fixes = why.remedies();
+                fixes.retain(|fix| fix.kind() != StepKind::ExcludeTable);
+                fixes.push(again.effect("retries the reload after the cause is fixed"));
                 fixes
             }
         };
         let pattern = as_typed(&only(table));
-        fixes.push(format!(
-            "-x {pattern} (`exclude` in the job file): the job goes on without it"
-        ));
+        let exclude =
+            format!("-x {pattern} (`exclude` in the job file): continues without this table");
+        fixes.push(Remedy::new(StepKind::ExcludeTable, exclude));
         fixes
     }
 }

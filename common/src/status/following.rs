@@ -9,6 +9,7 @@ use crate::epoch::Lease;
 use crate::id::{JobId, Millis, TableNo};
 use crate::job::FollowMode;
 use crate::plan::Plan;
+use crate::remedy::RunMode;
 use crate::schema::{ForeignKey, TableSchema};
 use crate::state::{Intent, Job, Phase, Task, TaskStage};
 use crate::task::{FollowTo, TaskKind};
@@ -222,7 +223,7 @@ fn newcomer(job: &Job, table: &str) -> String {
     let way = if job.spec.shares_tables() {
         "a job of its own copies it".to_owned()
     } else {
-        let command = job.retry_reload_command(table);
+        let command = job.retry_reload_action(table).render(RunMode::Cluster);
         format!("with `--drift apply`, or by `{command}` while the job follows, it is")
     };
     format!("{table} was made at the source after the job was planned, and {state}; {way}")

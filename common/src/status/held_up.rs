@@ -68,5 +68,5 @@ pub fn limited_by(
     let most = most.filter(|most| job.in_flight() >= *most);
     let capped = most.map_or_else(String::new, |most| format!("; at most {most}, as asked"));
     let share = ms * 100 / total;
-    Some(format!("{name} ({share} % of the workers' time{capped})"))
+    Some(format!("{name} ({share} % of worker time{capped})"))
 }

@@ -267,10 +267,16 @@ impl Control {
             reasons.push((Kind::MaxRate, format!("at most {}{by}", self.rate), false));
         }
         (self.gate.open, self.gate.follow) = (open, follow);
-        self.note(now, reasons, known);
+        self.note(now, reasons, pressure, known);
     }
 
-    fn note(&mut self, now: Millis, reasons: Vec<(Kind, String, bool)>, known: Option<&Throttled>) {
+    fn note(
+        &mut self,
+        now: Millis,
+        reasons: Vec<(Kind, String, bool)>,
+        pressure: &Pressure,
+        known: Option<&Throttled>,
+    ) {
         let earlier = std::mem::take(&mut self.reasons);
         for (kind, what, pauses) in reasons {
             let before = { known.into_iter().flat_map(|known| &known.reasons) }
@@ -281,6 +287,11 @@ impl Control {
                 what,
                 since_ms: before.map_or(now, |reason| reason.since_ms),
                 pauses,
+                measurements: pressure
+                    .measurements
+                    .get(&kind)
+                    .cloned()
+                    .unwrap_or_default(),
             };
             match self.reasons.get_mut(&kind) {
                 Some(known) => known.what = format!("{}; {}", known.what, reason.what),

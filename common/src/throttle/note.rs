@@ -5,6 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::word::{Answer, Subject};
 use crate::id::Millis;
 
 macro_rules! kinds {
@@ -60,6 +61,9 @@ pub struct Reason {
     /// Nothing is worked on, rather than less.
     #[serde(default)]
     pub pauses: bool,
+    /// The measurements that `what` describes. A new leader uses them until it receives new ones.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub measurements: Vec<(Subject, Answer)>,
 }
 
 impl Reason {
@@ -98,6 +102,7 @@ mod tests {
             what: "source: Threads_running 61 of 60".to_owned(),
             since_ms: Millis(1_000),
             pauses: false,
+            measurements: Vec::new(),
         };
         let told = "source: Threads_running 61 of 60, since 12 s";
         assert_eq!(reason.told(Millis(13_400)), told);

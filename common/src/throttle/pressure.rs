@@ -7,6 +7,7 @@ use super::note::{Kind, Reason, Throttled};
 use super::word::{Answer, Subject};
 use super::{Level, Throttle, time};
 use crate::id::Millis;
+use crate::legacy;
 
 /// Whoever is asked every second and hasn't answered for this long can't be counted on.
 const SILENT_MS: u64 = 5_000;
@@ -43,15 +44,16 @@ pub struct Pressure {
     pub waits: Vec<(Kind, String)>,
     /// What can't be known, so that it should go slowly.
     pub unknown: Option<String>,
+    /// The measurements behind `highest` and `waits`.
+    pub measurements: BTreeMap<Kind, Vec<(Subject, Answer)>>,
 }
 
 impl Figures {
     /// Takes in what an earlier leader was answered, as far as that held the job back: it was written down.
     pub fn go_on(&mut self, now: Millis, settings: &Throttle, known: &Throttled) {
         for subject in settings.subjects() {
-            let name = subject.to_string();
             let found = { known.reasons.iter() }.find_map(|reason| {
-                let said = answered(reason, &name)?;
+                let said = recorded_answer(reason, &subject)?;
                 let critical = reason.reason == Kind::CriticalLoad;
                 // It was looked at again then.
                 Some((said, critical.then_some(Millis(0))))
@@ -116,28 +118,42 @@ impl Figures {
     }
 }
 
-/// What a subject of this name has answered, by a reason's words.
-fn answered(reason: &Reason, name: &str) -> Option<Answer> {
-    let (_, said) = reason.what.split_once(name)?;
-    let said = said.strip_prefix(' ')?;
-    match reason.reason {
-        Kind::Check => Some(Answer::No("when it was last asked".to_owned())),
-        Kind::CriticalLoad | Kind::MaxLoad | Kind::ReplicaLag => {
-            let mut words = said.split([' ', ',']);
-            let level = words.find_map(|word| word.parse::<Level>().ok());
-            level.map(Answer::Level)
+/// The measurement of `subject` that an earlier leader recorded in `reason`.
+fn recorded_answer(reason: &Reason, subject: &Subject) -> Option<Answer> {
+    if !reason.measurements.is_empty() {
+        let found = reason
+            .measurements
+            .iter()
+            .find(|(measured, _)| measured == subject);
+        return found.map(|(_, answer)| answer.clone());
+    }
+    let level = |name: &str| legacy::throttle_level(&reason.what, name).map(Answer::Level);
+    let refusal = |key: &str| {
+        legacy::throttle_names(&reason.what, key)
+            .then(|| Answer::No("last known result".to_owned()))
+    };
+    match (reason.reason, subject) {
+        (Kind::CriticalLoad | Kind::MaxLoad, Subject::Load { end, name }) => {
+            level(&format!("{end}: {name}"))
         }
+        (Kind::ReplicaLag, Subject::Lag { replica }) => level(replica),
+        (Kind::Check, Subject::Http) => refusal("throttle.http"),
+        (Kind::Check, Subject::Command) => refusal("throttle.command"),
         _ => None,
     }
 }
 
 impl Pressure {
     fn add(&mut self, subject: &Subject, figure: &mut Figure, settings: &Throttle) {
-        match (&figure.said, subject) {
-            (Some(Answer::Level(level)), Subject::Load { end, name }) => {
+        let Some(answer) = &figure.said else {
+            return;
+        };
+        let measurement = || (subject.clone(), answer.clone());
+        match (answer, subject) {
+            (Answer::Level(level), Subject::Load { end, name }) => {
                 if let Some(most) = settings.max_load.of(*end).get(name) {
                     let what = format!("{subject} {level} of {most}");
-                    self.strain(Kind::MaxLoad, level.of(*most), what);
+                    self.strain(Kind::MaxLoad, level.of(*most), what, measurement());
                 }
                 let critical = settings.critical_load.of(*end).get(name);
                 let Some(critical) = critical.filter(|critical| *level >= **critical) else {
@@ -148,27 +164,33 @@ impl Pressure {
                 // Looked at again: one spike is none.
                 if figure.at.since(since) >= settings.recheck_ms.max(LOOK_MS) {
                     let what = format!("{subject} {level}, critical from {critical} on");
-                    self.waits.push((Kind::CriticalLoad, what));
+                    self.pause(Kind::CriticalLoad, what, measurement());
                 }
             }
-            (Some(Answer::Level(lag)), Subject::Lag { .. }) => {
+            (Answer::Level(lag), Subject::Lag { .. }) => {
                 // Seconds in thousandths are milliseconds.
                 let most = settings.max_replica_lag_ms.unwrap_or(u64::MAX);
                 let what = format!("{subject} is {lag} s behind, at most {}", time(most));
-                self.strain(Kind::ReplicaLag, lag.of(Level(most)), what);
+                self.strain(Kind::ReplicaLag, lag.of(Level(most)), what, measurement());
             }
-            (Some(Answer::No(said)), _) => {
+            (Answer::No(said), _) => {
                 let what = format!("{subject} says no ({said})");
-                self.waits.push((Kind::Check, what));
+                self.pause(Kind::Check, what, measurement());
             }
             _ => {}
         }
     }
 
-    fn strain(&mut self, kind: Kind, strain: u64, what: String) {
+    fn pause(&mut self, kind: Kind, what: String, measurement: (Subject, Answer)) {
+        self.waits.push((kind, what));
+        self.measurements.entry(kind).or_default().push(measurement);
+    }
+
+    fn strain(&mut self, kind: Kind, strain: u64, what: String, measurement: (Subject, Answer)) {
         if self.highest.is_none() || strain > self.strain {
             self.strain = strain;
             self.highest = Some((kind, what));
+            self.measurements.insert(kind, vec![measurement]);
         }
     }
 }
@@ -209,6 +231,31 @@ mod tests {
         let what = "source: Threads_running 61 of 60".to_owned();
         assert_eq!(pressure.highest, Some((Kind::MaxLoad, what)));
         assert!(pressure.waits.is_empty() && pressure.unknown.is_none());
+    }
+
+    #[test]
+    fn a_new_leader_restores_typed_and_legacy_measurements() {
+        let measured = vec![(load("Threads_running"), level(61))];
+        for (what, measurements) in [
+            ("", measured.clone()),
+            ("source: Threads_running 61 of 60", Vec::new()),
+        ] {
+            let reason = Reason {
+                reason: Kind::MaxLoad,
+                what: what.to_owned(),
+                since_ms: Millis(0),
+                pauses: false,
+                measurements,
+            };
+            let known = Throttled {
+                reasons: vec![reason],
+                noted_at: Millis(0),
+            };
+            let mut figures = Figures::default();
+            figures.go_on(Millis(1), &settings(), &known);
+            let pressure = figures.press(Millis(2), &settings());
+            assert_eq!(pressure.measurements[&Kind::MaxLoad], measured);
+        }
     }
 
     #[test]

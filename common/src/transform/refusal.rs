@@ -5,6 +5,7 @@ use super::{Output, Transform};
 use crate::code::{Code, Failure};
 use crate::naming;
 use crate::pattern;
+use crate::remedy::{Action, Remedy};
 
 /// Characters of a value in a message.
 const VALUE_CHARS_SHOWN: usize = 60;
@@ -48,10 +49,11 @@ impl Transform {
             Some(Freed::Alone) => failure.fix(format!(
                 "--accept {loss}: such a value {becomes}; the table is copied again, with a column that takes NULL"
             )),
-            Some(Freed::Anew) => failure.fix(format!(
-                "--accept {loss} --target-mode recreate: such a value {becomes}; the job begins anew, with a column \
-                 that takes NULL"
-            )),
+            Some(Freed::Anew) => {
+let effect = format!("such a value {becomes}; the job restarts with a nullable column");
+let accept = Remedy::step(format!("add --accept {loss}"));
+failure.remedy(accept.then(Action::Recreate).effect(effect))
+}
             Some(Freed::Never) => failure,
         }
     }
@@ -76,8 +78,8 @@ impl Transform {
         match self.freed_of(output) {
             Freed::Alone => failure.table = Some(self.table.clone()),
             Freed::Anew => {
-                let fix = "cancel the job, and begin anew with --target-mode recreate: the column takes NULL then";
-                failure.fixes.push(fix.to_owned());
+                let restart = Remedy::step("cancel the job").then(Action::Recreate);
+                failure = failure.remedy(restart.effect("creates the column as nullable"));
             }
             Freed::Never => {}
         }

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use crate::code::{Code, Failure};
 use crate::job::JobSpec;
 use crate::plan::Plan;
+use crate::remedy::{Action, Remedy};
 use crate::schema::{TableSchema, There};
 use crate::verify::{SchemaDifference, schema, since};
 
@@ -57,12 +58,13 @@ pub fn failure(missing: &[SchemaDifference], spec: &JobSpec, followed: bool) -> 
         "the target lacks {}",
         since::in_one_line(missing.iter().map(said))
     );
+    let create = "create the missing objects on the target (`sterna plan --ddl --target-mode recreate` \
+                  prints the statements without running them)";
     let mut failure = Failure::new(Code::SchemaDiffers, what)
-        .fix("make what is missing at the target (`sterna plan --ddl --target-mode recreate` only prints the statements), \
-              then resume the job");
+        .remedy(Remedy::on_target(create).then(Action::Resume));
     if followed {
         let tables: BTreeSet<&str> = missing.iter().map(|one| one.object.as_str()).collect();
-        failure = failure.fix(spec.reload_advice(&Vec::from_iter(tables).join(",")));
+        failure = failure.remedy(spec.reload_remedy(&Vec::from_iter(tables).join(",")));
     }
     failure
 }

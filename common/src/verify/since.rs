@@ -9,6 +9,7 @@ use crate::job::JobSpec;
 use crate::naming::{as_typed, is_helper};
 use crate::pattern;
 use crate::plan::{self, Plan, TablePlan};
+use crate::remedy::{Action, Remedy, StepKind};
 use crate::revision;
 use crate::schema::{Catalog, There};
 use crate::shell::shell_quoted;
@@ -212,8 +213,8 @@ pub fn failure(
     let (gone, copied): (Vec<_>, Vec<_>) = lost.iter().partition(is_gone);
     // Dropping it at the target would only lead to the stop at its statement in the log.
     if followed && !spec.shares_tables() && !gone.is_empty() {
-        let command = spec.reload_command(&names_of(lost.iter().collect()));
-        return failure.fix(format!("{command}: {AS_IT_IS}"));
+        let reload = spec.reload_remedy(&names_of(lost.iter().collect()));
+        return failure.remedy(reload.effect(AS_IT_IS));
     }
     let mut fixes = Vec::new();
     if !copied.is_empty() {
@@ -222,17 +223,15 @@ pub fn failure(
     if let Some(table) = gone.first() {
         let name = at_target(table, tables, spec);
         // Without a log a job doesn't go on once its source has changed.
-        let then = if followed {
-            "resume the job".to_owned()
+        let drop = format!("DROP TABLE {name} on the target");
+        fixes.push(if followed {
+            Remedy::on_target(drop).then(Action::Resume)
         } else {
-            format!(
-                "sterna verify {}: the job has verified no table",
-                ends(spec)
-            )
-        };
-        fixes.push(format!("DROP TABLE {name} at the target, then {then}"));
+            Remedy::on_target(format!("{drop}, then run sterna verify {}", ends(spec)))
+                .effect("the job has not verified any table")
+        });
     }
-    fixes.into_iter().fold(failure, Failure::fix)
+    fixes.into_iter().fold(failure, Failure::remedy)
 }
 
 /// A table's name for a statement at the target: bare, it might be another table's.
@@ -263,13 +262,15 @@ pub fn again(tables: &str, spec: &JobSpec, followed: bool) -> String {
 
 /// [`again`] for a job that has failed before its rows were compared: without a log that is another job, of these
 /// tables alone.
-fn before_proof(tables: &str, spec: &JobSpec, followed: bool) -> String {
-    let again = again(tables, spec, followed);
+fn before_proof(tables: &str, spec: &JobSpec, followed: bool) -> Remedy {
     if followed {
-        return again;
+        return spec.reload_remedy(tables);
     }
+    let again = again(tables, spec, followed);
     let ends = ends(spec);
-    format!("{again}, and verifies no other table: sterna verify {ends} then compares all")
+    let step =
+        format!("{again}, and verifies no other table: sterna verify {ends} then compares all");
+    Remedy::new(StepKind::RecreateTables, step)
 }
 
 /// Both URLs, as a shell reads them.
@@ -303,12 +304,12 @@ pub fn differences(table: &str, compared: &Compared, spec: &JobSpec) -> Failure 
     }
     let ends = ends(spec);
     let selection = shell_quoted(&pattern::escape(table));
+    let repair = format!(
+        "or run sterna verify {ends} -t {selection} --plan repair.json, apply that plan with `sterna repair`"
+    );
     Failure::new(Code::Differences, what)
-        .fix(again(table, spec, true))
-        .fix(format!(
-            "or sterna verify {ends} -t {selection} --plan repair.json, `sterna repair` with \
-             it, then resume the job"
-        ))
+        .remedy(spec.reload_remedy(table))
+        .remedy(Remedy::on_target(repair).then(Action::Resume))
 }
 
 fn key(row: &Difference) -> String {

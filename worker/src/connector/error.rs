@@ -1,6 +1,6 @@
 //! What goes wrong at a database, classified once.
 
-use common::code::{Code, ErrorClass, Failure};
+use common::code::{Code, ErrorClass, Failure, ServerCode};
 use common::epoch::Epoch;
 
 use super::end::Role;
@@ -34,6 +34,20 @@ impl Error {
             class: ErrorClass::Transient,
             failure: Failure::new(code, what),
         }
+    }
+
+    /// Whether the database reported this error with `code`.
+    pub(crate) fn has_server_code(&self, code: &ServerCode) -> bool {
+        self.failure
+            .server_error()
+            .is_some_and(|server| server.code == *code)
+    }
+
+    /// The database's message, for errors without a distinct code. Empty if the database sent none.
+    pub(crate) fn server_message(&self) -> &str {
+        self.failure
+            .server_error()
+            .map_or("", |server| &server.message)
     }
 
     /// A newer owner raised the fence.

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use common::code::Code;
 use common::instance::ServerInstance;
+use common::remedy::{Action, Remedy};
 
 use super::end::Role;
 use super::error::{Error, Result};
@@ -79,18 +80,20 @@ impl InstancePin {
         let (code, after_failover) = match self.role {
             Role::Source => (
                 Code::SourceOther,
-                "after a failover, start a new job; a clone needs --target-mode recreate",
+                Remedy::step("after a failover, cancel the job").then(Action::Recreate),
             ),
             Role::Target => (
                 Code::TargetOther,
-                "after a failover, resume the job: it completes only if the new server has every committed partition",
+                Remedy::step("after a failover, wait for the new primary")
+                    .then(Action::Resume)
+                    .effect("the job completes only if that server has every committed partition"),
             ),
         };
         let mut error = Error::permanent(code, what);
         error.failure = error
             .failure
             .fix("use an address that leads to a single server")
-            .fix(after_failover);
+            .remedy(after_failover);
         error
     }
 

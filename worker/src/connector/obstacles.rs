@@ -3,6 +3,7 @@
 use common::code::{Code, Failure};
 use common::job::only;
 use common::naming::as_typed;
+use common::remedy::{Remedy, StepKind};
 
 /// Obstacles that a message names one by one. Its ways out are for all.
 const NAMED_MAX: usize = 10;
@@ -50,19 +51,23 @@ impl Obstacles {
         if more > 0 {
             what.push_str(&format!("; and {more} more of the kind"));
         }
+        let mut failure = Failure::new(Code::LogUnusable, what);
+        failure.fixes = self.fixes;
         if !self.left_out.is_empty() {
-            let or = if self.fixes.is_empty() { "" } else { "-- or " };
+            let or = if failure.fixes.is_empty() {
+                ""
+            } else {
+                "-- or "
+            };
             let them = if self.left_out.len() > 1 {
                 "them"
             } else {
                 "it"
             };
             let options = self.left_out.join(" ");
-            self.fixes
-                .push(format!("{or}follow without {them}: {options}"));
+            let exclude = format!("{or}follow without {them}: {options}");
+            failure = failure.remedy(Remedy::new(StepKind::ExcludeTable, exclude));
         }
-        let mut failure = Failure::new(Code::LogUnusable, what);
-        failure.fixes = self.fixes;
         Some(failure)
     }
 }

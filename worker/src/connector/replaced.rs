@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use common::code::Code;
 use common::job;
 use common::naming::as_typed;
+use common::remedy::{Remedy, StepKind};
 use common::schema::SchemaObject;
 
 use super::{Error, Result, listed};
@@ -30,7 +31,9 @@ pub fn refusal(others: &[&SchemaObject]) -> Error {
     error.failure.fixes.extend(fixes);
     let recreate =
         "--target-mode recreate: drop them, and the tables, and make them as at the source";
-    error.failure.fixes.push(recreate.to_owned());
+    error.failure = error
+        .failure
+        .remedy(Remedy::new(StepKind::RecreateTables, recreate));
     error
 }
 
@@ -93,12 +96,15 @@ pub fn refuse_namesakes(found: &[Namesake<'_>]) -> Result<()> {
     let removals: Vec<&str> = found.iter().map(|one| one.removal.as_str()).collect();
     let left_out = |one: &Namesake<'_>| format!("-x {}", as_typed(&job::only(&one.of.title())));
     let left_out: Vec<String> = found.iter().map(left_out).collect();
-    error.failure.fixes.extend([
-        format!(
+    error.failure.add_remedies([
+        Remedy::on_target(format!(
             "-- if nobody needs what the target has, there: {}",
             removals.join("; ")
+        )),
+        Remedy::new(
+            StepKind::ExcludeTable,
+            format!("-- or leave the source's out: {}", left_out.join(" ")),
         ),
-        format!("-- or leave the source's out: {}", left_out.join(" ")),
     ]);
     Err(error)
 }

@@ -3,7 +3,7 @@
 
 use async_trait::async_trait;
 use common::change::Mark;
-use common::code::{Code, Failure};
+use common::code::Code;
 use common::epoch::{Epoch, TxnId};
 use common::id::{JobUid, TaskNo};
 use common::job::JobSpec;
@@ -115,13 +115,15 @@ pub struct Refused {
 impl Refused {
     /// Without the server's address, which would stand before each of many, and in one line.
     pub(super) fn new(name: String, part: &str, error: Error) -> Refused {
-        let Failure { what, fixes, .. } = error.failure;
-        let said = what.split_once(": ").map_or(&*what, |(_, said)| said);
+        let failure = error.failure;
+        let said = failure
+            .server_error()
+            .map_or(&failure.what, |server| &server.message);
         let said = Vec::from_iter(said.split_whitespace()).join(" ");
         Refused {
             name,
             what: format!("{part}: {said}"),
-            fixes,
+            fixes: failure.fixes,
         }
     }
 }

@@ -7,12 +7,11 @@ use common::code::{Code, ErrorClass, Failure};
 use common::id::TableNo;
 use common::job::DriftMode;
 use common::plan::TablePlan;
+use common::remedy::{Action, Remedy};
 use common::schema::{CanonicalType, Column, TableSchema};
 
 use crate::connector::{Error, Result, Role};
 use crate::unit::TaskContext;
-
-const PLAN_ANEW: &str = "run again with --target-mode recreate: the job is planned anew";
 
 /// A table that was altered since the job was planned fails in many words, and for good; so does one of which two
 /// partitions saw the same unique value. Where the source's changes are followed that costs this table alone.
@@ -58,12 +57,12 @@ pub async fn if_changed(
         }
         let all = [vec![name.clone()], others].concat().join(",");
         let mut failure = Failure::new(Code::SchemaDrift, what)
-            .fix(ctx.job.spec.reload_advice(&all))
-            .fix("or --drift apply (`drift = \"apply\"` in the job file): does so by itself");
+            .remedy(ctx.job.spec.reload_remedy(&all))
+            .remedy(Remedy::apply_drift());
         failure.table = Some(name);
         failure
     } else {
-        Failure::new(Code::SourceChanged, what).fix(PLAN_ANEW)
+        Failure::new(Code::SourceChanged, what).remedy(Action::Recreate)
     };
     Error::refused(failure)
 }
@@ -78,7 +77,7 @@ pub async fn if_any_changed(ctx: &TaskContext, error: Error) -> Error {
     };
     match refuse_other_columns(ctx, &seen.tables, false) {
         Ok(()) => refuse_retyped(ctx, &seen.tables).err().unwrap_or(error),
-        Err(changed) => Error::refused(changed.failure.fix(PLAN_ANEW)),
+        Err(changed) => Error::refused(changed.failure.remedy(Action::Recreate)),
     }
 }
 
@@ -150,7 +149,7 @@ pub fn refuse_retyped(ctx: &TaskContext, tables: &[TableSchema]) -> Result<()> {
         return Ok(());
     };
     let mut error = Error::permanent(Code::SourceChanged, what);
-    error.failure = error.failure.fix(PLAN_ANEW);
+    error.failure = error.failure.remedy(Action::Recreate);
     Err(error)
 }
 
@@ -166,7 +165,7 @@ pub fn refuse_unlogged(ctx: &TaskContext, tables: &[TableSchema], apart: &Apart)
         return Ok(());
     };
     let mut error = Error::permanent(Code::SchemaDrift, what);
-    error.failure = error.failure.fix(ctx.job.spec.reload_advice(&name));
+    error.failure = error.failure.remedy(ctx.job.spec.reload_remedy(&name));
     Err(error)
 }
 

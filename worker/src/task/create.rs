@@ -1,6 +1,7 @@
 //! Makes the plan's tables at the target, and what they need.
 
 use common::code::{Code, ErrorClass};
+use common::remedy::{Action, Remedy};
 use common::task::{TaskKind, TaskResult};
 
 use crate::checks::{self, active_target};
@@ -37,11 +38,12 @@ fn advised(ctx: &TaskContext, mut error: Error) -> Error {
     let (spec, failure) = (&ctx.job.spec, &mut error.failure);
     let is_refused = error.class == ErrorClass::Permanent && failure.code == Code::TargetRejected;
     if is_refused && failure.fixes.is_empty() && spec.makes_tables() && spec.reload.is_none() {
-        failure.fixes = vec![
-            "mend the cause at the target and run the same command to resume".to_owned(),
-            "or change the source, then run again with --target-mode recreate: begins anew, with a new plan"
-                .to_owned(),
-        ];
+        failure.add_remedies([
+            Remedy::on_target("fix the cause on the target").then(Action::Resume),
+            Remedy::step("or change the source")
+                .then(Action::Recreate)
+                .effect("restarts the job with a new plan"),
+        ]);
     }
     error
 }

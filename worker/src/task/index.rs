@@ -43,10 +43,10 @@ fn advised(ctx: &TaskContext, table: TableNo, mut error: Error) -> Error {
     let can_reload = plan.follow != FollowMode::Off && spec.makes_tables() && spec.reload.is_none();
     let has_unique = table.target.indexes.iter().any(|index| index.unique);
     if code == Code::TargetRejected && can_reload && has_unique && error.failure.fixes.is_empty() {
-        let command = spec.reload_command(&table.source.full_name());
-        let again =
-            format!("{command}: where the source has no such rows, copies this table again, alone");
-        error.failure = error.failure.fix(code.fix()).fix(again);
+        let reload = spec
+            .reload_remedy(&table.source.full_name())
+            .effect("copies this table again, which helps if the source has no duplicates");
+        error.failure.add_remedies([code.remedy(), reload]);
     }
     error
 }

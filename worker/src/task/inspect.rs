@@ -14,6 +14,7 @@ use common::fault::Fault;
 use common::job::{JobSpec, Purpose, TargetMode};
 use common::mapping;
 use common::naming;
+use common::remedy::{Remedy, StepKind};
 use common::schema::{
     Catalog, EndpointFacts, Engine, InspectedTable, LogFacts, SchemaObject, TableRef, TableSchema,
     There,
@@ -229,16 +230,14 @@ fn only_reads(spec: &JobSpec) -> bool {
 
 /// Two ends that fail are told of at once; what the job does about it is decided by the first.
 fn both(mut first: Error, second: Error) -> Error {
-    let Failure {
-        code, what, fixes, ..
-    } = second.failure;
+    let fixes = second.failure.remedies();
+    let Failure { code, what, .. } = second.failure;
     let other = format!("\nand at the target: {}: {what}", code.title());
     first.failure.what.push_str(&other);
     if !fixes.is_empty() && first.failure.fixes.is_empty() {
-        let own = first.failure.code.fix().to_owned();
-        first.failure.fixes.push(own);
+        first.failure.add_remedies([first.failure.code.remedy()]);
     }
-    first.failure.fixes.extend(fixes);
+    first.failure.add_remedies(fixes);
     first
 }
 
@@ -353,7 +352,10 @@ fn refuse_occupied(names: &[String], occupied: &[Occupied]) -> Option<Failure> {
     {
         failure = failure
             .fix("--target-mode truncate: keep the empty tables as they are and fill them")
-            .fix("--target-mode recreate: drop them and make them as at the source");
+            .remedy(Remedy::new(
+                StepKind::RecreateTables,
+                "--target-mode recreate: drop them and make them as at the source",
+            ));
     }
     Some(failure)
 }

@@ -4,6 +4,7 @@
 mod outdated;
 
 use common::code::{Code, ErrorClass};
+use common::remedy::{Action, Remedy};
 use common::task::TaskResult;
 
 use crate::connector::{Connector, Error, Result, Role, SecureWork};
@@ -87,8 +88,7 @@ async fn if_changed(ctx: &TaskContext, source: &dyn Connector, error: Error) -> 
         return Error::permanent(Code::SchemaDrift, what);
     }
     let mut error = Error::permanent(Code::SourceChanged, what);
-    let fix =
-        "run again with --target-mode recreate: no row was copied, and the job is planned anew";
-    error.failure.fixes.push(fix.to_owned());
+    let restart = Remedy::from(Action::Recreate).effect("creates a new plan; no rows were copied");
+    error.failure = error.failure.remedy(restart);
     error
 }

@@ -69,9 +69,10 @@ pub async fn check(backup: &Bucket, manifest: &Manifest, depth: Depth) -> Result
             Err(error) if error.failure.code == Code::ArchiveDamaged => {
                 // The path stands beside it.
                 let what = error.failure.what;
+                let location = format!("{}/{}", backup.url(), stored.path);
                 let bare = what
-                    .split_once(&stored.path)
-                    .map(|(_, what)| what.trim().to_owned());
+                    .strip_prefix(&location)
+                    .map(|rest| rest.trim_start_matches([':', ' ']).to_owned());
                 Some(bare.unwrap_or(what))
             }
             Err(error) => return Err(error),

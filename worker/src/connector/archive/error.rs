@@ -41,7 +41,8 @@ pub fn is_no_bucket(error: &Store) -> bool {
 
 /// Names the object, what was being done, and the store's own words.
 pub fn classify(doing: Doing, object: &str, error: &Store) -> Error {
-    let words = words(&error.to_string());
+    let response = error.to_string();
+    let words = words(&response);
     let what = format!("{object}: {words} ({})", doing.word());
     if is_no_bucket(error) {
         let what = format!("{object}: there is no such bucket");
@@ -49,7 +50,7 @@ pub fn classify(doing: Doing, object: &str, error: &Store) -> Error {
     }
     match error {
         Store::Unauthenticated { .. } => Error::permanent(Code::AccessDenied, what),
-        Store::PermissionDenied { .. } if is_wrong_key(&what) => {
+        Store::PermissionDenied { .. } if is_wrong_key(&response) => {
             Error::permanent(Code::AccessDenied, what)
         }
         // A bucket's policy, or a folder's rights.
@@ -68,7 +69,9 @@ pub fn classify(doing: Doing, object: &str, error: &Store) -> Error {
             }
             Some(std::io::ErrorKind::PermissionDenied) => Error::permanent(Code::Privileges, what),
             Some(_) => Error::transient(doing.failed(), what),
-            None if is_lasting(&what) => Error::permanent(doing.failed(), what),
+            None if is_lasting(&response) && !lacks_credentials(&response) => {
+                Error::permanent(doing.failed(), what)
+            }
             None => Error::transient(Code::Unreachable, what),
         },
     }
@@ -99,12 +102,18 @@ fn disk(error: &Store) -> Option<std::io::ErrorKind> {
     None
 }
 
-/// Refusals that no repetition changes: what isn't a 5xx, a 408, a 429 or the network's.
+/// Whether the client found no credentials and fell back to the instance metadata service.
+fn lacks_credentials(response: &str) -> bool {
+    response.contains("latest/api/token") || response.contains("latest/meta-data")
+}
+
+/// Whether a retry cannot succeed: HTTP 3xx, 4xx other than 408 and 429, and 501 (not implemented).
 fn is_lasting(what: &str) -> bool {
     let status = what.split("status code: ").nth(1);
     let status = status.and_then(|rest| rest.get(..3)?.parse::<u16>().ok());
     let wrong_region = what.contains("redirect without LOCATION");
-    wrong_region || matches!(status, Some(status @ 300..=499) if status != 408 && status != 429)
+    wrong_region
+        || matches!(status, Some(status @ (300..=499 | 501)) if status != 408 && status != 429)
 }
 
 /// The store's message without the XML around it, nor the crate's account of its retries.
@@ -127,7 +136,7 @@ fn words(text: &str) -> String {
             message.unwrap_or_default()
         );
     }
-    if text.contains("latest/api/token") || text.contains("latest/meta-data") {
+    if lacks_credentials(text) {
         return "no credentials: neither in the URL, nor in AWS_ACCESS_KEY_ID and \
                 AWS_SECRET_ACCESS_KEY, nor in ~/.aws, and this machine has no role"
             .to_owned();
@@ -169,6 +178,11 @@ mod tests {
         assert_eq!(
             (busy.class, busy.failure.code),
             (ErrorClass::Transient, Code::Unreachable)
+        );
+        let unsupported = of("Server returned non-2xx status code: 501 Not Implemented: ");
+        assert_eq!(
+            (unsupported.class, unsupported.failure.code),
+            (ErrorClass::Permanent, Code::TargetRejected)
         );
         let gone = of("Server returned non-2xx status code: 404: <Code>NoSuchBucket</Code>");
         assert_eq!(gone.failure.code, Code::NoSuchDatabase);

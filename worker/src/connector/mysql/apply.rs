@@ -241,7 +241,7 @@ impl Table {
         };
         loaded.map_err(|mut error| {
             // A row of this key is there already.
-            if changes.strict && error.failure.what.contains("(1062)") {
+            if changes.strict && super::error::is_duplicate_key(&error) {
                 let what = std::mem::take(&mut error.failure.what);
                 error.failure = Failure::new(Code::ReplayMismatch, what);
             }

@@ -1,7 +1,7 @@
 //! What a server's error code means: its class and Sterna's code. The server's own words are kept;
 //! they name users, hosts and values, never a password.
 
-use common::code::{Code, ErrorClass, Failure};
+use common::code::{Code, ErrorClass, Failure, ServerCode};
 use mysql_async::{DriverError, Error as Driver, IoError};
 
 use crate::connector::{Error, Role, tls};
@@ -106,6 +106,9 @@ pub fn classify(error: &Driver, endpoint: &str, role: Role) -> Failed {
         ),
     };
     let mut failure = Failure::new(code, format!("{endpoint}: {words}"));
+    if matches!(error, Driver::Server(_)) {
+        failure = failure.caused_by(ServerCode::Number(number.into()), words);
+    }
     if number == NEEDS_SOCKET {
         let fix = "if the server knows the user by the machine's account, as root on Debian and Ubuntu: run the \
                    command as that user, with ?socket=/run/mysqld/mysqld.sock in the URL; else check the password";
@@ -115,6 +118,11 @@ pub fn classify(error: &Driver, endpoint: &str, role: Role) -> Failed {
         number,
         error: Error { class, failure },
     }
+}
+
+/// Whether the server rejected a row because its key already exists.
+pub fn is_duplicate_key(error: &Error) -> bool {
+    error.has_server_code(&ServerCode::Number(DUPLICATE_KEY.into()))
 }
 
 fn of_driver(driver: &DriverError, role: Role) -> (ErrorClass, Code) {

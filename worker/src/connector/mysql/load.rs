@@ -12,7 +12,7 @@ mod literal;
 
 use std::sync::Arc;
 
-use common::code::{Code, ErrorClass, Failure};
+use common::code::{Code, ErrorClass, Failure, ServerCode};
 use common::limits;
 use common::schema::{CellForm, Column, TableSchema};
 use common::value::RowBatch;
@@ -339,8 +339,8 @@ impl Load {
         batch: &RowBatch,
         (first, rows): (usize, usize),
     ) -> Error {
-        let duplicate = said.iter().any(|(number, _)| *number == DUPLICATE_KEY);
-        let code = if duplicate {
+        let duplicate = said.iter().find(|(number, _)| *number == DUPLICATE_KEY);
+        let code = if duplicate.is_some() {
             Code::TargetRejected
         } else {
             Code::ValueChanged
@@ -357,7 +357,11 @@ impl Load {
             done.warnings,
             words.join("; ")
         );
-        Error::permanent(code, what)
+        let mut failure = Failure::new(code, what);
+        if let Some((number, message)) = duplicate {
+            failure = failure.caused_by(ServerCode::Number(u32::from(*number)), message);
+        }
+        Error::refused(failure)
     }
 
     /// A refused statement, with the row's value where the server says which it is.
@@ -365,10 +369,7 @@ impl Load {
         let mut error = failed.error;
         if error.class == ErrorClass::Permanent {
             let words = self.named(&error.failure.what, batch, first);
-            let mut failure =
-                Failure::new(error.failure.code, format!("table {}: {words}", self.table));
-            failure.fixes = error.failure.fixes;
-            error.failure = failure;
+            error.failure.what = format!("table {}: {words}", self.table);
         }
         error
     }

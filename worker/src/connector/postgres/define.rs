@@ -18,6 +18,7 @@ use common::fault::Fault;
 use common::job::TargetMode;
 use common::limits;
 use common::plan::TablePlan;
+use common::remedy::{Action, Remedy};
 use common::schema::{Engine, Member, TableRef, TableSchema};
 use common::task::TaskKind;
 
@@ -346,10 +347,9 @@ async fn key(at: &mut Target, plan: &TablePlan) -> Result<()> {
         text(&ddl::name(&plan.target, &at.schema))
     );
     if at.session.cell(&there).await?.is_none() {
-        let anew = "shorten the long keys at the source, or leave the table out with -x; then run again with \
-                    --target-mode recreate";
+        let shorten = "shorten the long keys on the source or exclude the table with -x";
         let made = at.change(&make).await;
-        made.map_err(|failed| if_too_long(failed, anew.to_owned()))?;
+        made.map_err(|failed| if_too_long(failed, Remedy::step(shorten).then(Action::Recreate)))?;
     }
     Ok(())
 }
@@ -369,10 +369,11 @@ pub async fn index(at: &mut Target, plan: &TablePlan, tables: &[TablePlan]) -> R
         if !there.contains(&made.name) {
             let created = at.change(&made.create).await;
             let by_hand = format!(
-                "make an index {} at the target yourself, over md5() of the long columns, then resume the job",
+                "create index {} manually on the target, using md5() of the long columns",
                 ident(&made.name)
             );
-            created.map_err(|failed| if_too_long(failed, by_hand))?;
+            let remedy = Remedy::on_target(by_hand).then(Action::Resume);
+            created.map_err(|failed| if_too_long(failed, remedy))?;
             faults::point(Fault::IndexMidway).await?;
         }
     }
@@ -393,11 +394,11 @@ pub async fn index(at: &mut Target, plan: &TablePlan, tables: &[TablePlan]) -> R
 }
 
 /// An entry of a B-tree holds some 2,700 bytes, where other engines hash or cut what is longer.
-fn if_too_long(failed: Failed, way_out: String) -> Error {
+fn if_too_long(failed: Failed, remedy: Remedy) -> Error {
     const PROGRAM_LIMIT_EXCEEDED: &str = "54000";
     let mut error = failed.error;
     if failed.sqlstate == PROGRAM_LIMIT_EXCEEDED {
-        error.failure.fixes.push(way_out);
+        error.failure = error.failure.remedy(remedy);
     }
     error
 }

@@ -1,7 +1,8 @@
 //! What a SQLSTATE means: its class and Sterna's code. The server's own words are kept, with the
 //! line of CONTEXT in which COPY names table and column; they hold names and values, no password.
 
-use common::code::{Code, ErrorClass, Failure};
+use common::code::{Code, ErrorClass, Failure, ServerCode};
+use common::remedy::{Action, Remedy, StepKind};
 use pgwire_replication::protocol::messages::ErrorFields;
 use sqlx::Error as Driver;
 use sqlx::postgres::PgDatabaseError;
@@ -56,8 +57,10 @@ impl Failed {
 
     /// A function has named something without its schema, which `search_path` doesn't have.
     pub fn lacks_path(&self) -> bool {
-        let mut fixes = self.error.failure.fixes.iter();
-        fixes.any(|fix| fix.starts_with("ALTER FUNCTION "))
+        let remedies = self.error.failure.remedies();
+        remedies
+            .iter()
+            .any(|remedy| remedy.kind() == StepKind::SetSearchPath)
     }
 
     /// Says first what it is about.
@@ -126,6 +129,11 @@ pub fn classify(error: &Driver, endpoint: &str, role: Role) -> Failed {
     }
 }
 
+/// Whether the server rejected a row because its key already exists.
+pub fn is_duplicate_key(error: &Error) -> bool {
+    error.has_server_code(&ServerCode::SqlState(UNIQUE_VIOLATION.to_owned()))
+}
+
 /// Classifies the body of an ErrorResponse message.
 pub fn classify_response(body: &[u8], endpoint: &str, role: Role) -> Failed {
     let fields = ErrorFields::parse(body);
@@ -164,10 +172,14 @@ impl Said<'_> {
             let (class, code) = of_sqlstate(self.sqlstate, self.message, role);
             (class, code, words)
         };
-        let mut failure = Failure::new(code, format!("{endpoint}: {words}"));
+        let mut failure = Failure::new(code, format!("{endpoint}: {words}"))
+            .caused_by(ServerCode::SqlState(self.sqlstate.to_owned()), words);
         if role == Role::Target {
-            failure.fixes.extend(self.missing_label());
-            failure.fixes.extend(self.missing_path());
+            failure.add_remedies(self.missing_label());
+            failure.add_remedies(
+                self.missing_path()
+                    .map(|step| Remedy::new(StepKind::SetSearchPath, step)),
+            );
         }
         failure.fixes.extend(self.way_in().map(str::to_owned));
         Failed {
@@ -213,13 +225,12 @@ impl Said<'_> {
     }
 
     /// What gives an enum type the label that it lacks: the source's got it while it was followed.
-    fn missing_label(&self) -> Option<String> {
+    fn missing_label(&self) -> Option<Remedy> {
         let said = self.message.strip_prefix("invalid input value for enum ")?;
         let (name, label) = said.split_once(": \"")?;
         let label = text(label.strip_suffix('"')?);
-        Some(format!(
-            "ALTER TYPE {name} ADD VALUE {label} at the target, then resume the job"
-        ))
+        let alter = format!("ALTER TYPE {name} ADD VALUE {label} on the target");
+        Some(Remedy::on_target(alter).then(Action::Resume))
     }
 
     /// The server's buffers end at 1 GiB; it calls that out of memory, which it isn't.

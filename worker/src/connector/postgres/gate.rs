@@ -192,9 +192,8 @@ async fn turned(
     match session.run(&moving(function, work, stands, &also)).await {
         Ok(_) => Ok(()),
         Err(failed) if failed.sqlstate == PASSED => {
-            // `host: 12 (SG001)`
-            let said = failed.error.failure.what;
-            let held = said.rsplit(": ").next().unwrap_or_default();
+            // The function raises the current fencing token as its message.
+            let held = failed.error.server_message();
             Err(work.passed(held.split(' ').next().unwrap_or_default()))
         }
         Err(failed) => Err(failed.into()),

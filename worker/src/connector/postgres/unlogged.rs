@@ -6,6 +6,7 @@
 use common::code::Code;
 use common::job::{self, JobSpec};
 use common::naming::as_typed;
+use common::remedy::{Remedy, StepKind};
 
 use super::inspect_sql::SCHEMAS;
 use super::inspect_tables::Catalogued;
@@ -39,7 +40,10 @@ pub fn leave_out(
             } else {
                 format!("or exclude it: -x {}", as_typed(&job::only(&name)))
             };
-            error.failure.fixes = vec!["use the primary as the source".to_owned(), exclude];
+            error.failure = error
+                .failure
+                .fix("use the primary as the source")
+                .remedy(Remedy::new(StepKind::ExcludeTable, exclude));
             return Err(error);
         }
         left_out.push(oid);

@@ -12,6 +12,7 @@ use common::epoch::{Epoch, TxnId};
 use common::fault::Fault;
 use common::id::JobUid;
 use common::plan::Loaded;
+use common::remedy::{Action, Remedy};
 
 use super::{Answer, Refusal, Server, SessionId};
 use crate::connector::changes::mark_of;
@@ -55,10 +56,11 @@ pub fn gone() -> Error {
                 sterna_ledger) is gone or may not be used: the job has ended here, or somebody \
                 removed it";
     let mut error = Error::permanent(Code::TargetRejected, what);
-    error.failure = error.failure.fix(
-        "if a privilege was revoked: grant it again and run the same command; if the tables were \
-         dropped: `sterna cancel` the job and start over with --target-mode recreate",
-    );
+    let restart = Remedy::step("if the tables were dropped, cancel the job").then(Action::Recreate);
+    error.failure = error
+        .failure
+        .fix("if a privilege was revoked, grant it again and run the same command")
+        .remedy(restart);
     error
 }
 

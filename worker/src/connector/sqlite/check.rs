@@ -296,7 +296,7 @@ impl Asker<'_> {
                    ORDER BY 1, 2";
         let rows = match session.rows(sql, args([])).await {
             Ok(rows) => rows,
-            Err(error) if error.failure.what.contains("foreign key mismatch") => {
+            Err(error) if error.server_message().contains("foreign key mismatch") => {
                 let what = error.failure.what;
                 return Ok(Check::warning(name, self.end, Code::CheckFound, what)
                     .means("the foreign key refers to columns that are no key: other engines refuse it")
@@ -441,7 +441,7 @@ fn remote(kind: u64) -> Option<&'static str> {
 
 /// SQLite met pages that can't be.
 fn is_damage(error: &Error) -> bool {
-    error.failure.what.contains("malformed")
+    error.server_message().contains("malformed")
 }
 
 /// Lines of `PRAGMA quick_check` about constraints, where the pages are sound.

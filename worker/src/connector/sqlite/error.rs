@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use common::code::Code;
+use common::code::{Code, ServerCode};
 use rusqlite::Error as Driver;
 
 use crate::connector::{Error, Role};
@@ -36,7 +36,9 @@ pub fn is_busy(error: &Driver) -> bool {
 /// Whether a statement needs a function or collation that only the file's own program has.
 pub fn lacks_program(error: &Error) -> bool {
     let lacks = ["no such collation", "no such function", "unknown function"];
-    lacks.iter().any(|words| error.failure.what.contains(words))
+    lacks
+        .iter()
+        .any(|words| error.server_message().contains(words))
 }
 
 /// Names the file, what was being done, and SQLite's own words.
@@ -51,7 +53,8 @@ pub fn classify(role: Role, path: &Path, doing: &str, error: &Driver) -> Error {
         Role::Source => Code::SourceFailed,
         Role::Target => Code::TargetRejected,
     };
-    match primary_code(error) {
+    let code = primary_code(error);
+    let mut classified = match code {
         Some(BUSY | LOCKED | NOMEM | INTERRUPT | IOERR | PROTOCOL) => {
             Error::transient(failed, what)
         }
@@ -77,5 +80,8 @@ pub fn classify(role: Role, path: &Path, doing: &str, error: &Driver) -> Error {
         Some(PERM | AUTH) => Error::permanent(Code::Privileges, what),
         Some(CORRUPT) | Some(_) => Error::permanent(failed, what),
         None => Error::permanent(failed, what),
-    }
+    };
+    let code = code.map_or(ServerCode::Unknown, ServerCode::Number);
+    classified.failure = classified.failure.caused_by(code, words);
+    classified
 }

@@ -311,7 +311,7 @@ impl Session {
     /// Ends the transaction without a trace; Ok if SQLite has ended it already.
     pub async fn rollback(&mut self) -> Result<()> {
         match self.quick("ROLLBACK", Arguments::default()).await {
-            Err(error) if error.failure.what.contains("no transaction is active") => Ok(()),
+            Err(error) if error.server_message().contains("no transaction is active") => Ok(()),
             done => done.map(|_| ()),
         }
     }

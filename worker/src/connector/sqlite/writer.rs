@@ -57,7 +57,7 @@ fn duplicates(table: &TableSchema) -> Vec<String> {
         let columns: Vec<String> = columns
             .map(|column| format!("{}.{}", table.name, column.name))
             .collect();
-        format!("UNIQUE constraint failed: {} (", columns.join(", "))
+        format!("UNIQUE constraint failed: {}", columns.join(", "))
     };
     let clauses = table.indexes.iter().filter(|index| !is_own(index));
     clauses.map(words).collect()
@@ -167,7 +167,7 @@ impl Writer {
 #[async_trait]
 impl TargetWriter for Writer {
     fn met_duplicate(&self, refused: &Error) -> bool {
-        let is_said = |words: &String| refused.failure.what.contains(words);
+        let is_said = |words: &String| refused.server_message() == words;
         self.duplicates.iter().any(is_said)
     }
 

@@ -133,7 +133,9 @@ fn unproven(ctx: &TaskContext, table: &TablePlan, statement: &str) -> Error {
         "{name} can't be proven, it was changed at the source after the target's position: {statement}"
     );
     let mut error = Error::permanent(Code::SchemaDrift, what);
-    error.failure.fixes.push(ctx.job.spec.reload_advice(&name));
+    error
+        .failure
+        .add_remedies([ctx.job.spec.reload_remedy(&name)]);
     error
 }
 

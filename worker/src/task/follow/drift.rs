@@ -9,6 +9,7 @@ use common::code::Code;
 use common::id::TableNo;
 use common::mapping::other_flavour;
 use common::plan::{Plan, TablePlan};
+use common::remedy::{Action, Remedy};
 use common::schema::{Column, ColumnDefault, Member, TableRef, TableSchema, There};
 use common::verify::{schema, since};
 
@@ -304,8 +305,8 @@ fn stop_at(
         && let Some(before) = set.plan(*no).filter(|_| !set.may_be_ahead(*no))
         && planned(ctx, set, before, present).is_ok_and(|now| shows_at_target(ctx, before, &now))
     {
-        let fix = "or make the same change at the target, and resume the job";
-        error.failure.fixes.push(fix.to_owned());
+        let alter = Remedy::on_target("or make the same change on the target");
+        error.failure = error.failure.remedy(alter.then(Action::Resume));
     }
     error
 }
@@ -336,10 +337,10 @@ fn stopped(
         .filter(|new| !tables.contains(new))
         .collect();
     tables.extend(more);
-    let command = ctx.job.spec.reload_command(&tables.join(","));
-    error.failure = { error.failure }.fix(format!("{command}: {then}")).fix(
-        "or --drift apply (`drift = \"apply\"` in the job file): does so by itself, now and later",
-    );
+    let reload = ctx.job.spec.reload_remedy(&tables.join(","));
+    error
+        .failure
+        .add_remedies([reload.effect(then), Remedy::apply_drift()]);
     error
 }
 

@@ -9,6 +9,7 @@ use common::change::{ChangeBatch, Op};
 use common::code::Code;
 use common::id::TableNo;
 use common::plan::TablePlan;
+use common::remedy::{Action, Remedy};
 use common::schema::{Column, Generated, Index, TableSchema};
 use mysql_async::binlog::events::{RowsEventData, TableMapEvent};
 use mysql_common::proto::MySerialize;
@@ -299,9 +300,10 @@ impl RowDecoder {
             error.failure.fixes.push(fix.to_owned());
         }
         // The log holds these rows so for ever.
-        let then =
-            "and no session sets another; then resume the job: it copies this table again, alone";
-        error.failure.fixes.push(then.to_owned());
+        let resume = Remedy::step("make sure that no session overrides these settings")
+            .then(Action::Resume)
+            .effect("reloads this table");
+        error.failure = error.failure.remedy(resume);
         error.failure.table = Some(self.table.clone());
         error
     }

@@ -7,6 +7,7 @@
 use common::code::Code;
 use common::fault::Fault;
 use common::plan::TablePlan;
+use common::remedy::Remedy;
 use common::schema::{Member, TableSchema};
 
 use crate::connector::postgres::beside::{BOUNDS, attachment, owned, parents};
@@ -318,27 +319,34 @@ async fn cut_loose(at: &mut Target, old: &str, name: &str) -> Result<bool> {
 /// What would be lost, or would change who sees what, stops this by name.
 async fn refuse_unknown(session: &mut Session, old: &str, name: &str) -> Result<()> {
     let sql = format!(
-        "SELECT coalesce((SELECT 'the materialized view ' || v.oid::regclass FROM pg_depend d JOIN \
-         pg_rewrite r ON r.oid = d.objid JOIN pg_class v ON v.oid = r.ev_class AND v.relkind = 'm' \
-         WHERE d.classid = 'pg_rewrite'::regclass AND d.refobjid = {old} LIMIT 1), (SELECT 'its policy ' \
-         || polname FROM pg_policy WHERE polrelid = {old} LIMIT 1), (SELECT 'its heir ' || h.oid::regclass \
-         FROM pg_inherits JOIN pg_class h ON h.oid = inhrelid WHERE inhparent = {old} AND NOT \
-         h.relispartition LIMIT 1))"
+        "SELECT 'm', v.oid::regclass::text FROM pg_depend d JOIN pg_rewrite r ON r.oid = d.objid \
+         JOIN pg_class v ON v.oid = r.ev_class AND v.relkind = 'm' \
+         WHERE d.classid = 'pg_rewrite'::regclass AND d.refobjid = {old} \
+         UNION ALL SELECT 'p', polname::text FROM pg_policy WHERE polrelid = {old} \
+         UNION ALL SELECT 'r', h.oid::regclass::text FROM pg_inherits JOIN pg_class h ON h.oid = inhrelid \
+         WHERE inhparent = {old} AND NOT h.relispartition ORDER BY 1 LIMIT 1"
     );
-    let Some(found) = session.cell(&sql).await? else {
+    let row = session.row(&sql).await?;
+    let Some([Some(kind), Some(dependent)]) = row.as_deref() else {
         return Ok(());
     };
-    let what =
-        format!("{name} was copied again, and can't be exchanged: {found} hangs on the old one");
-    let error = Error::permanent(Code::UnsupportedTable, what);
-    let way = match found.strip_prefix("its heir ") {
-        Some(heir) => format!("ALTER TABLE {heir} NO INHERIT {name}"),
-        None => format!("drop {found}"),
+    let (kind, step) = match kind.as_str() {
+        "m" => (
+            "materialized view",
+            format!("drop the materialized view {dependent}"),
+        ),
+        "p" => ("policy", format!("drop the policy {dependent}")),
+        _ => (
+            "child table",
+            format!("ALTER TABLE {dependent} NO INHERIT {name}"),
+        ),
     };
-    Err(Error {
-        failure: { error.failure }.fix(format!("{way} at the target, and reload the table again")),
-        ..error
-    })
+    let what =
+        format!("cannot replace {name} with its reloaded copy: {kind} {dependent} depends on it");
+    let mut error = Error::permanent(Code::UnsupportedTable, what);
+    let step = format!("{step} on the target, then reload the table again");
+    error.failure = error.failure.remedy(Remedy::on_target(step));
+    Err(error)
 }
 
 /// Statements that take off what hangs on the old table, before it is moved; what puts it on the new one

@@ -11,6 +11,7 @@ use common::value::RowBatch;
 
 use super::rows::{Rows, literal};
 use crate::connector::postgres::copyin::Load;
+use crate::connector::postgres::error::is_duplicate_key;
 use crate::connector::postgres::quote::{ident, idents, text};
 use crate::connector::postgres::session::{Host, Session};
 use crate::connector::recovery::applier::Keys;
@@ -278,7 +279,7 @@ impl Table {
         };
         taken.map_err(|mut error| {
             // A row of this key is there already.
-            if changes.strict && error.failure.what.contains("(23505)") {
+            if changes.strict && is_duplicate_key(&error) {
                 let what = std::mem::take(&mut error.failure.what);
                 error.failure = Failure::new(Code::ReplayMismatch, what);
             }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use common::code::Code;
 use common::job::JobSpec;
+use common::remedy::{Remedy, StepKind};
 use common::schema::{ObjectStage, SchemaObject};
 use common::verify::since;
 use serde::Deserialize;
@@ -138,7 +139,6 @@ async fn refusal(
         listed(&titles)
     );
     let mut error = Error::permanent(Code::TargetNotEmpty, what);
-    let fixes = &mut error.failure.fixes;
     if !spec.include.is_empty() || !spec.exclude.is_empty() {
         let together = format!(
             "{} SELECT DISTINCT CASE WHEN n.nspname = current_schema() THEN '' ELSE n.nspname || '.' END || c.relname \
@@ -148,9 +148,15 @@ async fn refusal(
         );
         let together = first_cells(session, &together).await?.join(",");
         let together = since::again(&together, spec, false);
-        fixes.push(format!("-- where that came from the source, {together}"));
-        fixes.push("-- or --target-mode recreate for the whole database".to_owned());
+        let steps = [
+            format!("-- where that came from the source, {together}"),
+            "-- or --target-mode recreate for the whole database".to_owned(),
+        ];
+        error
+            .failure
+            .add_remedies(steps.map(|step| Remedy::new(StepKind::RecreateTables, step)));
     }
+    let fixes = &mut error.failure.fixes;
     let removals = others.iter().map(|one| one.removal.as_deref());
     fixes.push(match removals.collect::<Option<Vec<&str>>>() {
         Some(all) => format!("-- if nobody needs it, at the target: {}", all.join("; ")),

@@ -7,6 +7,7 @@ use common::code::Code;
 use common::id::JobUid;
 use common::limits;
 use common::plan::TablePlan;
+use common::remedy::{Action, Remedy};
 use common::schema::{Member, TableSchema};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -392,7 +393,7 @@ pub async fn check_publication(session: &mut Session, name: &str, tables: &[Stri
         text(name)
     );
     let Some(row) = session.row(&sql).await? else {
-        return lost("is gone: somebody dropped it".to_owned());
+        return lost("no longer exists".to_owned());
     };
     let cell = |at: usize| row.get(at).cloned().flatten().unwrap_or_default();
     if cell(0) != "true" {
@@ -426,17 +427,16 @@ pub async fn check_publication(session: &mut Session, name: &str, tables: &[Stri
 
 /// Whether the slot still has everything from `from` on; LogLost by name if not.
 pub async fn check(session: &mut Session, slot: &str, from: u64) -> Result<()> {
-    let lost = |why: String| {
-        let setting = if why.ends_with("idle_timeout") {
-            "idle_replication_slot_timeout"
-        } else {
-            "max_slot_wal_keep_size"
-        };
-        let mut error = Error::permanent(Code::LogLost, format!("slot {slot} {why}"));
-        let fix = format!("raise {setting} at the source, and copy again");
-        error.failure.fixes.push(fix);
+    let lost = |problem: &str, step: &str| {
+        let mut error =
+            Error::permanent(Code::LogLost, format!("replication slot {slot} {problem}"));
+        error.failure = error
+            .failure
+            .remedy(Remedy::step(step).then(Action::Recreate));
         error
     };
+    let check_source = "check whether the source failed over or another tool dropped the slot";
+    let retain_wal = "increase max_slot_wal_keep_size on the source";
     // Columns that newer servers have are asked for through JSON.
     let sql = format!(
         "SELECT slot_type, plugin::text, database::text, coalesce(wal_status, 'lost'), \
@@ -446,31 +446,43 @@ pub async fn check(session: &mut Session, slot: &str, from: u64) -> Result<()> {
         text(slot)
     );
     let Some(row) = session.row(&sql).await? else {
-        return Err(lost("is gone: somebody dropped it".to_owned()));
+        return Err(lost("no longer exists", check_source));
     };
     let cell = |at: usize| row.get(at).cloned().flatten().unwrap_or_default();
     if cell(0) != "logical" || cell(1) != "pgoutput" || cell(2) != cell(7) {
-        return Err(lost(format!(
-            "is not the one that was made: {} {} of database {}",
+        let problem = format!(
+            "was replaced by a {} slot with plugin {} in database {}",
             cell(0),
             cell(1),
             cell(2)
-        )));
+        );
+        return Err(lost(&problem, check_source));
     }
-    if !cell(6).is_empty() {
-        return Err(lost(format!("was invalidated: {}", cell(6))));
+    let reason = cell(6);
+    if !reason.is_empty() {
+        let step = match reason.as_str() {
+            "idle_timeout" => "increase idle_replication_slot_timeout on the source",
+            _ => retain_wal,
+        };
+        return Err(lost(&format!("was invalidated: {reason}"), step));
     }
     if cell(3) == "lost" || cell(5) == "true" {
         return Err(lost(
-            "was invalidated: the server removed what it had to keep".to_owned(),
+            "was invalidated: the server removed required WAL",
+            retain_wal,
         ));
     }
     match place::lsn(&cell(4)) {
         Some(confirmed) if confirmed <= from => Ok(()),
-        _ => Err(lost(format!(
-            "was moved to {} by somebody else: what comes after {} can't be read any more",
-            cell(4),
-            place::text(from)
-        ))),
+        _ => {
+            let problem = format!(
+                "was moved to {}, past the target's checkpoint {}",
+                cell(4),
+                place::text(from)
+            );
+            let step = "check whether the target lost commits in a failover or restore, or another \
+                        client advanced the slot";
+            Err(lost(&problem, step))
+        }
     }
 }

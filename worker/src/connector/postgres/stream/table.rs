@@ -4,6 +4,7 @@
 use common::code::Code;
 use common::id::TableNo;
 use common::plan::TablePlan;
+use common::remedy::{Action, Remedy};
 use common::schema::Column;
 use common::value::RowBatch;
 
@@ -137,7 +138,7 @@ impl Table {
         // What is logged already stays as it is.
         error.failure = error
             .failure
-            .fix("then resume the job: it copies the table again");
+            .remedy(Remedy::from(Action::Resume).effect("reloads this table after that change"));
         error.failure.table = Some(self.name.clone());
         Err(error)
     }

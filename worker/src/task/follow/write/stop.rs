@@ -35,10 +35,9 @@ pub fn about(job: Option<&JobSpec>, plan: &TablePlan, mut error: Error) -> Error
     }
     let table = plan.source.full_name();
     if error.failure.fixes.is_empty() {
-        let own = error.failure.code.fix().to_owned();
-        error.failure.fixes.push(own);
+        error.failure.add_remedies([error.failure.code.remedy()]);
     }
-    error.failure = error.failure.fix(job.reload_advice(&table));
+    error.failure = error.failure.remedy(job.reload_remedy(&table));
     error.failure.table = Some(table);
     error
 }
