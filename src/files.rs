@@ -47,7 +47,8 @@ pub fn read_job_with(path: &Path, over: &[Node]) -> Result<JobSpec> {
         { over.iter().cloned() }.for_each(|over| job_file::merge(&mut root, over));
         job_file::read(&root)
     });
-    let mut spec = spec.map_err(|problems| failure(path, &problems))?;
+    let mut spec =
+        spec.map_err(|problems| failure(path, &explain_unusual_spaces(problems, &text)))?;
     for (role, end) in [("source", &mut spec.source), ("target", &mut spec.target)] {
         let is_file = Engine::of_url(&end.url).is_some_and(|engine| engine.facts().is_file);
         if is_file || is_archive(&end.url) {
@@ -75,6 +76,22 @@ fn text_of(bytes: Vec<u8>) -> Option<String> {
         [0, second, ..] if *second != 0 => wide(&bytes, u16::from_be_bytes),
         _ => String::from_utf8(bytes).ok(),
     }
+}
+
+/// Points out non-ASCII spaces, such as the no-break spaces in text copied from a web page, on
+/// lines that have a problem. They look like ordinary spaces but do not separate tokens.
+fn explain_unusual_spaces(mut problems: Vec<FileProblem>, text: &str) -> Vec<FileProblem> {
+    let is_unusual = |c: &char| c.is_whitespace() && !c.is_ascii();
+    let by_line: Vec<Option<char>> = text
+        .lines()
+        .map(|line| line.chars().find(is_unusual))
+        .collect();
+    for problem in &mut problems {
+        if let Some(Some(space)) = by_line.get(problem.line.saturating_sub(1) as usize) {
+            problem.message.push_str(&format!(" (this line contains the non-ASCII space U+{:04X}; replace it with an ordinary space)", u32::from(*space)));
+        }
+    }
+    problems
 }
 
 fn failure(path: &Path, problems: &[FileProblem]) -> Failure {

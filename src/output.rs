@@ -117,6 +117,12 @@ pub fn cell(row: &Value, key: &str) -> String {
     }
 }
 
+/// A count with its noun: `1 table`, `3 tables`.
+pub fn plural(number: u64, noun: &str) -> String {
+    let suffix = if number == 1 { "" } else { "s" };
+    format!("{} {noun}{suffix}", count(number))
+}
+
 /// `1234567` -> `1 234 567`.
 pub fn count(number: u64) -> String {
     let digits = number.to_string();

@@ -39,9 +39,9 @@ pub fn text(status: &JobStatus, verify: VerifyMode) -> String {
     let mut lines = vec![tables, String::new()];
     let time = took(status);
     let mut sum = format!(
-        "{} tables, {} rows, {} in {}",
-        status.tables.len(),
-        output::count(status.rows_copied),
+        "{}, {}, {} in {}",
+        output::plural(status.tables.len() as u64, "table"),
+        output::plural(status.rows_copied, "row"),
         output::bytes(status.bytes_copied),
         output::duration(time),
     );

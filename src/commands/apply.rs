@@ -58,7 +58,29 @@ async fn before(client: &Client, spec: &JobSpec) -> Result<Option<(JobStatus, Sp
     };
     let known = client.spec_status(&spec.name).await?;
     let ours = job.phase != Phase::Cancelled && is_one_migration(&known.spec, spec);
+    let is_active = !matches!(job.phase, Phase::Completed | Phase::Cancelled);
+    if is_active && !ours && known.spec.purpose.is_migration() {
+        return Err(url_conflict(&known.spec, spec));
+    }
     Ok(ours.then_some((job, known)))
+}
+
+/// The error for a job file whose URLs differ from those of the active job with the same name.
+fn url_conflict(existing: &JobSpec, wanted: &JobSpec) -> Failure {
+    let mut what = format!("job {:?} exists with different URLs", wanted.name);
+    for (key, old, new) in [
+        ("source.url", &existing.source.url, &wanted.source.url),
+        ("target.url", &existing.target.url, &wanted.target.url),
+    ] {
+        if old != new {
+            what.push_str(&format!(
+                "\n{key} is {old} in the job and {new} in the file"
+            ));
+        }
+    }
+    Failure::new(Code::JobExists, what)
+        .fix("to update the job, restore its URLs: their user, host and database cannot be changed")
+        .fix("to start a separate job, choose a different name")
 }
 
 /// What changed in the file since it was last applied. Limits from `sterna set` are no change of the file.

@@ -86,8 +86,12 @@ fn tolerance(peers: &[Value]) -> String {
     let away = |peer: &&Value| peer["state"] == "unreachable" || peer["state"] == "stopped";
     let (lost, there): (Vec<_>, Vec<_>) = voters.partition(away);
     let quorum = (lost.len() + there.len()) / 2 + 1;
+    let has_leader = there.iter().any(|peer| peer["state"] == "leader");
     match there.len().checked_sub(quorum) {
         None => "there is no quorum: nothing is decided until more coordinators answer".to_owned(),
+        _ if !has_leader => {
+            "no leader: failure tolerance is unknown until one is elected".to_owned()
+        }
         Some(spare) if lost.is_empty() => format!("failure tolerance: {spare}"),
         Some(spare) => format!(
             "failure tolerance: {spare}, while {} of {} coordinators can't be reached",

@@ -230,3 +230,11 @@ fn rules_in_three_syntaxes_are_one_job() {
     });
     assert_eq!(read("a.json", &json.to_string()), spec);
 }
+
+#[test]
+fn a_no_break_space_is_reported_on_its_line() {
+    let text = "name = 'a'\nversion\u{a0}= 1\n";
+    let problems = explain_unusual_spaces(from_toml(text).unwrap_err(), text);
+    assert_eq!(problems[0].line, 2);
+    assert!(problems[0].message.contains("U+00A0"));
+}

@@ -147,7 +147,7 @@ fn plain_line(status: &JobStatus, meter: &Meter) -> String {
     if !status.tables.is_empty() {
         let done = status.tables.iter().filter(|table| is_copied(table));
         let (done, all) = (done.count(), status.tables.len());
-        parts.push(format!("{done} of {all} tables"));
+        parts.push(format!("{done} of {}", output::plural(all as u64, "table")));
     }
     parts.extend(limit(status));
     parts.join(" · ")
@@ -197,7 +197,11 @@ fn facts(status: &JobStatus, meter: &Meter, number: fn(u64) -> String) -> Vec<St
             parts.push(format!("{done} of ~{of} rows"));
         }
     }
-    if status.phase == Phase::Copying {
+    let has_open_tasks = status.tasks.done < status.tasks.total;
+    if status.phase == Phase::Copying && share.finished && has_open_tasks && status.follow.is_none()
+    {
+        parts.push("checking whether the source changed during the copy".to_owned());
+    } else if status.phase == Phase::Copying {
         if let Some(rate) = meter.rate() {
             parts.push(format!("{} rows/s", output::short(rate)));
         }

@@ -19,7 +19,7 @@ pub use self::progress::{compared, parts, percent};
 pub use self::text::{lines, tables, text};
 use crate::endpoint;
 use crate::error::Result;
-use crate::output;
+use crate::output::{self, plural};
 
 /// A comparison that has ended, and where its repair plan was written to.
 pub struct Proof<'a> {
@@ -212,12 +212,6 @@ pub fn total(verify: &VerifyStatus) -> Counts {
         sum.merge(&table.counts);
     }
     sum
-}
-
-/// `1 table`, `3 tables`.
-fn plural(number: u64, word: &str) -> String {
-    let s = if number == 1 { "" } else { "s" };
-    format!("{} {word}{s}", output::count(number))
 }
 
 #[cfg(test)]

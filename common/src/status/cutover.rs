@@ -153,12 +153,19 @@ fn reverse(
     // What it has begun there is still being ended.
     let fails = of.ending == Some(Ending::Failed);
     let closed = fails || matches!(of.phase, Phase::Failed | Phase::Cancelled);
+    let mut failure = of.failure.clone();
+    if let Some(failure) = failure.as_mut().filter(|_| job.authority == Side::Target) {
+        failure.what.push_str(&format!(
+            " (in reverse replication, the source is {} and the target is {})",
+            job.spec.target.url, job.spec.source.url
+        ));
+    }
     Some(ReverseStatus {
         job: of.spec.name.clone(),
         phase: of.phase,
         feeds: job.authority.other(),
         lag_ms: follow_status(stream, of, view).and_then(|follow| follow.lag_ms),
         closed_since_ms: closed.then(|| of.ended_at.unwrap_or(state.now())),
-        failure: of.failure.clone(),
+        failure,
     })
 }

@@ -234,8 +234,8 @@ fn text(all: &[Looked]) -> String {
         };
         let word = if looked.is_well() { "ok" } else { "DAMAGED" };
         lines.push(format!(
-            "{name}  {word}  {} tables, {} objects, {} of them read ({})",
-            looked.tables.len(),
+            "{name}  {word}  {}, {} objects, {} of them read ({})",
+            output::plural(looked.tables.len() as u64, "table"),
             checked.objects,
             checked.read,
             output::bytes(checked.read_bytes)

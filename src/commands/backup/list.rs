@@ -145,8 +145,8 @@ pub async fn show(args: BackupArgs, global: &Global) -> Result<u8> {
     let mut lines = vec![output::table(&headers, rows.collect()), String::new()];
     let summary = Summary::of(&manifest);
     lines.push(format!(
-        "backup    {name}: {} tables, {} {unit}, {}",
-        summary.tables,
+        "backup    {name}: {}, {} {unit}, {}",
+        output::plural(summary.tables as u64, "table"),
         output::count(summary.rows),
         output::bytes(summary.bytes)
     ));

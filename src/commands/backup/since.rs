@@ -96,10 +96,10 @@ fn told_of(manifest: &Manifest, since: &str) -> Told {
         .map(|object| object.rows)
         .sum();
     let sum = format!(
-        "{} changes of {} tables in {} transactions, {}",
-        output::count(manifest.rows()),
-        rows.len(),
-        output::count(transactions),
+        "{} to {} in {}, {}",
+        output::plural(manifest.rows(), "change"),
+        output::plural(rows.len() as u64, "table"),
+        output::plural(transactions, "transaction"),
         output::bytes(manifest.bytes())
     );
     let mut lines = if rows.is_empty() {

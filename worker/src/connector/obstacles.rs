@@ -23,7 +23,9 @@ impl Obstacles {
         // A partition is looked at with its table, and by itself.
         if !self.what.contains(&what) {
             self.what.push(what);
-            self.fixes.extend(fix);
+            // One statement, such as a GRANT, may fix several tables.
+            let new = fix.filter(|fix| !self.fixes.contains(fix));
+            self.fixes.extend(new);
         }
     }
 

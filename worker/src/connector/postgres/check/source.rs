@@ -29,7 +29,7 @@ fn read_only(ask: &Asker<'_>) -> Check {
         return ask.passed(name, "the server is a primary");
     }
     let found = "the server is a standby";
-    let fix = "name the primary in the URL, or make this one a primary: SELECT pg_promote()";
+    let fix = "-- use the primary server in the source URL";
     match ask.need() {
         Need::Nothing => ask
             .warning(name, Code::CheckFound, found)

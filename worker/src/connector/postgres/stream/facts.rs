@@ -41,6 +41,8 @@ pub struct Relation {
     replica_identity: String,
     pub owner: String,
     pub is_owner: bool,
+    /// The role that Sterna is connected as.
+    connected_role: String,
     /// The columns of an old row of which the log has the key only.
     identity: Option<Vec<String>>,
     /// It has generated columns that no publication can have: with these a server refuses updates of a
@@ -186,7 +188,7 @@ async fn relations_of(
     let sql = format!(
         "SELECT v.at, format('%I.%I', n.nspname, c.relname) AS name, c.relpersistence::text AS \
          persistence, c.relreplident::text AS replica_identity, pg_get_userbyid(c.relowner)::text \
-         AS owner, pg_has_role(c.relowner, 'USAGE') AS is_owner, (SELECT \
+         AS owner, pg_has_role(c.relowner, 'USAGE') AS is_owner, current_user::text AS connected_role, (SELECT \
          array_agg(a.attname::text) FROM pg_index i JOIN pg_attribute a ON a.attrelid = \
          i.indrelid AND a.attnum = ANY ((i.indkey::int2[])[0:i.indnkeyatts - 1]) AND \
          a.attgenerated = '' WHERE i.indrelid = c.oid AND i.indisvalid AND i.indimmediate AND CASE \
@@ -227,7 +229,11 @@ fn check(table: &TableSchema, relation: &Relation, sets: bool, found: &mut Obsta
             "{name} is {}'s: only an owner can publish it",
             relation.owner
         );
-        let fix = format!("GRANT {} TO CURRENT_USER", ident(&relation.owner));
+        let fix = format!(
+            "GRANT {} TO {}",
+            ident(&relation.owner),
+            ident(&relation.connected_role)
+        );
         found.add(what, Some(fix));
     }
     let settable = relation.may_log_all();
