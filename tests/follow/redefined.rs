@@ -65,7 +65,7 @@ async fn indexes_and_defaults(from: Kind, to: Kind) {
     }
     let said = followed(&lab, (&source, &target), &changes).await;
     assert_eq!(
-        said.contains("isn't altered in place"),
+        said.contains("could not alter the table in place"),
         has_defaults && to == Kind::Sqlite,
         "{said}"
     );

@@ -23,7 +23,7 @@ use crate::faults;
 use crate::task::altered;
 use crate::task::examine::range::Range;
 use crate::task::examine::{Comparison, list};
-use crate::task::follow::{as_altered, unlogged};
+use crate::task::follow::{unlogged_cascades, update_plans};
 use crate::unit::TaskContext;
 
 /// Rows that are told of.
@@ -32,7 +32,8 @@ const LISTED_MAX: usize = 5;
 pub async fn run(
     ctx: &TaskContext,
     no: TableNo,
-    (at, still): (Secured, bool),
+    at: Secured,
+    still: bool,
     part: Option<PartitionSpec>,
 ) -> Result<TaskResult> {
     let mark = ctx.target()?.writable()?.follow_mark(&ctx.job.uid).await?;
@@ -40,7 +41,7 @@ pub async fn run(
     // Each part of each table comes here, and few plans were altered: no copies of all tables for each.
     let mut tables = Cow::Borrowed(ctx.plan()?.tables.as_slice());
     if !mark.altered.is_empty() {
-        as_altered(tables.to_mut(), &mark);
+        update_plans(tables.to_mut(), &mark);
     }
     let missing = || Error::permanent(Code::Internal, format!("the plan has no {no}"));
     let table = tables.get(no.0 as usize).cloned().ok_or_else(missing)?;
@@ -79,7 +80,7 @@ pub async fn run(
         (0, 0) => compared.at_source = compared.at_target,
         (0, _) => compared.written_since = true,
         _ => {
-            let cascades = unlogged(ctx, &stand.tables).await?;
+            let cascades = unlogged_cascades(ctx, &stand.tables).await?;
             compared.missed = cascades.missed(&stand.tables, no);
         }
     }

@@ -66,7 +66,7 @@ async fn take(ctx: &TaskContext, step: Move) -> Result<TaskResult> {
             let (old, new) = (End::open(ctx, &step, old)?, End::open(ctx, &step, new)?);
             old.arm(ctx, &step, false).await?;
             // Writers will stand for those alone that give out numbers from here on.
-            if let Err(error) = bring_counters(ctx, &step, (&old, &new)).await {
+            if let Err(error) = bring_counters(ctx, &step, &old, &new).await {
                 tracing::info!(lease = %ctx.lease, %error, "counters are raised later");
             }
             TaskResult::Done
@@ -115,7 +115,7 @@ async fn look(ctx: &TaskContext, step: &Move) -> Result<Vec<Check>> {
         End::open(ctx, step, step.to.other())?,
         End::open(ctx, step, step.to)?,
     );
-    let way_back = way_back(ctx, step, (&old, &new));
+    let way_back = way_back(ctx, step, &old, &new);
     let left = Box::pin(left_behind(ctx, step, &old));
     let together = closed_together(ctx, &old, &new);
     let others = Box::pin(new.others(ctx, step.proven));
@@ -167,7 +167,7 @@ async fn closed_together(ctx: &TaskContext, old: &End, new: &End) -> Result<Vec<
 
 /// What is in the way of following the new side, by whose log the old one is fed afterwards, and of leading
 /// its values back.
-async fn way_back(ctx: &TaskContext, step: &Move, (old, new): (&End, &End)) -> Result<Vec<Check>> {
+async fn way_back(ctx: &TaskContext, step: &Move, old: &End, new: &End) -> Result<Vec<Check>> {
     let (job, plan) = (&ctx.job.spec, ctx.plan()?);
     let closed = step.to == Side::Target && back::closed(plan).is_some();
     if !job.cutover.reverse || closed {
@@ -310,7 +310,7 @@ async fn left_behind(ctx: &TaskContext, step: &Move, old: &End) -> Vec<Check> {
 }
 
 /// What the old side would have given next isn't given again by the new one.
-async fn bring_counters(ctx: &TaskContext, step: &Move, (old, new): (&End, &End)) -> Result<()> {
+async fn bring_counters(ctx: &TaskContext, step: &Move, old: &End, new: &End) -> Result<()> {
     let numbers = old.connector.guardable()?.numbers(&old.work).await?;
     let numbers = carried(&kept(ctx, step)?, step.to, numbers);
     let (plan, guard) = (ctx.plan()?, new.connector.guardable()?);
@@ -326,7 +326,7 @@ async fn bring_counters(ctx: &TaskContext, step: &Move, (old, new): (&End, &End)
 async fn settle(ctx: &TaskContext, step: &Move) -> Result<TaskResult> {
     let old = End::open(ctx, step, step.to.other())?;
     let new = End::open(ctx, step, step.to)?;
-    let counters = bring_counters(ctx, step, (&old, &new));
+    let counters = bring_counters(ctx, step, &old, &new);
     tokio::try_join!(counters, Box::pin(refuse_late(ctx, step, &old)))?;
     faults::point(Fault::CutoverSettleMidway).await?;
     Ok(TaskResult::Placed(

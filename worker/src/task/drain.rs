@@ -41,7 +41,7 @@ pub async fn run(ctx: &TaskContext, drain: Drain) -> Result<TaskResult> {
         sleep(POLL).await;
     };
     let mark = if drain.seal {
-        follow::take_over(ctx).await?
+        follow::take_fence(ctx).await?
     } else {
         mark
     };

@@ -32,7 +32,7 @@ use tokio::time::{Instant, sleep, timeout};
 use self::drift::Settled;
 use self::read::Reading;
 use self::show::Show;
-pub use self::write::{Set, as_altered, take_over, unlogged};
+pub use self::write::{ApplyBuffer, take_fence, unlogged_cascades, update_plans};
 use crate::connector::changes::{Drift, Event};
 use crate::connector::{Connector, Error, Held, Result, Role};
 use crate::meter::Wait;
@@ -85,19 +85,21 @@ enum Pause {
 
 pub async fn run(
     ctx: &TaskContext,
-    asked: (Secured, FollowTo, Apart),
+    from: Secured,
+    to: FollowTo,
+    apart: Apart,
     closely: bool,
 ) -> Result<TaskResult> {
     let source: Arc<dyn Connector> = ctx.source()?.into();
-    let end = match asked.1 {
+    let end = match to {
         FollowTo::Open => {
             let asking = source.followable()?.log_end();
             ctx.meter.timed(Wait::Source, asking).await?
         }
         // It is asked for once the stream is open.
-        _ => asked.0.position.clone(),
+        _ => from.position.clone(),
     };
-    let mut follow = Follow::new(ctx, source, asked, end);
+    let mut follow = Follow::new(ctx, source, from, to, apart, end);
     follow.closely = closely;
     follow.run().await
 }
@@ -111,7 +113,7 @@ pub async fn up_to(
     end: Position,
 ) -> Result<TaskResult> {
     let source: Arc<dyn Connector> = ctx.source()?.into();
-    let mut follow = Follow::new(ctx, source, (from, FollowTo::Now, apart), end);
+    let mut follow = Follow::new(ctx, source, from, FollowTo::Now, apart, end);
     follow.exact = true;
     follow.stop = Some(follow.end.clone());
     follow.run().await
@@ -121,7 +123,9 @@ impl<'a> Follow<'a> {
     fn new(
         ctx: &'a TaskContext,
         source: Arc<dyn Connector>,
-        (from, to, apart): (Secured, FollowTo, Apart),
+        from: Secured,
+        to: FollowTo,
+        apart: Apart,
         end: Position,
     ) -> Follow<'a> {
         Follow {
@@ -185,62 +189,66 @@ impl<'a> Follow<'a> {
     /// From the target's position to the end, or to an error; None = to where a table was altered,
     /// which is dealt with.
     async fn once(&mut self) -> Result<Option<Mark>> {
-        let opening = Set::open(self.ctx, self.strict(), &self.from, &self.apart);
-        let mut set = self.ctx.meter.timed(Wait::Target, opening).await?;
-        set.detach_gone(self.ctx).await?;
-        if self.strict() || self.is_there(&set.mark().position) {
-            Box::pin(set.sweep(self.source.followable()?)).await?;
+        let opening = ApplyBuffer::open(self.ctx, self.strict(), &self.from, &self.apart);
+        let mut buffer = self.ctx.meter.timed(Wait::Target, opening).await?;
+        buffer
+            .table_editor()
+            .detach_removed_partitions(self.ctx)
+            .await?;
+        if self.strict() || self.is_there(&buffer.checkpoint().position) {
+            Box::pin(buffer.clean_up_orphans(self.source.followable()?)).await?;
         }
-        self.show.applied(set.mark());
+        self.show.applied(buffer.checkpoint());
         self.looked = None;
         let is_last = matches!(self.to, FollowTo::Now | FollowTo::BeforeCutover);
         // The keys that are made after a copy are those that the source has by then.
         let makes_keys = self.to == FollowTo::EndOfCopy && redefine::is_asked(self.ctx)?;
         let is_to_look = (is_last && !self.exact && self.may_grow()) || makes_keys;
-        if is_to_look && self.look_at_tables(&mut set).await? {
+        if is_to_look && self.look_at_tables(&mut buffer).await? {
             return Ok(None);
         }
-        if self.has_news(&set) {
-            return Ok(Some(set.mark().clone()));
+        if self.has_news(&buffer) {
+            return Ok(Some(buffer.checkpoint().clone()));
         }
-        set.prepare(self.hold().await?, self.in_order.clone());
-        let mut request = set.request(self.ctx, &self.from.identity);
+        buffer.prepare(self.hold().await?, self.in_order.clone());
+        let checkpoints = &buffer.checkpoints;
+        let mut request = checkpoints.stream_request(self.ctx, &self.from.identity, buffer.plans());
         request.strangers.extend(self.strangers.iter().cloned());
         let opening = self.source.followable()?.changes(request);
         let mut stream = self.ctx.meter.timed(Wait::Source, opening).await?;
         // Not before the log was found to be the one that was read: another may end sooner.
-        if self.is_there(&set.mark().position) {
-            return Ok(Some(set.mark().clone()));
+        if self.is_there(&buffer.checkpoint().position) {
+            return Ok(Some(buffer.checkpoint().clone()));
         }
         if self.to != FollowTo::Open && !self.exact {
             // After the stream was opened: what it finds altered then lies before the end.
             self.end = self.source.followable()?.log_end().await?;
             self.stop = Some(self.end.clone());
-            set.ends_here();
+            buffer.checkpoints.record_end_time();
         }
         if let Some(stop) = &self.stop {
             stream.tell_at(stop.order);
         }
         let mut reading = Reading::start(stream);
-        let followed = self.follow(&mut set, &mut reading).await;
+        let followed = self.follow(&mut buffer, &mut reading).await;
         reading.end().await;
-        if let Some(no) = set.tangled() {
+        if let Some(no) = buffer.order_conflict() {
             self.in_order.insert(no);
             return Ok(None);
         }
-        if let (Some(no), Err(refused)) = (set.unread(), &followed) {
-            drop(set);
+        if let (Some(no), Err(refused)) = (buffer.rereader.failed_table(), &followed) {
+            drop(buffer);
             return Box::pin(self.without_unread(no, refused.clone())).await;
         }
         match followed? {
             Pause::There => {
-                Box::pin(set.sweep(self.source.followable()?)).await?;
-                set.whole().await.map(Some)
+                Box::pin(buffer.clean_up_orphans(self.source.followable()?)).await?;
+                buffer.finish().await.map(Some)
             }
             Pause::Again => Ok(None),
             Pause::Drift(drift) => {
-                self.drifted(&mut set, &drift).await?;
-                Ok(self.has_news(&set).then(|| set.mark().clone()))
+                self.drifted(&mut buffer, &drift).await?;
+                Ok(self.has_news(&buffer).then(|| buffer.checkpoint().clone()))
             }
         }
     }
@@ -256,8 +264,8 @@ impl<'a> Follow<'a> {
 
     /// The state doesn't know yet what isn't followed, and only a task that ends tells it. One that
     /// has an end goes on to it.
-    fn has_news(&self, set: &Set<'_>) -> bool {
-        let found = &set.mark().apart;
+    fn has_news(&self, buffer: &ApplyBuffer<'_>) -> bool {
+        let found = &buffer.checkpoint().apart;
         let aside = found
             .aside
             .keys()
@@ -267,7 +275,7 @@ impl<'a> Follow<'a> {
 
     /// Asks the source how its tables are defined, and for those that the job's patterns choose and that weren't there
     /// before. Whether some are defined otherwise: it takes a new set to go on.
-    async fn look_at_tables(&mut self, set: &mut Set<'_>) -> Result<bool> {
+    async fn look_at_tables(&mut self, buffer: &mut ApplyBuffer<'_>) -> Result<bool> {
         let ctx = self.ctx;
         let looking = self.source.inspect(Role::Source, &ctx.job.spec);
         let seen = ctx.meter.timed(Wait::Source, looking).await?;
@@ -281,13 +289,13 @@ impl<'a> Follow<'a> {
         }
         // No table is copied again within a cutover: it names what is left.
         let mut redefined =
-            redefine::is_asked(ctx)? && redefine::carry(ctx, set, &tables, !cuts_over).await?;
+            redefine::is_asked(ctx)? && redefine::carry(ctx, buffer, &tables, !cuts_over).await?;
         if !redefined && cuts_over && definitions::makes_keys(plan, &ctx.job.spec) {
-            redefined = redefine::note_keys(ctx, set, &tables).await?;
+            redefined = redefine::note_keys(ctx, buffer, &tables).await?;
         }
         if self.strict() {
-            let newcomers = look::among(ctx, tables, &set.there())?;
-            set.note_newcomers(newcomers).await?;
+            let newcomers = look::among(ctx, tables, &buffer.existing_plans())?;
+            buffer.table_editor().record_new_tables(newcomers).await?;
         }
         Ok(redefined)
     }
@@ -300,8 +308,9 @@ impl<'a> Follow<'a> {
             if !is_of_table || self.exact || !redefine::is_asked(self.ctx)? {
                 return Ok(false);
             }
-            let mut set = Set::open(self.ctx, self.strict(), &self.from, &self.apart).await?;
-            self.look_at_tables(&mut set).await
+            let mut buffer =
+                ApplyBuffer::open(self.ctx, self.strict(), &self.from, &self.apart).await?;
+            self.look_at_tables(&mut buffer).await
         };
         looked.await.unwrap_or_else(|error| {
             tracing::warn!(lease = %self.ctx.lease, %error, "the source's tables can't be looked at");
@@ -333,15 +342,18 @@ impl<'a> Follow<'a> {
     }
 
     /// Whether this is the end: the log is caught up with where a value was read ahead of it.
-    fn is_done(&self, set: &Set<'_>) -> bool {
-        self.is_there(set.reached()) && (self.exact || set.is_beyond_held())
+    fn is_done(&self, buffer: &ApplyBuffer<'_>) -> bool {
+        self.is_there(&buffer.pending().position) && (self.exact || buffer.covers_rereads())
     }
 
-    async fn follow(&mut self, set: &mut Set<'_>, reading: &mut Reading) -> Result<Pause> {
+    async fn follow(
+        &mut self,
+        buffer: &mut ApplyBuffer<'_>,
+        reading: &mut Reading,
+    ) -> Result<Pause> {
         let mut noted = Instant::now();
         loop {
-            let event = self.ctx.meter.timed(Wait::Source, reading.next()).await?;
-            let mut next = Some(event);
+            let mut next = Some(self.ctx.meter.timed(Wait::Source, reading.next()).await?);
             // Takes what is at hand, until a transaction ends and there is no more, or enough.
             let (mut idle, mut within) = (false, false);
             let (mut pause, mut beyond) = (None, false);
@@ -359,50 +371,59 @@ impl<'a> Follow<'a> {
                     Some(_) => break,
                     None => within = !ended,
                 }
-                self.take(set, event).await?;
-                let enough = ended && (set.is_full() || self.is_done(set));
+                self.take(buffer, event).await?;
+                let enough = ended && (buffer.is_full() || self.is_done(buffer));
                 if !enough {
                     next = if ended {
-                        let behind = set.has_work() && self.show.is_behind(set.reached_at());
+                        let committed_at = buffer.pending().committed_at;
+                        let behind = buffer.has_work() && self.show.is_behind(committed_at);
                         more(reading, gathering, behind).await
                     } else {
                         Some(self.ctx.meter.timed(Wait::Source, reading.next()).await?)
                     };
                 }
             }
-            self.show.read(set.read());
+            self.show.read(buffer.pending().counts);
             let due = noted.elapsed() >= Duration::from_millis(limits::FOLLOW_IDLE_MARK_MS)
                 || (idle && self.closely);
-            let there = beyond || self.is_done(set);
-            if set.is_due() || ((due || there || pause.is_some()) && set.has_moved()) {
-                self.flush(set, reading).await?;
+            let there = beyond || self.is_done(buffer);
+            let wants_checkpoint = due || there || pause.is_some();
+            if buffer.should_commit() || (wants_checkpoint && buffer.checkpoints.has_advanced()) {
+                self.flush(buffer, reading).await?;
                 noted = Instant::now();
             }
-            if idle {
-                // Heard from the source, and nothing waits.
-                self.moved = Instant::now();
-            }
-            if !set.has_work() {
-                self.show.whole(set.reached(), idle);
-            }
-            let caught_up = idle || (self.strict() && set.mark().position.order >= self.end.order);
-            if caught_up {
-                self.show.caught_up();
-            }
+            let caught_up = self.report_progress(buffer, idle);
             match pause {
                 Some(pause) => return Ok(pause),
                 None if there => return Ok(Pause::There),
                 None if caught_up && self.is_to_look(idle) => {
-                    if self.look_at_tables(set).await? {
+                    if self.look_at_tables(buffer).await? {
                         return Ok(Pause::Again);
                     }
-                    if self.has_news(set) {
+                    if self.has_news(buffer) {
                         return Ok(Pause::There);
                     }
                 }
                 None => {}
             }
         }
+    }
+
+    /// Reports progress after a group of events. Returns whether the target has caught up.
+    fn report_progress(&mut self, buffer: &ApplyBuffer<'_>, idle: bool) -> bool {
+        if idle {
+            // Heard from the source, and nothing waits.
+            self.moved = Instant::now();
+        }
+        if !buffer.has_work() {
+            self.show.whole(&buffer.pending().position, idle);
+        }
+        let caught_up =
+            idle || (self.strict() && buffer.checkpoint().position.order >= self.end.order);
+        if caught_up {
+            self.show.caught_up();
+        }
+        caught_up
     }
 
     /// Keeps the position from moving past the end of [`up_to`]; false if the event must not be taken. That applies
@@ -440,16 +461,16 @@ impl<'a> Follow<'a> {
         }
     }
 
-    async fn take(&mut self, set: &mut Set<'_>, event: Event) -> Result<()> {
+    async fn take(&mut self, buffer: &mut ApplyBuffer<'_>, event: Event) -> Result<()> {
         match event {
-            Event::Begin(origin) => set.begin(&*self.source, &origin),
-            Event::Rows(batch) => set.rows(&*self.source, batch).await,
+            Event::Begin(origin) => buffer.begin_transaction(&*self.source, &origin),
+            Event::Rows(batch) => buffer.add_batch(&*self.source, batch).await,
             Event::Commit { position, at } => {
                 self.show.ended(&position, at);
-                set.end(position, at).await
+                buffer.end_transaction(position, at).await
             }
             Event::Idle { position } => {
-                set.idle(position);
+                buffer.advance(position);
                 Ok(())
             }
             // The caller's.
@@ -458,22 +479,22 @@ impl<'a> Follow<'a> {
     }
 
     /// Everything gathered, and the mark, in one transaction of the target.
-    async fn flush(&mut self, set: &mut Set<'_>, reading: &Reading) -> Result<()> {
-        let (began, size) = (Instant::now(), set.size());
-        let writing = set.commit();
+    async fn flush(&mut self, buffer: &mut ApplyBuffer<'_>, reading: &Reading) -> Result<()> {
+        let (began, size) = (Instant::now(), buffer.size());
+        let writing = buffer.commit();
         self.ctx.meter.timed(Wait::Target, writing).await?;
         self.moved = Instant::now();
-        reading.confirm(&set.mark().position);
-        self.show.applied(set.mark());
+        reading.confirm(&buffer.checkpoint().position);
+        self.show.applied(buffer.checkpoint());
         self.show.warn(None);
         self.ctx.pass(began.elapsed(), &[End::Target], size).await;
         Ok(())
     }
 
     /// Goes beyond a statement that altered a table, or stops with the position before it.
-    async fn drifted(&mut self, set: &mut Set<'_>, drift: &Drift) -> Result<()> {
-        let settled = drift::settle(self.ctx, &*self.source, set, drift).await?;
-        let before = set.mark().position.clone();
+    async fn drifted(&mut self, buffer: &mut ApplyBuffer<'_>, drift: &Drift) -> Result<()> {
+        let settled = drift::settle(self.ctx, &*self.source, buffer, drift).await?;
+        let before = buffer.checkpoint().position.clone();
         if matches!(settled, Settled::Passed) && drift.position.order <= before.order {
             let why = "what it changed isn't seen in the columns it has now";
             return Err(drift::stop(self.ctx, drift, why));
@@ -485,9 +506,9 @@ impl<'a> Follow<'a> {
                 return Err(drift::stop(self.ctx, drift, &drift.why));
             }
         }
-        set.pass(&drift.position, settled).await?;
+        buffer.commit_ddl(&drift.position, settled).await?;
         self.moved = Instant::now();
-        self.show.applied(set.mark());
+        self.show.applied(buffer.checkpoint());
         Ok(())
     }
 }

@@ -124,16 +124,16 @@ pub async fn look(source: &dyn Connector, target: &dyn Connector, spec: &JobSpec
     } else {
         0
     };
-    choice::refuse_parts(spec, (from, to), &tables, &at_target.tables)?;
+    choice::refuse_parts(spec, from, to, &tables, &at_target.tables)?;
     let mut tables = choice::choose(spec, from, tables, carried)?;
     checks::kin::refuse(source, target, spec, &tables).await?;
     let cascaded = choice::cascaded_from_outside(&tables, &others);
     notes.extend(cut_dangling_keys(&mut tables, &others));
-    let spec = &called_there(spec, &tables, &at_target.tables, (from, to), &mut notes);
+    let spec = &called_there(spec, &tables, &at_target.tables, from, to, &mut notes);
     let places = at_target.tables.iter().map(TableSchema::place).collect();
     let there = match (spec.purpose.is_migration(), only_reads(spec)) {
         (true, _) if from == to && !other_flavour && !was_changed(spec) => None,
-        (true, _) => own_tables(target, spec, &tables, (from, to), at_target.tables).await?,
+        (true, _) => own_tables(target, spec, &tables, from, to, at_target.tables).await?,
         (false, true) => Some((at_target.tables, at_target.objects)),
         (false, false) => {
             let whole = target.inspect(Role::Source, spec).await?;
@@ -141,7 +141,7 @@ pub async fn look(source: &dyn Connector, target: &dyn Connector, spec: &JobSpec
         }
     };
     let there = there.map(|(tables, objects)| Box::new(There { tables, objects }));
-    let in_the_way = in_the_way(target, spec, &tables, (from, to)).await?;
+    let in_the_way = in_the_way(target, spec, &tables, from, to).await?;
     Ok(Seen {
         at_source,
         target: at_target.facts,
@@ -164,7 +164,8 @@ async fn in_the_way(
     target: &dyn Connector,
     spec: &JobSpec,
     tables: &[TableSchema],
-    (from, to): (Engine, Engine),
+    from: Engine,
+    to: Engine,
 ) -> Result<Option<Failure>> {
     // Others are about what is at the target, or made beside it.
     let is_made = spec.purpose.is_migration() && spec.reload.is_none();
@@ -194,7 +195,8 @@ async fn own_tables(
     target: &dyn Connector,
     spec: &JobSpec,
     tables: &[TableSchema],
-    (from, to): (Engine, Engine),
+    from: Engine,
+    to: Engine,
     seen: Vec<TableSchema>,
 ) -> Result<Option<(Vec<TableSchema>, Vec<SchemaObject>)>> {
     let modes = [TargetMode::Append, TargetMode::Truncate];

@@ -21,7 +21,7 @@ use common::plan::{Plan, TablePlan};
 use common::schema::TableSchema;
 use common::task::{FollowTo, Join, TaskResult};
 
-use super::follow::{self, Set};
+use super::follow::{self, ApplyBuffer};
 use crate::connector::{self, Error, Exchange, Result};
 use crate::faults;
 use crate::meter::Meter;
@@ -30,54 +30,55 @@ use crate::unit::TaskContext;
 pub async fn run(ctx: &TaskContext, join: Join) -> Result<TaskResult> {
     let contexts = &ctx.shared.contexts;
     let job = contexts.get(join.job, &join.uid, (0, true)).await?;
-    let mut set = Set::open(ctx, true, &join.from, &join.apart).await?;
+    let mut buffer = ApplyBuffer::open(ctx, true, &join.from, &join.apart).await?;
     // What another owner of this task has begun is ended.
-    let known = { set.mark().joining.as_deref() }.filter(|joining| joining.job == join.uid);
+    let known =
+        { buffer.checkpoint().joining.as_deref() }.filter(|joining| joining.job == join.uid);
     let joining = match known.cloned() {
         Some(known) => known,
         None => {
-            let tables = placed(&set.plans(), planned(&job)?);
-            let watched = watched(&set, &tables);
+            let tables = placed(&buffer.plans(), planned(&job)?);
+            let watched = watched(&buffer, &tables);
             let copied: Vec<TableNo> = tables.keys().copied().collect();
             ctx.source()?
                 .followable()?
                 .watch(&ctx.job.uid, &watched, &copied)
                 .await?;
             faults::point(Fault::JoinBeforeReplay).await?;
-            let foreign_keys = foreign_keys::at_risk(ctx, &set.there(), &job).await?;
+            let foreign_keys = foreign_keys::at_risk(ctx, &buffer.existing_plans(), &job).await?;
             let at = replay(ctx, &join, &job).await?;
             faults::point(Fault::JoinAfterReplay).await?;
-            drop(set);
+            drop(buffer);
             meet(ctx, &join, at.clone()).await;
-            set = Set::open(ctx, true, &join.from, &join.apart).await?;
+            buffer = ApplyBuffer::open(ctx, true, &join.from, &join.apart).await?;
             let joining = Joining {
                 job: join.uid.clone(),
                 at: at.order,
                 foreign_keys,
                 tables,
             };
-            set.begin_join(joining.clone()).await?;
+            buffer.table_editor().begin_swap(joining.clone()).await?;
             joining
         }
     };
     // None are left where all was done before, and the answer was lost.
     if !joining.tables.is_empty() {
         faults::point(Fault::JoinBeforeExchange).await?;
-        let exchanges = exchanges(&job, &joining, &set.left())?;
-        if let Err(error) = set.exchange(&exchanges).await {
+        let exchanges = exchanges(&job, &joining, &buffer.suspended_targets())?;
+        if let Err(error) = buffer.table_editor().swap(&exchanges).await {
             // For good: something is in the way, and nothing was changed.
             if error.class == ErrorClass::Permanent {
-                drop(set);
-                let mut set = Set::open(ctx, true, &join.from, &join.apart).await?;
-                set.give_up_join().await?;
+                drop(buffer);
+                let mut buffer = ApplyBuffer::open(ctx, true, &join.from, &join.apart).await?;
+                buffer.table_editor().abort_swap().await?;
             }
             return Err(error);
         }
         faults::point(Fault::JoinAfterExchange).await?;
         let dropped = foreign_keys::dropped(ctx, joining.foreign_keys).await?;
-        set.end_join(ctx, dropped).await?;
+        buffer.table_editor().finish_swap(ctx, dropped).await?;
     }
-    Ok(TaskResult::Followed(Box::new(set.mark().clone())))
+    Ok(TaskResult::Followed(Box::new(buffer.checkpoint().clone())))
 }
 
 fn planned(job: &JobContext) -> Result<&Plan> {
@@ -106,9 +107,12 @@ fn placed(plans: &[TablePlan], copied: &Plan) -> BTreeMap<TableNo, TablePlan> {
 }
 
 /// All tables that the job will follow, by their numbers.
-fn watched(set: &Set<'_>, joined: &BTreeMap<TableNo, TablePlan>) -> Vec<Option<TablePlan>> {
-    let aside = &set.mark().apart.aside;
-    let numbered = (0u32..).map(TableNo).zip(set.plans());
+fn watched(
+    buffer: &ApplyBuffer<'_>,
+    joined: &BTreeMap<TableNo, TablePlan>,
+) -> Vec<Option<TablePlan>> {
+    let aside = &buffer.checkpoint().apart.aside;
+    let numbered = (0u32..).map(TableNo).zip(buffer.plans());
     let mut tables: Vec<Option<TablePlan>> = numbered
         .map(|(no, table)| (!aside.contains_key(&no)).then_some(table))
         .collect();
@@ -142,8 +146,8 @@ async fn replay(ctx: &TaskContext, join: &Join, job: &Arc<JobContext>) -> Result
         pace: Arc::clone(&ctx.pace),
         pins: ctx.pins.clone(),
     };
-    let asked = (join.secured.clone(), FollowTo::Now, Apart::default());
-    let replaying = follow::run(&copy, asked, false);
+    let from = join.secured.clone();
+    let replaying = follow::run(&copy, from, FollowTo::Now, Apart::default(), false);
     match replaying.await? {
         TaskResult::Followed(mark) => Ok(mark.position),
         other => {

@@ -24,6 +24,7 @@ mod pieces;
 mod release;
 mod repair;
 mod resolve;
+mod scan;
 mod secure;
 mod settle;
 mod shaped;
@@ -154,8 +155,7 @@ async fn dispatch(ctx: &TaskContext, kind: TaskKind) -> Result<TaskResult> {
             apart,
             closely,
         } => {
-            let asked = (from, to, apart);
-            let followed = follow::run(ctx, asked, closely).boxed().await;
+            let followed = follow::run(ctx, from, to, apart, closely).boxed().await;
             chain::checked(ctx, followed)
         }
         TaskKind::Cutover(step) => cutover::run(ctx, *step).boxed().await,
@@ -197,7 +197,7 @@ async fn dispatch(ctx: &TaskContext, kind: TaskKind) -> Result<TaskResult> {
             ..
         } => {
             let spec = spec.map(|spec| *spec);
-            compare::run(ctx, table, (at, still), spec).boxed().await
+            compare::run(ctx, table, at, still, spec).boxed().await
         }
         TaskKind::CountRows(count) => coverage::run(ctx, *count).boxed().await,
         TaskKind::Examine { spec, pace, .. } => examine::run(ctx, spec, pace).boxed().await,
@@ -207,7 +207,7 @@ async fn dispatch(ctx: &TaskContext, kind: TaskKind) -> Result<TaskResult> {
             drop_bookkeeping,
             completes,
             partitions,
-        } => resolve::run(ctx, (units, partitions), (drop_bookkeeping, completes)).await,
+        } => resolve::run(ctx, units, partitions, drop_bookkeeping, completes).await,
     }
 }
 
@@ -257,7 +257,7 @@ async fn as_followed(
     };
     let mut job = JobContext::clone(&job);
     if let Some(plan) = &mut job.plan {
-        follow::as_altered(&mut plan.tables, &mark);
+        follow::update_plans(&mut plan.tables, &mark);
     }
     Ok(Arc::new(job))
 }

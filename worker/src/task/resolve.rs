@@ -10,8 +10,10 @@ use crate::unit::TaskContext;
 
 pub async fn run(
     ctx: &TaskContext,
-    (units, partitions): (Vec<ResolveUnit>, u32),
-    (drop_bookkeeping, completes): (bool, bool),
+    units: Vec<ResolveUnit>,
+    partitions: u32,
+    drop_bookkeeping: bool,
+    completes: bool,
 ) -> Result<TaskResult> {
     let Unit::Task(task) = ctx.lease.unit else {
         let what = format!("{} was ordered to resolve", ctx.lease.unit);

@@ -5,21 +5,18 @@ use std::sync::Arc;
 
 use common::digest::Digest;
 use common::engine::archive::PARTITIONS;
-use common::fault::Fault;
 use common::id::{PartitionNo, TableNo};
 use common::limits;
 use common::plan::{PartitionSpec, TablePlan};
 use common::schema::{KeyBound, KeyRange, KeySample, TableSchema};
 use common::task::{self, TargetCut, TaskResult};
 use common::throttle::End;
-use tokio::time::Instant;
 
 use crate::connector::{Error, ReadRequest, Result, Room};
-use crate::faults;
 use crate::meter::Wait;
-use crate::metrics::Side;
 use crate::task::examine::range::at_target;
 use crate::task::fingerprint::Fingerprint;
+use crate::task::scan::RangeScan;
 use crate::task::shaped;
 use crate::unit::TaskContext;
 
@@ -102,37 +99,27 @@ async fn digest_of(
     mut request: ReadRequest,
 ) -> Result<Digest> {
     let mut fingerprint = Fingerprint::new(table);
-    let wait = if at_source {
-        Wait::Source
-    } else {
-        Wait::Target
-    };
     request.binary = table.binary;
     request.portion = ctx.pace.portion.clone();
     request.room = Room::for_rows_of(&table.source);
-    let mut reader = if at_source {
+    let mut scan = if at_source {
         let transform = shaped::transform(ctx, table)?;
         // How many are left out was told when they were copied.
         let pace = Arc::clone(&ctx.pace);
         let left_out = move |(rows, bytes)| pace.left_out(rows, bytes);
         let opening = shaped::read_for_copy(ctx, request, transform, left_out)?;
-        ctx.meter.timed(wait, opening).await?
+        RangeScan::open(ctx, End::Source, None, Box::pin(opening)).await?
     } else {
         let target = ctx.target()?;
         let opening = target.read(request);
-        ctx.meter.timed(wait, opening).await?
+        RangeScan::open(ctx, End::Target, None, opening).await?
     };
-    let end = if at_source { End::Source } else { End::Target };
-    let mut since = Instant::now();
-    while let Some(batch) = ctx.meter.timed(wait, reader.next()).await? {
+    while let Some(batch) = scan.next_batch().await? {
         let (rows, bytes) = (batch.rows() as u64, batch.bytes() as u64);
         (fingerprint, _) = fingerprint.add(batch).await?;
-        let worked = ctx.pace.portion.worked(since.elapsed());
-        ctx.pass(worked, &[end], (rows, bytes)).await;
-        since = Instant::now();
+        scan.throttle(rows, bytes).await;
         ctx.meter.add_rows(rows, bytes);
-        ctx.shared.metrics.add_rows(Side::Read, rows, bytes);
-        faults::point(Fault::VerifyMidway).await?;
+        scan.record(rows, bytes).await?;
     }
     Ok(fingerprint.finish().digest)
 }

@@ -23,7 +23,7 @@ use crate::connector::changes::{ALWAYS, Drift, Effect, Event};
 use crate::connector::{Connector, Error, Result, StreamRequest};
 use crate::task::examine::range::Range;
 use crate::task::follow::images::Table;
-use crate::task::follow::unlogged;
+use crate::task::follow::unlogged_cascades;
 use crate::unit::TaskContext;
 
 /// A source may have one reader of a job's log at a time.
@@ -97,11 +97,11 @@ pub async fn explain(
     let known = log.take().filter(|known| known.is_about(ctx, stand));
     let mut beyond = match known {
         Some(known) => known,
-        None => Beyond::new(ctx, stand, unlogged(ctx, &stand.tables).await?),
+        None => Beyond::new(ctx, stand, unlogged_cascades(ctx, &stand.tables).await?),
     };
     let read = loop {
         let before = beyond.read.order;
-        let reading = beyond.read((ctx, stand), &*source, end, &mut question);
+        let reading = beyond.read(ctx, stand, &*source, end, &mut question);
         match reading.await {
             // Another worker takes the log too: whoever gets further has it again.
             Err(error) if error.class == ErrorClass::Transient && beyond.read.order > before => {}
@@ -175,7 +175,8 @@ impl Beyond {
     /// Takes the keys out of the question that have a change between the position and `end`.
     async fn read(
         &mut self,
-        (ctx, stand): (&TaskContext, &Stand<'_>),
+        ctx: &TaskContext,
+        stand: &Stand<'_>,
         source: &dyn Connector,
         end: LogOrder,
         question: &mut Question,
@@ -202,7 +203,7 @@ impl Beyond {
                 let event = timeout(patience, stream.next()).await;
                 match event.map_err(|_| late(question.open.len()))?? {
                     Event::Begin(_) => {}
-                    Event::Rows(batch) => self.take((ctx, stand), &batch, question)?,
+                    Event::Rows(batch) => self.take(ctx, stand, &batch, question)?,
                     Event::Commit { position, .. } | Event::Idle { position } => {
                         self.is_read(&position);
                         if position.order >= end || question.open.is_empty() {
@@ -273,7 +274,8 @@ impl Beyond {
     /// What is wrong with the rows of a table matters to those who ask for that one.
     fn take(
         &mut self,
-        (ctx, stand): (&TaskContext, &Stand<'_>),
+        ctx: &TaskContext,
+        stand: &Stand<'_>,
         batch: &ChangeBatch,
         question: &mut Question,
     ) -> Result<()> {

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use crate::connector::changes::{ALWAYS, Event};
 use crate::connector::{Error, Result, StreamRequest};
-use crate::task::follow::as_altered;
+use crate::task::follow::update_plans;
 use crate::unit::TaskContext;
 
 /// An error that names what came, if anything did.
@@ -23,7 +23,7 @@ pub async fn look(ctx: &TaskContext, from: &Secured, mark: &Mark) -> Result<()> 
         return Ok(());
     }
     let mut tables = ctx.plan()?.tables.clone();
-    as_altered(&mut tables, mark);
+    update_plans(&mut tables, mark);
     let mut since = mark.since.clone();
     since.extend(mark.apart.aside.keys().map(|no| (*no, ALWAYS)));
     let name = |no: TableNo| {

@@ -4,11 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use common::code::{Code, ErrorClass};
 use common::digest::Digest;
-use common::fault::Fault;
 use common::job::Purpose;
 use common::plan::TablePlan;
 use common::schema::{CellForm, Engine, KeyBound, KeyRange};
@@ -17,12 +15,10 @@ use common::value::RowBatch;
 use common::verify::Difference;
 use common::verify::fold::{Folder, Hashes, Words, words_of};
 use common::verify::pair::{self, Shown, Suspect};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
 use crate::connector::{Error, ReadRequest, Result, Room, SourceReader};
-use crate::faults;
-use crate::meter::Wait;
-use crate::metrics::Side;
+use crate::task::scan::RangeScan;
 use crate::task::shaped;
 use crate::unit::TaskContext;
 
@@ -159,37 +155,22 @@ impl<'a> Range<'a> {
     }
 
     async fn read(&self, end: End, mut visit: impl FnMut(&RowBatch)) -> Result<()> {
-        let wait = match end {
-            End::Source => Wait::Source,
-            End::Target => Wait::Target,
-        };
         let room = Room::for_rows_of(&self.table.source);
         let filtered = Arc::new(AtomicU64::new(0));
         let opening = Box::pin(self.open(end, &room, Arc::clone(&filtered)));
-        let mut reader = self.ctx.meter.timed(wait, opening).await?;
-        let (began, mut since, mut seen) = (Instant::now(), Instant::now(), 0);
-        while let Some(batch) = self.ctx.meter.timed(wait, reader.next()).await? {
+        let mut scan = RangeScan::open(self.ctx, end, self.pace, opening).await?;
+        while let Some(batch) = scan.next_batch().await? {
             self.check_width(&batch)?;
             let (rows, bytes) = (batch.rows() as u64, batch.bytes() as u64);
             visit(&batch);
-            seen += rows;
             if end == End::Source {
                 self.ctx.meter.add_rows(rows, bytes);
             }
-            self.ctx.shared.metrics.add_rows(Side::Read, rows, bytes);
-            faults::point(Fault::VerifyMidway).await?;
-            let worked = self.ctx.pace.portion.worked(since.elapsed());
-            self.ctx.pass(worked, &[end], (rows, bytes)).await;
-            if let Some(pace) = self.pace {
-                // Each end has half. A server waits for a reader some 60 s.
-                let due = Duration::from_secs_f64(seen as f64 * 2.0 / pace.max(1) as f64);
-                let latest = Instant::now() + Duration::from_secs(20);
-                sleep_until((began + due).min(latest)).await;
-            }
-            since = Instant::now();
+            scan.record(rows, bytes).await?;
+            scan.throttle(rows, bytes).await;
         }
-        let rows_read = seen + filtered.load(Ordering::Relaxed);
-        match reader.server_count() {
+        let rows_read = scan.rows_read() + filtered.load(Ordering::Relaxed);
+        match scan.server_count() {
             Some(counted) if counted != rows_read => {
                 Box::pin(self.reject_miscount(end, &room, rows_read, counted)).await
             }

@@ -15,7 +15,7 @@ use common::verify::{schema, since};
 
 use super::look;
 use super::redefine::{self, has_other_columns, is_freed, planned, reads_alike};
-use super::write::Set;
+use super::write::ApplyBuffer;
 use crate::connector::changes::{Added, Drift, Effect};
 use crate::connector::{Connector, Error, Result, Role};
 use crate::unit::TaskContext;
@@ -36,9 +36,15 @@ pub enum Settled {
 }
 
 /// A change of a table that shows otherwise than by its statement in the log. It counts from where the target stands.
-pub fn unlogged(set: &Set<'_>, (no, plan): (TableNo, &TablePlan), what: &str, why: &str) -> Drift {
+pub fn unlogged(
+    buffer: &ApplyBuffer<'_>,
+    no: TableNo,
+    plan: &TablePlan,
+    what: &str,
+    why: &str,
+) -> Drift {
     Drift {
-        position: set.mark().position.clone(),
+        position: buffer.checkpoint().position.clone(),
         tables: vec![no],
         new: Vec::new(),
         effect: Effect::Rows,
@@ -54,7 +60,7 @@ pub fn unlogged(set: &Set<'_>, (no, plan): (TableNo, &TablePlan), what: &str, wh
 pub async fn settle(
     ctx: &TaskContext,
     source: &dyn Connector,
-    set: &mut Set<'_>,
+    buffer: &mut ApplyBuffer<'_>,
     drift: &Drift,
 ) -> Result<Settled> {
     let spec = &ctx.job.spec;
@@ -63,20 +69,20 @@ pub async fn settle(
     }
     let seen = source.inspect(Role::Source, spec).await?;
     if drift.tables.is_empty() {
-        return unplanned(ctx, set, drift, seen.tables);
+        return unplanned(ctx, buffer, drift, seen.tables);
     }
-    let concerned = present(set, drift, &seen.tables);
-    let absent = absent(set, drift, &concerned, &seen.tables);
+    let concerned = present(buffer, drift, &seen.tables);
+    let absent = absent(buffer, drift, &concerned, &seen.tables);
     for table in &absent {
         source.confirm_gone(table).await?;
     }
     if let [(no, Some(present))] = concerned.as_slice()
-        && let Some(settled) = alter(ctx, set, drift, (*no, present)).await?
+        && let Some(settled) = alter(ctx, buffer, drift, *no, present).await?
     {
         return Ok(settled);
     }
     if spec.drift == DriftMode::Stop {
-        return Err(stop_at(ctx, set, drift, &concerned));
+        return Err(stop_at(ctx, buffer, drift, &concerned));
     }
     let aside = concerned.into_iter().map(|(no, present)| {
         let aside = Aside {
@@ -99,13 +105,13 @@ pub async fn settle(
 /// don't, like a partition that was detached and a table that has another name since.
 fn unplanned(
     ctx: &TaskContext,
-    set: &Set<'_>,
+    buffer: &ApplyBuffer<'_>,
     drift: &Drift,
     tables: Vec<TableSchema>,
 ) -> Result<Settled> {
     let own = { tables.iter() }.filter(|table| table.member != Some(Member::Leaf));
     let mut strangers: BTreeSet<String> = own.map(TableSchema::full_name).collect();
-    let newcomers = look::among(ctx, tables, &set.there())?;
+    let newcomers = look::among(ctx, tables, &buffer.existing_plans())?;
     // One that the statement made, or that the log has because somebody has begun to copy it.
     let is_known = newcomers.iter().any(|name| is_named(&drift.name, name));
     if is_known || !drift.new.is_empty() {
@@ -126,12 +132,12 @@ fn unplanned(
 
 /// The tables that a statement concerns, as the source has them now; None = they are gone.
 fn present(
-    set: &Set<'_>,
+    buffer: &ApplyBuffer<'_>,
     drift: &Drift,
     tables: &[TableSchema],
 ) -> Vec<(TableNo, Option<TableSchema>)> {
     let now = |no: &TableNo| {
-        let name = set.plan(*no)?.source.full_name();
+        let name = buffer.plan(*no)?.source.full_name();
         let mut present = tables.iter();
         present.find(|table| table.full_name() == name).cloned()
     };
@@ -142,13 +148,13 @@ fn present(
 /// What the source doesn't list of the tables that a statement concerns, by the names they had and by those that it
 /// gave: one that was renamed is no dropped one because its user may not see it.
 fn absent(
-    set: &Set<'_>,
+    buffer: &ApplyBuffer<'_>,
     drift: &Drift,
     concerned: &[(TableNo, Option<TableSchema>)],
     tables: &[TableSchema],
 ) -> Vec<TableRef> {
     let gone = concerned.iter().filter(|(_, present)| present.is_none());
-    let gone = gone.filter_map(|(no, _)| set.plan(*no));
+    let gone = gone.filter_map(|(no, _)| buffer.plan(*no));
     let mut absent: Vec<TableRef> = gone.map(|plan| plan.source.place()).collect();
     if !absent.is_empty() {
         let given = drift.new.iter().filter(|name| !is_listed(tables, name));
@@ -173,16 +179,23 @@ fn is_named(logged: &str, name: &str) -> bool {
 /// of it helps.
 async fn alter(
     ctx: &TaskContext,
-    set: &mut Set<'_>,
+    buffer: &mut ApplyBuffer<'_>,
     drift: &Drift,
-    (no, present): (TableNo, &TableSchema),
+    no: TableNo,
+    present: &TableSchema,
 ) -> Result<Option<Settled>> {
     let by_itself = ctx.job.spec.drift == DriftMode::Apply;
-    let Some(before) = set.plan(no).cloned() else {
+    let Some(before) = buffer.plan(no).cloned() else {
         return Ok(None);
     };
-    let table = match planned(ctx, set, &before, present) {
-        Ok(table) if set.cascades_differ(&before.source, &table.source) => return Ok(None),
+    let table = match planned(ctx, buffer, &before, present) {
+        Ok(table)
+            if buffer
+                .cascades
+                .actions_differ(&before.source, &table.source) =>
+        {
+            return Ok(None);
+        }
         Ok(table) => table,
         // The statement is not what made it so.
         Err(_) if drift.effect == Effect::Beside => return Ok(Some(Settled::Passed)),
@@ -193,7 +206,7 @@ async fn alter(
     if drift.effect == Effect::Beside {
         return match reads_alike(&before.source, &table.source) {
             true if redefine::is_asked(ctx)? => {
-                let is_done = redefine::in_place(ctx, set, &before, &table).await?;
+                let is_done = redefine::in_place(ctx, buffer, &before, &table).await?;
                 if is_done { altered(table) } else { Ok(None) }
             }
             // The target's key would refuse rows.
@@ -205,7 +218,7 @@ async fn alter(
         };
     }
     // What was written to new columns before the copy was read is neither in it nor replayed.
-    if set.may_be_ahead(no) {
+    if buffer.copy_may_be_ahead(no) {
         return Ok(None);
     }
     if by_itself {
@@ -215,8 +228,8 @@ async fn alter(
             return Ok(None);
         }
         if !redefine::is_asked(ctx)? {
-            set.alter(&before, &table).await?;
-        } else if !redefine::in_place(ctx, set, &before, &table).await? {
+            buffer.table_editor().alter(&before, &table).await?;
+        } else if !redefine::in_place(ctx, buffer, &before, &table).await? {
             return Ok(None);
         }
         tracing::info!(lease = %ctx.lease, table = %drift.name, "a column was added");
@@ -286,24 +299,25 @@ fn fits(plan: &Plan, table: &TablePlan, tables: Vec<TableSchema>) -> bool {
 /// [`stop`], with what else leads on from these tables as they are now.
 fn stop_at(
     ctx: &TaskContext,
-    set: &Set<'_>,
+    buffer: &ApplyBuffer<'_>,
     drift: &Drift,
     concerned: &[(TableNo, Option<TableSchema>)],
 ) -> Error {
     if concerned.iter().any(|(_, present)| present.is_none()) {
         // It may be one of these by now.
-        let came = &set.mark().apart.newcomers;
+        let came = &buffer.checkpoint().apart.newcomers;
         return stopped(
             ctx,
             drift,
             "the source has no such table now",
-            (since::AS_IT_IS, came),
+            since::AS_IT_IS,
+            came,
         );
     }
     let mut error = stop(ctx, drift, &drift.why);
     if let [(no, Some(present))] = concerned
-        && let Some(before) = set.plan(*no).filter(|_| !set.may_be_ahead(*no))
-        && planned(ctx, set, before, present).is_ok_and(|now| shows_at_target(ctx, before, &now))
+        && let Some(before) = buffer.plan(*no).filter(|_| !buffer.copy_may_be_ahead(*no))
+        && planned(ctx, buffer, before, present).is_ok_and(|now| shows_at_target(ctx, before, &now))
     {
         let alter = Remedy::on_target("or make the same change on the target");
         error.failure = error.failure.remedy(alter.then(Action::Resume));
@@ -314,7 +328,7 @@ fn stop_at(
 /// The error that ends the task; the target stands before the statement.
 pub fn stop(ctx: &TaskContext, drift: &Drift, why: &str) -> Error {
     let then = "copies this table again, alone, and the job goes on";
-    stopped(ctx, drift, why, (then, &BTreeSet::new()))
+    stopped(ctx, drift, why, then, &BTreeSet::new())
 }
 
 /// `then`: what a reload does, of the statement's tables and of those that `came`.
@@ -322,7 +336,8 @@ fn stopped(
     ctx: &TaskContext,
     drift: &Drift,
     why: &str,
-    (then, came): (&str, &BTreeSet<String>),
+    then: &str,
+    came: &BTreeSet<String>,
 ) -> Error {
     let Drift {
         name, statement, ..

@@ -9,7 +9,7 @@ use common::revision;
 use common::schema::{CanonicalType, Column, SchemaObject, TableSchema};
 use common::task::TaskKind;
 
-use super::{Follow, Set, drift};
+use super::{ApplyBuffer, Follow, drift};
 use crate::connector::{Error, Result, Role};
 use crate::unit::TaskContext;
 
@@ -64,8 +64,9 @@ impl Follow<'_> {
             return Ok(false);
         }
         let seen = self.source.inspect(Role::Source, spec).await?;
-        let mut set = Set::open(self.ctx, self.strict(), &self.from, &self.apart).await?;
-        let mut plans = (0u32..).map(TableNo).zip(set.plans());
+        let mut buffer =
+            ApplyBuffer::open(self.ctx, self.strict(), &self.from, &self.apart).await?;
+        let mut plans = (0u32..).map(TableNo).zip(buffer.plans());
         let known = plans.find(|(_, plan)| plan.source.full_name() == table);
         let now = seen.tables.iter().find(|now| now.full_name() == table);
         let Some(((no, plan), now)) = known.zip(now) else {
@@ -75,12 +76,13 @@ impl Follow<'_> {
             return Ok(false);
         }
         let drift = drift::unlogged(
-            &set,
-            (no, &plan),
+            &buffer,
+            no,
+            &plan,
             "an enum type got labels",
             "the target refused a row with one of them",
         );
-        self.drifted(&mut set, &drift).await?;
+        self.drifted(&mut buffer, &drift).await?;
         Ok(true)
     }
 }

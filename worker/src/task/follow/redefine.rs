@@ -15,7 +15,7 @@ use common::schema::{
     CanonicalType, Catalog, Column, InspectedTable, KeySample, Member, TableSchema,
 };
 
-use super::write::Set;
+use super::write::ApplyBuffer;
 use crate::connector::Result;
 use crate::task::inspect;
 use crate::unit::TaskContext;
@@ -34,16 +34,16 @@ pub fn is_asked(ctx: &TaskContext) -> Result<bool> {
 /// `may_copy`. Whether anything was done: the set is of no use then.
 pub async fn carry(
     ctx: &TaskContext,
-    set: &mut Set<'_>,
+    buffer: &mut ApplyBuffer<'_>,
     tables: &[TableSchema],
     may_copy: bool,
 ) -> Result<bool> {
     let (mut altered, mut apart) = (BTreeMap::new(), Apart::default());
-    let mut found = redefined(ctx, set, tables);
+    let mut found = redefined(ctx, buffer, tables);
     // The indexes of partitions go with that of their table.
     found.sort_by_key(|(_, before, _)| before.source.member == Some(Member::Leaf));
     for (no, before, table) in found {
-        if in_place(ctx, set, &before, &table).await? {
+        if in_place(ctx, buffer, &before, &table).await? {
             altered.insert(no, table);
         } else if may_copy {
             let why = OTHERWISE.to_owned();
@@ -51,25 +51,28 @@ pub async fn carry(
         }
     }
     if may_copy {
-        for no in moved(ctx.plan()?, set, tables) {
+        for no in moved(ctx.plan()?, buffer, tables) {
             let why = "it has another place among partitions or heirs".to_owned();
             apart.aside.insert(no, Aside { why, gone: false });
         }
     }
-    set.note_definitions(altered, &apart).await
+    buffer
+        .table_editor()
+        .record_definitions(altered, &apart)
+        .await
 }
 
 /// Followed tables that have other bounds, or are partitions or heirs of others than before. A table that came takes
 /// its own along itself.
-fn moved(plan: &Plan, set: &Set<'_>, tables: &[TableSchema]) -> Vec<TableNo> {
-    let (engine, plans) = (plan.source.engine, set.plans());
+fn moved(plan: &Plan, buffer: &ApplyBuffer<'_>, tables: &[TableSchema]) -> Vec<TableNo> {
+    let (engine, plans) = (plan.source.engine, buffer.plans());
     let now = family::above(engine, tables);
     let before = family::above(engine, plans.iter().map(|plan| &plan.source));
     if plan.target.engine != engine || (now.is_empty() && before.is_empty()) {
         return Vec::new();
     }
     let followed: BTreeMap<String, (TableNo, &TablePlan)> = { (0u32..).map(TableNo).zip(&plans) }
-        .filter(|(no, _)| !set.mark().apart.aside.contains_key(no))
+        .filter(|(no, _)| !buffer.checkpoint().apart.aside.contains_key(no))
         .map(|(no, plan)| (plan.source.full_name(), (no, plan)))
         .collect();
     let bounds = |table| engine.dialect().kin(table)?.bounds;
@@ -86,7 +89,7 @@ fn moved(plan: &Plan, set: &Set<'_>, tables: &[TableSchema]) -> Vec<TableNo> {
 /// Notes the indexes and foreign keys that the source's `tables` have got, and alters nothing.
 pub async fn note_keys(
     ctx: &TaskContext,
-    set: &mut Set<'_>,
+    buffer: &mut ApplyBuffer<'_>,
     tables: &[TableSchema],
 ) -> Result<bool> {
     let has_more = |before: &TableSchema, now: &TableSchema| {
@@ -96,16 +99,19 @@ pub async fn note_keys(
             || keys.any(|key| !before.foreign_keys.contains(key))
     };
     let mut keyed = BTreeMap::new();
-    for (no, before, table) in redefined(ctx, set, tables) {
+    for (no, before, table) in redefined(ctx, buffer, tables) {
         // What was noted before may be gone again, and needn't be made.
-        let has_less =
-            set.mark().altered.contains_key(&no) && has_more(&table.target, &before.target);
+        let has_less = buffer.checkpoint().altered.contains_key(&no)
+            && has_more(&table.target, &before.target);
         let is_keyed = has_more(&before.target, &table.target) || has_less;
         if is_keyed && reads_alike(&before.source, &table.source) {
             keyed.insert(no, with_keys(before, table));
         }
     }
-    set.note_definitions(keyed, &Apart::default()).await
+    buffer
+        .table_editor()
+        .record_definitions(keyed, &Apart::default())
+        .await
 }
 
 /// The plan of a table of which only indexes and foreign keys are carried: whatever else is otherwise is named in the
@@ -123,7 +129,7 @@ pub fn with_keys(mut before: TablePlan, now: TablePlan) -> TablePlan {
 /// Alters the target's table. False: only a new copy is as the source's.
 pub async fn in_place(
     ctx: &TaskContext,
-    set: &mut Set<'_>,
+    buffer: &mut ApplyBuffer<'_>,
     before: &TablePlan,
     table: &TablePlan,
 ) -> Result<bool> {
@@ -135,19 +141,21 @@ pub async fn in_place(
         now.is_some_and(|now| now.native_type != old.native_type)
     };
     if lost_key
-        || set.cascades_differ(&before.source, &table.source)
+        || buffer
+            .cascades
+            .actions_differ(&before.source, &table.source)
         || before.target.columns.iter().any(is_retyped)
         || !admits_alike(&before.source, &table.source)
     {
         return Ok(false);
     }
-    set.try_alter(ctx, before, table).await
+    buffer.table_editor().try_alter(ctx, before, table).await
 }
 
 /// The tables that are followed, have the columns that they had and are defined otherwise: as they were, and are.
 fn redefined(
     ctx: &TaskContext,
-    set: &Set<'_>,
+    buffer: &ApplyBuffer<'_>,
     tables: &[TableSchema],
 ) -> Vec<(TableNo, TablePlan, TablePlan)> {
     let present: BTreeMap<String, &TableSchema> = { tables.iter() }
@@ -156,7 +164,7 @@ fn redefined(
     let redefined = |(no, before): (TableNo, TablePlan)| {
         let present = present.get(&before.source.full_name())?;
         // Of other columns the log tells, in its time.
-        let is_followed = !set.mark().apart.aside.contains_key(&no);
+        let is_followed = !buffer.checkpoint().apart.aside.contains_key(&no);
         if !is_followed || !has_columns_of(&before.source, present) {
             return None;
         }
@@ -164,26 +172,26 @@ fn redefined(
             return None;
         }
         // One that can't be planned is named by whoever looks at the catalogue last.
-        let table = planned(ctx, set, &before, present).ok()?;
+        let table = planned(ctx, buffer, &before, present).ok()?;
         let is_other = !is_defined_alike(&before.source, &table.source);
         is_other.then_some((no, before, table))
     };
-    let plans = (0u32..).map(TableNo).zip(set.plans());
+    let plans = (0u32..).map(TableNo).zip(buffer.plans());
     plans.filter_map(redefined).collect()
 }
 
 /// The plan of a table as it is now, among the others.
 pub fn planned(
     ctx: &TaskContext,
-    set: &Set<'_>,
+    buffer: &ApplyBuffer<'_>,
     before: &TablePlan,
     present: &TableSchema,
 ) -> std::result::Result<TablePlan, Failure> {
     let missing = || Failure::new(Code::Internal, "the job has no plan");
     let plan = ctx.job.plan.as_ref().ok_or_else(missing)?;
-    let others = set.plans();
+    let others = buffer.plans();
     // As a new copy of it has them, or it would be another table again after each: without keys to what is gone.
-    let apart = &set.mark().apart;
+    let apart = &buffer.checkpoint().apart;
     let is_there = |(no, other): &(TableNo, &TablePlan)| {
         let is_gone = apart.aside.get(no).is_some_and(|aside| aside.gone);
         !is_gone || apart.newcomers.contains(&other.source.full_name())

@@ -5,7 +5,7 @@ use common::change::Mark;
 use common::code::Code;
 use common::id::TableNo;
 
-use super::write::Set;
+use super::write::ApplyBuffer;
 use super::{Follow, drift};
 use crate::connector::{Error, Result};
 use crate::task::altered;
@@ -18,8 +18,9 @@ impl Follow<'_> {
         no: TableNo,
         refused: Error,
     ) -> Result<Option<Mark>> {
-        let mut set = Set::open(self.ctx, self.strict(), &self.from, &self.apart).await?;
-        let Some(plan) = set.plan(no).cloned() else {
+        let mut buffer =
+            ApplyBuffer::open(self.ctx, self.strict(), &self.from, &self.apart).await?;
+        let Some(plan) = buffer.plan(no).cloned() else {
             return Err(refused);
         };
         let error = altered::if_changed(self.ctx, &plan, refused, false).await;
@@ -27,12 +28,13 @@ impl Follow<'_> {
             return Err(error);
         }
         let drift = drift::unlogged(
-            &set,
-            (no, &plan),
+            &buffer,
+            no,
+            &plan,
             "it is gone, or has another name or other columns",
             "values that the log leaves out can't be read from it any more",
         );
-        self.drifted(&mut set, &drift).await?;
-        Ok(self.has_news(&set).then(|| set.mark().clone()))
+        self.drifted(&mut buffer, &drift).await?;
+        Ok(self.has_news(&buffer).then(|| buffer.checkpoint().clone()))
     }
 }

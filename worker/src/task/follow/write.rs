@@ -1,309 +1,335 @@
-//! What is gathered for the target, and its way there: whole source transactions in one
-//! transaction of the target, with the mark. A transaction too large to be held is applied piece by
-//! piece in it.
+//! The CDC apply buffer: reduces source changes to one net change per row and flushes them to the target.
+//!
+//! Invariant: a target transaction contains whole source transactions and the checkpoint after them. A
+//! source transaction too large for memory is flushed in parts within one target transaction.
 
 mod again;
 mod apart;
 mod cascade;
+mod cascade_writer;
+mod checkpoint;
 mod clock;
 mod deferrable;
+mod keyless;
 mod moved;
 mod orphans;
 mod session;
 mod stop;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use common::change::cascade::Cascades;
 use common::change::net::{Contradiction, Net};
-use common::change::{Apart, ChangeBatch, ChangeCounts, LogOrder, Mark, Op, Position, Secured};
+use common::change::{Apart, ChangeBatch, Mark, Op, Position, Secured};
 use common::code::{Code, ErrorClass};
 use common::fault::Fault;
 use common::id::{Millis, TableNo};
 use common::job::JobSpec;
 use common::limits;
 use common::plan::TablePlan;
+use common::schema::TableSchema;
 
-use self::again::Unknown;
-pub use self::apart::as_altered;
-use self::cascade::Pending;
-pub use self::cascade::unlogged;
-use self::clock::Clock;
-pub use self::session::take_over;
-use self::stop::about;
+use self::again::Rereader;
+use self::apart::TableEditor;
+use self::cascade::CascadeTracker;
+pub use self::cascade::unlogged_cascades;
+use self::cascade_writer::CascadeWriter;
+use self::checkpoint::Checkpointer;
+use self::keyless::KeylessSnapshots;
+use self::session::{ApplySession, RowKey};
+pub use self::session::{take_fence, update_plans};
 use super::drift::Settled;
-use super::images::{Image, Table, Tables};
-use crate::connector::changes::{Origin, WATCHED};
+use super::images::Image;
+use crate::connector::changes::Origin;
 use crate::connector::spool::RowSpool;
-use crate::connector::{Connector, Error, Held, Result, TargetApplier};
+use crate::connector::{Connector, Error, Followable, Held, Result};
 use crate::faults;
-use crate::meter::{Meter, Wait, now_ms};
 use crate::unit::TaskContext;
 
-type Key = Vec<Vec<u8>>;
-
-/// One lane: its session at the target and what is to go there next.
-pub struct Set<'a> {
-    /// The job, if it may copy a table again.
-    job: Option<&'a JobSpec>,
-    meter: &'a Meter,
-    applier: Box<dyn TargetApplier>,
-    tables: Tables,
+/// Buffers source changes and applies them through one target session.
+pub struct ApplyBuffer<'a> {
+    session: ApplySession<'a>,
+    pub(super) checkpoints: Checkpointer,
+    pub(super) rereader: Rereader,
+    pub(super) cascades: CascadeTracker,
+    keyless: KeylessSnapshots,
+    /// The net changes of each table since the last flush.
     nets: BTreeMap<TableNo, Net>,
-    /// Rows held back until the source transaction commits, see [`deferrable`].
+    /// Rows with a deferrable key that are held back until the source transaction commits.
     deferred: RowSpool,
-    strict: bool,
-    /// The source at one moment, see [`again`].
-    held: Option<Held>,
-    /// What is to be read there once the changes that are gathered are in the target.
-    unknown: BTreeMap<TableNo, Unknown>,
-    /// Foreign keys that change rows of which the log doesn't tell, see [`cascade`].
-    cascades: Cascades,
-    pending: Pending,
-    /// Rows were read at the source that may be as new as this, see [`moved`].
-    read_until: LogOrder,
-    /// The present transaction.
-    origin: Origin,
-    /// The target stands exactly before the present transaction.
-    exact: bool,
-    /// Tables whose changes keep their order, see [`Net::in_order`] and [`cascade`].
-    in_order: BTreeSet<TableNo>,
-    /// What was refused may go well in the log's order.
-    tangled: Option<TableNo>,
-    /// The source has refused for good to read its rows again.
-    unread: Option<TableNo>,
-    /// What is committed.
-    mark: Mark,
-    /// What will be, once what is gathered is.
-    next: Mark,
-    /// Of tables without a key: the snapshot their copy was read in.
-    snapshots: BTreeMap<TableNo, String>,
-    /// Tables whose copy holds the present transaction already.
-    skipped: BTreeSet<TableNo>,
+    /// Bytes buffered since the last flush.
     bytes: usize,
-    /// Pieces are in the target's open transaction.
-    open: bool,
+    /// Row changes buffered since the last flush.
     rows: u64,
-    /// Where the job's following began.
-    from: LogOrder,
-    /// Of an archive.
-    clock: Option<Clock>,
-    /// An incremental backup keeps each of the source's transactions on its own.
-    apiece: bool,
-    /// Bytes that are in the open transaction.
-    handed: usize,
-    /// To be noted with the next mark, see [`session::watch`].
-    watched: Option<String>,
+    /// Tables whose changes are applied in log order.
+    ordered_tables: BTreeSet<TableNo>,
+    order_conflict: Option<TableNo>,
+    /// False during catch-up after the initial copy, when target rows may be newer than the changes.
+    strict: bool,
+    /// True for an incremental backup, which stores each source transaction separately.
+    keeps_transactions: bool,
 }
 
-impl<'a> Set<'a> {
+impl<'a> ApplyBuffer<'a> {
+    /// Takes the CDC fence and resumes at the target's checkpoint, or at `from` if there is none.
     pub async fn open(
         ctx: &'a TaskContext,
         strict: bool,
         from: &Secured,
-        apart: &Apart,
-    ) -> Result<Set<'a>> {
-        let (applier, marks, mark, plans) = session::at_mark(ctx, from).await?;
-        let watched = Box::pin(session::watch(ctx, strict, &plans, &marks)).await;
-        let cascades = Box::pin(unlogged(ctx, &plans)).await?;
-        let numbered = (0u32..).map(TableNo).zip(plans);
-        let tables = numbered.map(|(no, plan)| Ok((no, Table::new(ctx, plan, no)?)));
-        let tables: Tables = tables.collect::<Result<_>>()?;
-        let snapshots = marks.snapshots.into_iter();
+        suspended: &Apart,
+    ) -> Result<Self> {
+        let (applier, stored, committed, plans) = session::connect_at_checkpoint(ctx, from).await?;
+        let baseline = Box::pin(session::start_write_detection(ctx, strict, &plans, &stored)).await;
+        let foreign_keys = Box::pin(unlogged_cascades(ctx, &plans)).await?;
+        let mut session = ApplySession::new(ctx, applier, plans)?;
+        let snapshots = stored.snapshots.into_iter();
         let snapshots =
             snapshots.filter_map(|(no, snapshot)| Some((ctx.job.table_of(no)?, snapshot)));
-        let mut next = apart::known(ctx, &mark, apart);
-        let mut clock = None;
-        if ctx.job.spec.target.is_archive() {
-            next.identity = Some(from.identity.clone());
-            let asked = Clock::ask(ctx).await?;
-            next.clock = next.clock.or(Some(asked.asked));
-            clock = Some(asked);
+        let keyless = KeylessSnapshots::new(snapshots.collect());
+        let mut checkpoints = Box::pin(Checkpointer::resume(
+            ctx, committed, from, suspended, baseline,
+        ))
+        .await?;
+        if checkpoints.pending != *checkpoints.committed() {
+            // The stored checkpoint must be current even if no change ever arrives.
+            checkpoints.commit(&mut session).await?;
         }
-        // A way back writes to the application's own tables, of which none is copied again.
-        let spec = &ctx.job.spec;
-        let mut set = Set {
-            job: Some(spec).filter(|_| spec.reverse.is_none()),
-            meter: &ctx.meter,
-            applier,
-            tables,
+        Ok(Self {
+            session,
+            checkpoints,
+            rereader: Rereader::new(strict),
+            cascades: CascadeTracker::new(foreign_keys),
+            keyless,
             nets: BTreeMap::new(),
             deferred: RowSpool::default(),
-            strict,
-            held: None,
-            unknown: BTreeMap::new(),
-            cascades,
-            pending: Pending::default(),
-            read_until: LogOrder::default(),
-            origin: Origin::default(),
-            exact: strict,
-            in_order: BTreeSet::new(),
-            tangled: None,
-            unread: None,
-            next,
-            mark,
-            snapshots: snapshots.collect(),
-            skipped: BTreeSet::new(),
             bytes: 0,
-            open: false,
             rows: 0,
-            from: from.position.order,
-            clock,
-            apiece: ctx.job.spec.since().is_some(),
-            handed: 0,
-            watched,
-        };
-        if set.next != set.mark {
-            // What it says in the end holds also where nothing comes any more.
-            set.write_mark().await?;
+            ordered_tables: BTreeSet::new(),
+            order_conflict: None,
+            strict,
+            keeps_transactions: ctx.job.spec.since().is_some(),
+        })
+    }
+
+    /// Sets the snapshot for re-reading omitted values, and the tables to apply in log order.
+    pub fn prepare(&mut self, snapshot: Option<Held>, ordered_tables: BTreeSet<TableNo>) {
+        self.rereader.set_snapshot(snapshot);
+        self.ordered_tables = ordered_tables;
+    }
+
+    pub fn table_editor(&mut self) -> TableEditor<'_, 'a> {
+        TableEditor {
+            session: &mut self.session,
+            checkpoints: &mut self.checkpoints,
+            cascades: &mut self.cascades,
         }
-        Ok(set)
     }
 
-    /// What the log leaves out of rows is read from `held`; changes of `in_order` stay in order.
-    pub fn prepare(&mut self, held: Option<Held>, in_order: BTreeSet<TableNo>) {
-        self.held = held;
-        self.in_order = in_order;
+    fn cascade_writer(&mut self) -> CascadeWriter<'_, 'a> {
+        CascadeWriter {
+            session: &mut self.session,
+            tracker: &self.cascades,
+            checkpoint: &mut self.checkpoints.pending,
+            strict: self.strict,
+        }
     }
 
-    /// The table whose changes were refused as a set, and may be taken in the log's order.
-    pub fn tangled(&self) -> Option<TableNo> {
-        self.tangled
+    /// Returns the table whose net changes were rejected but may succeed in log order.
+    pub fn order_conflict(&self) -> Option<TableNo> {
+        self.order_conflict
     }
 
-    pub fn mark(&self) -> &Mark {
-        &self.mark
+    /// Returns the committed checkpoint.
+    pub fn checkpoint(&self) -> &Mark {
+        self.checkpoints.committed()
     }
 
-    /// Counts of what was read, applied or not.
-    pub fn read(&self) -> ChangeCounts {
-        self.next.counts
+    /// Returns the checkpoint that the next commit writes.
+    pub fn pending(&self) -> &Mark {
+        &self.checkpoints.pending
     }
 
-    /// Rows and bytes that aren't committed yet.
+    /// Returns the number of uncommitted rows and of buffered bytes.
     pub fn size(&self) -> (u64, u64) {
-        let rows = self
-            .next
-            .counts
-            .rows()
-            .saturating_sub(self.mark.counts.rows());
-        (rows, self.bytes as u64)
+        (self.checkpoints.uncommitted_rows(), self.bytes as u64)
     }
 
-    /// The tables as they are from here on.
+    /// Returns the current plans of all tables, in table number order.
     pub fn plans(&self) -> Vec<TablePlan> {
-        self.tables
-            .values()
-            .map(|table| table.plan.clone())
-            .collect()
+        self.session.plans()
     }
 
     pub fn plan(&self, no: TableNo) -> Option<&TablePlan> {
-        self.tables.get(&no).map(|table| &table.plan)
+        self.session.plan(no)
     }
 
-    /// Notes that a statement was dealt with, and what the table is beyond it. What follows is read
-    /// and applied by a new set.
-    pub async fn pass(&mut self, to: &Position, settled: Settled) -> Result<()> {
-        self.idle(to.clone());
-        match settled {
-            Settled::Passed | Settled::Strangers(_) => {}
-            Settled::Altered(no, table) => {
-                // What was copied had other columns: only both ends can be compared.
-                self.next.touched.insert(no);
-                self.next.altered.insert(no, *table);
-            }
-            Settled::Apart(apart) => self.next.apart.merge(&apart),
-        }
-        self.write_mark().await
+    /// Returns the plans without the tables dropped on the source, whose names new tables may reuse.
+    pub fn existing_plans(&self) -> Vec<TablePlan> {
+        let aside = &self.checkpoints.pending.apart.aside;
+        let gone = |no: &TableNo| aside.get(no).is_some_and(|aside| aside.gone);
+        let existing = self.session.tables.iter().filter(|(no, _)| !gone(no));
+        existing.map(|(_, table)| table.plan.clone()).collect()
     }
 
-    /// Where the target will be once what is gathered is committed.
-    pub fn reached(&self) -> &Position {
-        &self.next.position
+    /// Returns the target definitions of the suspended tables.
+    pub fn suspended_targets(&self) -> Arc<[TableSchema]> {
+        let aside = self.checkpoints.pending.apart.aside.keys();
+        let plans = aside.filter_map(|no| self.plan(*no));
+        plans.map(|plan| plan.target.clone()).collect()
     }
 
-    /// When the last transaction that is gathered was committed at the source.
-    pub fn reached_at(&self) -> Millis {
-        self.next.committed_at
-    }
-
+    /// Returns whether any change is buffered or uncommitted.
     pub fn has_work(&self) -> bool {
-        self.open || self.pending.is_due() || self.nets.values().any(|net| !net.is_empty())
+        self.session.in_transaction
+            || self.cascades.has_pending()
+            || self.nets.values().any(|net| !net.is_empty())
     }
 
-    pub fn has_moved(&self) -> bool {
-        self.next.position != self.mark.position
-    }
-
+    /// Returns whether the buffer must be committed at the end of the source transaction.
     pub fn is_full(&self) -> bool {
-        if self.apiece {
-            return self.handed >= limits::FOLLOW_SET_BYTES;
+        if self.keeps_transactions {
+            return self.session.uncommitted_bytes >= limits::FOLLOW_SET_BYTES;
         }
-        self.open || self.bytes >= limits::FOLLOW_SET_BYTES || self.rows >= limits::FOLLOW_SET_ROWS
+        self.session.in_transaction
+            || self.bytes >= limits::FOLLOW_SET_BYTES
+            || self.rows >= limits::FOLLOW_SET_ROWS
     }
 
-    /// Time to commit without another reason: few large files are better than many small ones.
-    pub fn is_due(&self) -> bool {
-        self.has_work() && (!self.apiece || self.is_full())
+    /// Returns whether to commit now. An incremental backup waits until it can write a large file.
+    pub fn should_commit(&self) -> bool {
+        self.has_work() && (!self.keeps_transactions || self.is_full())
     }
 
-    /// Whether the table's copy may hold what the log is still to tell, which is passed over then.
-    pub fn may_be_ahead(&self, no: TableNo) -> bool {
-        !self.strict && self.snapshots.contains_key(&no)
+    /// Returns whether the table's copy may already contain upcoming changes, which are then skipped.
+    pub fn copy_may_be_ahead(&self, no: TableNo) -> bool {
+        !self.strict && self.keyless.contains(no)
     }
 
-    pub fn begin(&mut self, source: &dyn Connector, origin: &Origin) -> Result<()> {
-        self.exact = match &self.held {
-            Some(held) => !source.followable()?.is_in(origin, &held.snapshot)?,
-            None => self.strict,
-        };
-        self.origin.clone_from(origin);
-        self.skipped.clear();
-        for (table, snapshot) in &self.snapshots {
-            if source.followable()?.is_in(origin, snapshot)? {
-                self.skipped.insert(*table);
-            }
-        }
-        Ok(())
+    /// Returns whether the pending position covers all rows that were read ahead of the log.
+    pub fn covers_rereads(&self) -> bool {
+        self.rereader.is_covered_by(self.pending().position.order)
     }
 
-    pub async fn rows(&mut self, source: &dyn Connector, batch: ChangeBatch) -> Result<()> {
+    /// Starts a source transaction.
+    pub fn begin_transaction(&mut self, source: &dyn Connector, origin: &Origin) -> Result<()> {
+        self.rereader.begin_transaction(source, origin)?;
+        self.keyless.begin_transaction(source, origin)
+    }
+
+    /// Buffers row changes of the current source transaction, and flushes at the memory limit.
+    pub async fn add_batch(&mut self, source: &dyn Connector, batch: ChangeBatch) -> Result<()> {
         let no = batch.table;
-        if self.skipped.contains(&no) || self.next.apart.aside.contains_key(&no) {
+        if self.keyless.skips(no) || self.checkpoints.pending.apart.aside.contains_key(&no) {
             return Ok(());
         }
         if !batch.unknown.is_empty() {
-            self.look_up(source).await?;
+            self.ensure_snapshot(source.followable()?).await?;
         }
-        let Some(table) = self.tables.get_mut(&no) else {
-            let what = format!("the log has changes of {no}, which the plan doesn't know");
-            return Err(Error::permanent(Code::Internal, what));
+        let Some(table) = self.session.tables.get_mut(&no) else {
+            let message = format!("received changes for {no}, which is not in the plan");
+            return Err(Error::permanent(Code::Internal, message));
         };
-        if self.job.is_some_and(JobSpec::shares_tables) && batch.ops.contains(&Op::Truncate) {
+        if self
+            .session
+            .reloadable_job
+            .is_some_and(JobSpec::shares_tables)
+            && batch.ops.contains(&Op::Truncate)
+        {
             return Err(stop::shared_table_truncated(&table.plan));
         }
         let images = table
-            .images(&batch, &mut self.next.counts)
+            .images(&batch, &mut self.checkpoints.pending.counts)
             .and_then(|images| {
                 deferrable::reorder(table, images, batch.old_is_key, &mut self.deferred)
             });
-        let images = images.map_err(|error| about(self.job, &table.plan, error))?;
-        self.next.touched.insert(no);
+        let images = images.map_err(|error| self.session.table_error(no, error))?;
+        self.checkpoints.pending.touched.insert(no);
         for image in images {
-            if self.cascades.keys().is_empty() {
-                self.image(no, image).await?;
+            if self.cascades.foreign_keys.keys().is_empty() {
+                self.add_change(no, image).await?;
             } else {
-                Box::pin(self.with_cascades(source, no, image, !batch.unchecked)).await?;
+                Box::pin(self.add_with_cascades(source, no, image, !batch.unchecked)).await?;
             }
         }
         if self.bytes >= limits::FOLLOW_SET_BYTES {
-            self.apply().await?;
+            self.flush().await?;
         }
         Ok(())
     }
 
-    async fn image(&mut self, no: TableNo, image: Image) -> Result<()> {
+    /// Ensures that values omitted from the current transaction can be re-read.
+    async fn ensure_snapshot(&mut self, source: &dyn Followable) -> Result<()> {
+        if let Some(snapshot) = self.rereader.open_snapshot(source).await? {
+            // The changes buffered so far may still need the previous snapshot.
+            self.flush().await?;
+            self.rereader.switch_snapshot(snapshot);
+            // Querying the end of the log makes an idle log advance past the snapshot.
+            source.log_end().await?;
+        }
+        Ok(())
+    }
+
+    /// Buffers a change and its foreign key actions. `checked` is whether the source enforced foreign keys.
+    async fn add_with_cascades(
+        &mut self,
+        source: &dyn Connector,
+        no: TableNo,
+        image: Image,
+        checked: bool,
+    ) -> Result<()> {
+        let is_ordered = self.ordered_tables.contains(&no);
+        let may_reorder = self.strict && checked && !is_ordered;
+        if self
+            .cascades
+            .must_run_before(&self.session.tables, no, &image, may_reorder)
+        {
+            self.flush().await?;
+        }
+        let mut actions = self.cascades.triggered_by(no, &image, checked);
+        let resumed = self.cascades.take_deferred(no, image.new.as_ref());
+        let op = image.op;
+        let added = self.add_change(no, image).await;
+        if added.is_err() && self.cascades.affects(no) && !is_ordered {
+            self.order_conflict.get_or_insert(no);
+        }
+        added?;
+        self.bytes += self.cascades.schedule(resumed);
+        let keys = self.cascades.foreign_keys.keys();
+        actions.retain(|(number, _), _| !self.keyless.skips(keys[*number].child));
+        if self.checkpoints.is_for_archive()
+            && let Some((number, _)) = actions.keys().next()
+        {
+            return Err(cascade::unsupported_in_archive(
+                &self.session.tables,
+                &keys[*number],
+            ));
+        }
+        if !self.strict {
+            self.cascades.record_vacated(&actions);
+        }
+        if op == Op::Delete {
+            if !self.strict {
+                self.cascades
+                    .defer(&mut actions, &self.keyless, &mut self.checkpoints.pending);
+            }
+            self.bytes += self.cascades.schedule(actions);
+        } else if !actions.is_empty() {
+            // The actions may change the keys by which later changes identify the child rows.
+            self.flush().await?;
+            let mut writer = self.cascade_writer();
+            writer.run(actions.clone()).await?;
+            if !writer.strict {
+                let copying = moved::recopy_children(&mut writer, source.followable()?, &actions);
+                if let Some(position) = copying.await? {
+                    self.rereader.record_read_ahead(position);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Merges a change into the table's net changes, flushing first if they cannot be combined.
+    async fn add_change(&mut self, no: TableNo, image: Image) -> Result<()> {
         let Image {
             op,
             old,
@@ -311,7 +337,7 @@ impl<'a> Set<'a> {
             unchanged,
             unknown,
         } = image;
-        let Some(table) = self.tables.get(&no) else {
+        let Some(table) = self.session.tables.get(&no) else {
             return Ok(());
         };
         let strict = table.is_strict(self.is_strict(no));
@@ -320,9 +346,9 @@ impl<'a> Set<'a> {
             net.is_strict() == strict && net.has_room(old.as_ref(), new.as_ref(), &unchanged)
         };
         if !self.nets.get(&no).is_some_and(fits) {
-            let net = table.net(strict, self.in_order.contains(&no));
+            let net = table.net(strict, self.ordered_tables.contains(&no));
             if self.nets.get(&no).is_some_and(|net| !net.is_empty()) {
-                self.apply().await?;
+                self.flush().await?;
             }
             self.nets.insert(no, net);
         }
@@ -334,142 +360,125 @@ impl<'a> Set<'a> {
         self.bytes += net.bytes().saturating_sub(before);
         self.rows += 1;
         if let Some(key) = key {
-            let here = self.unknown.entry(no).or_default();
-            here.keys.insert(key);
-            here.columns.extend(unknown);
+            self.rereader.schedule(no, key, unknown);
         }
-        added.map_err(|contradiction| self.mismatch(no, &contradiction))
+        added.map_err(|contradiction| self.mismatch_error(no, &contradiction))
     }
 
-    /// A table without a key is exact from its snapshot on. What an incremental backup keeps has no rows that may
-    /// be newer: one read at V in place of a change would be wrong at any moment before V.
+    /// Returns whether changes must match the target rows exactly. A table without a key is exact from
+    /// its snapshot on. An incremental backup is always strict, because a row from a later snapshot
+    /// would be wrong in a restore to an earlier time.
     fn is_strict(&self, no: TableNo) -> bool {
-        self.exact || self.apiece || self.snapshots.contains_key(&no)
+        self.rereader.is_exact() || self.keeps_transactions || self.keyless.contains(no)
     }
 
-    fn mismatch(&self, no: TableNo, contradiction: &Contradiction) -> Error {
-        let table = self.tables.get(&no);
-        let table = table.map_or_else(|| no.to_string(), |table| table.plan.source.full_name());
-        let what = format!("table {table}: the log has {contradiction}");
-        let error = Error::permanent(Code::ReplayMismatch, what);
-        match self.tables.get(&no) {
-            Some(table) => about(self.job, &table.plan, error),
-            None => error,
-        }
+    fn mismatch_error(&self, no: TableNo, contradiction: &Contradiction) -> Error {
+        let plan = self.plan(no);
+        let table = plan.map_or_else(|| no.to_string(), |plan| plan.source.full_name());
+        let message = format!("table {table}: the change log contains {contradiction}");
+        let error = Error::permanent(Code::ReplayMismatch, message);
+        self.session.table_error(no, error)
     }
 
-    pub async fn end(&mut self, position: Position, at: Millis) -> Result<()> {
-        self.insert_deferred().await?;
-        let before = self.next.committed_at;
-        let at = { self.clock }.map_or(at, |clock| clock.dated(at, before, now_ms()));
-        if self.apiece {
-            self.apply().await?;
-            self.applier.ended(&position, at).await?;
+    /// Ends the source transaction, which committed at `position` with the timestamp `logged_at`.
+    pub async fn end_transaction(&mut self, position: Position, logged_at: Millis) -> Result<()> {
+        while let Some((no, insert)) = deferrable::next_insert(&mut self.deferred)? {
+            Box::pin(self.add_change(no, insert)).await?;
+            if self.bytes >= limits::FOLLOW_SET_BYTES {
+                Box::pin(self.flush()).await?;
+            }
         }
-        self.next.position = position;
-        self.next.committed_at = at;
-        self.next.counts.transactions += 1;
+        let committed_at = self.checkpoints.commit_time(logged_at);
+        if self.keeps_transactions {
+            self.flush().await?;
+            self.session.applier.ended(&position, committed_at).await?;
+        }
+        self.checkpoints.record_transaction(position, committed_at);
         Ok(())
     }
 
-    pub fn idle(&mut self, position: Position) {
-        if position.order > self.next.position.order {
-            self.next.position = position;
-        }
-        // One that keeps nothing else is exact again.
-        self.exact |= self.strict && self.is_beyond_held();
+    /// Advances over a part of the log that has no changes to apply.
+    pub fn advance(&mut self, position: Position) {
+        self.checkpoints.advance(position);
+        self.rereader
+            .advance(self.checkpoints.pending.position.order);
     }
 
-    /// The log's end was asked for just now: what was committed before the source's clock was read comes before it.
-    pub fn ends_here(&mut self) {
-        if let Some(clock) = &self.clock {
-            self.next.clock = Some(clock.asked);
-        }
-    }
-
-    /// What the target has, once everything up to that end is there.
-    pub async fn whole(&mut self) -> Result<Mark> {
-        if self.next.clock != self.mark.clock {
-            // Nothing came since an earlier attempt, which is news too.
-            self.write_mark().await?;
-        }
-        Ok(self.mark.clone())
-    }
-
-    /// Hands what is gathered to the target's open transaction.
-    async fn apply(&mut self) -> Result<()> {
+    /// Writes the buffered changes to the target transaction without committing it.
+    async fn flush(&mut self) -> Result<()> {
         faults::point(Fault::FollowBeforeApply).await?;
-        let mut again: Vec<(TableNo, Vec<Key>)> = Vec::new();
+        let mut missing = Vec::new();
         for (no, net) in &mut self.nets {
             if net.is_empty() {
                 continue;
             }
             let changes = net.take();
-            let (rows, bytes) = (
-                changes.inserts.rows() as u64,
-                changes.inserts.bytes() as u64,
-            );
-            let is_patched = !changes.patches.is_empty();
-            let came = changes.patches.iter().filter(|patch| patch.came);
-            let came: BTreeSet<Key> = came.map(|patch| patch.key.clone()).collect();
-            let applying = self.applier.apply(changes);
-            let applied = self.meter.timed(Wait::Target, applying).await;
-            let applied = applied.map_err(|error| match self.tables.get(no) {
-                Some(table) => about(self.job, &table.plan, error),
-                None => error,
-            });
+            let rows = changes.inserts.rows() as u64;
+            let bytes = changes.inserts.bytes() as u64;
+            let has_patches = !changes.patches.is_empty();
+            let rekeyed = changes.patches.iter().filter(|patch| patch.came);
+            let rekeyed: BTreeSet<RowKey> = rekeyed.map(|patch| patch.key.clone()).collect();
+            let applied = self.session.apply(changes).await;
             if let Err(error) = &applied
                 && error.class == ErrorClass::Permanent
-                && (is_patched || self.pending.reaches(*no))
-                && !self.in_order.contains(no)
+                && (has_patches || self.cascades.affects(*no))
+                && !self.ordered_tables.contains(no)
             {
-                self.tangled = Some(*no);
+                self.order_conflict = Some(*no);
             }
-            let mut missed = applied?;
-            self.open = true;
-            self.meter.add_rows(rows, bytes);
-            missed.retain(|key| came.contains(key));
-            if !missed.is_empty() {
-                again.push((*no, missed));
+            let mut not_found = applied?;
+            self.session.meter.add_rows(rows, bytes);
+            not_found.retain(|key| rekeyed.contains(key));
+            if !not_found.is_empty() {
+                missing.push((*no, not_found));
             }
         }
-        for (no, keys) in again {
-            self.read_again(no, &keys, None).await?;
+        self.rereader.flush(&mut self.session, missing).await?;
+        if self.cascades.has_pending() {
+            let actions = self.cascades.take_pending();
+            Box::pin(self.cascade_writer().run(actions)).await?;
         }
-        for (no, unknown) in std::mem::take(&mut self.unknown) {
-            let keys: Vec<Key> = unknown.keys.into_iter().collect();
-            self.read_again(no, &keys, Some(&unknown.columns)).await?;
-        }
-        if self.pending.is_due() {
-            Box::pin(self.cascade_due()).await?;
-        }
-        if self.exact && self.strict {
-            self.held = None;
-        }
-        self.handed += std::mem::take(&mut self.bytes);
+        self.rereader.release_passed_snapshot();
+        self.session.uncommitted_bytes += std::mem::take(&mut self.bytes);
         self.rows = 0;
         faults::point(Fault::FollowAfterApply).await
     }
 
-    /// Commits what is gathered, and the mark.
+    /// Commits the buffered changes together with the checkpoint.
     pub async fn commit(&mut self) -> Result<()> {
-        self.apply().await?;
-        self.write_mark().await
+        self.flush().await?;
+        self.checkpoints.commit(&mut self.session).await
     }
 
-    async fn write_mark(&mut self) -> Result<()> {
-        let order = self.next.position.order;
-        self.next.since.retain(|_, since| *since > order);
-        let text = serde_json::to_string(&self.next).map_err(|error| {
-            Error::permanent(Code::Internal, format!("a mark can't be written: {error}"))
-        })?;
-        faults::point(Fault::FollowBeforeCommit).await?;
-        let mut marks = vec![(0, text)];
-        marks.extend(self.watched.take().map(|watched| (WATCHED, watched)));
-        self.applier.commit(&marks).await?;
-        faults::point(Fault::FollowAfterCommit).await?;
-        (self.open, self.handed) = (false, 0);
-        self.mark.clone_from(&self.next);
+    /// Commits a checkpoint after a DDL statement, with its outcome. Later changes need a new buffer.
+    pub async fn commit_ddl(&mut self, to: &Position, outcome: Settled) -> Result<()> {
+        self.advance(to.clone());
+        match outcome {
+            Settled::Passed | Settled::Strangers(_) => {}
+            Settled::Altered(no, table) => {
+                // The copied rows had other columns, so verification must compare source and target.
+                self.checkpoints.pending.touched.insert(no);
+                self.checkpoints.pending.altered.insert(no, *table);
+            }
+            Settled::Apart(apart) => self.checkpoints.pending.apart.merge(&apart),
+        }
+        self.checkpoints.commit(&mut self.session).await
+    }
+
+    /// Runs and commits any scheduled orphan cleanup. The buffer must be empty.
+    pub async fn clean_up_orphans(&mut self, source: &dyn Followable) -> Result<()> {
+        if orphans::clean_up(&mut self.cascade_writer(), source).await? {
+            self.checkpoints.commit(&mut self.session).await?;
+        }
         Ok(())
+    }
+
+    /// Returns the final checkpoint once all changes up to the end position are committed.
+    pub async fn finish(&mut self) -> Result<Mark> {
+        if self.checkpoints.pending.clock != self.checkpoint().clock {
+            // An archive records the later end time even if nothing changed since the last attempt.
+            self.checkpoints.commit(&mut self.session).await?;
+        }
+        Ok(self.checkpoint().clone())
     }
 }

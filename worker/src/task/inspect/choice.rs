@@ -77,7 +77,8 @@ pub fn chosen_of(spec: &JobSpec, engine: Engine, mut tables: Vec<TableSchema>) -
 /// A partition or an heir can't be made without the table above it. `all` are the source's, `there` the target's.
 pub fn refuse_parts(
     spec: &JobSpec,
-    (from, to): (Engine, Engine),
+    from: Engine,
+    to: Engine,
     all: &[TableSchema],
     there: &[TableSchema],
 ) -> Result<()> {

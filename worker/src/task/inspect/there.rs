@@ -13,7 +13,8 @@ pub fn called_there(
     spec: &JobSpec,
     tables: &[TableSchema],
     there: &[TableSchema],
-    (from, to): (Engine, Engine),
+    from: Engine,
+    to: Engine,
     notes: &mut Vec<String>,
 ) -> JobSpec {
     let tables: Vec<&TableSchema> = tables.iter().collect();

@@ -1,13 +1,14 @@
-//! What neither the log nor the target tells of a row is read at the source as it was at one moment, V:
-//! see [`common::change::net`].
+//! Re-reads values that neither the change log nor the target has, such as unchanged TOAST values,
+//! from a snapshot of the source.
 //!
-//! A replay over a copy keeps V from its beginning. One that stands exactly where the log is takes V when a
-//! change leaves a value unknown ([`common::change::ChangeBatch::unknown`]), with that change in it. Until
-//! the replay is beyond V it is one over rows that may be newer, in these values, and V is let go then.
+//! Catch-up after the initial copy holds one snapshot from its start. Strict apply takes a snapshot
+//! only when a change omits a value that may have changed; the snapshot includes that change. Until
+//! CDC passes the snapshot, target rows may be newer than the log position. The snapshot is then released.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use common::change::LogOrder;
 use common::change::net::{NetChanges, Patch};
 use common::code::{Code, ErrorClass};
 use common::id::TableNo;
@@ -15,86 +16,177 @@ use common::limits;
 use common::value::RowBatch;
 use tokio::time::{Instant, sleep};
 
-use super::{Key, Set};
-use crate::connector::{Connector, Error, FetchRequest, Held, Result};
+use super::session::{ApplySession, RowKey};
+use crate::connector::changes::Origin;
+use crate::connector::{Connector, Error, FetchRequest, Followable, Held, Result};
 
-/// Rows that are read again in one go, at first.
-const AGAIN_ROWS: usize = 16;
-/// Between two looks whether a transaction is seen by others.
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
+/// Number of rows in the first fetch. Later fetches adapt to the row size.
+const INITIAL_FETCH_ROWS: usize = 16;
+/// Interval between checks that a logged transaction has become visible on the source.
+const VISIBILITY_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Values that the log doesn't tell, of one table.
+/// The rows and columns of one table whose values the log omitted.
 #[derive(Default)]
-pub struct Unknown {
-    pub keys: BTreeSet<Key>,
-    pub columns: BTreeSet<u32>,
+struct OmittedValues {
+    keys: BTreeSet<RowKey>,
+    columns: BTreeSet<u32>,
 }
 
-impl Set<'_> {
-    /// Everything that was read ahead of the log, at V or otherwise, is in the target, or gathered for it.
-    pub fn is_beyond_held(&self) -> bool {
-        let is_beyond = |held: &Held| self.next.position.order >= held.end;
-        self.held.as_ref().is_none_or(is_beyond) && self.next.position.order >= self.read_until
+/// Re-reads rows from the source and tracks whether the target is ahead of the log as a result.
+#[derive(Default)]
+pub struct Rereader {
+    /// False during catch-up after the initial copy.
+    strict: bool,
+    /// Whether the target matches the source as it was just before the current transaction.
+    exact: bool,
+    transaction: Origin,
+    snapshot: Option<Held>,
+    /// Values to re-read after the buffered changes are flushed.
+    omitted: BTreeMap<TableNo, OmittedValues>,
+    /// The latest log position that rows read outside the snapshot may reflect.
+    read_until: LogOrder,
+    failed_table: Option<TableNo>,
+}
+
+impl Rereader {
+    pub fn new(strict: bool) -> Self {
+        Self {
+            strict,
+            exact: strict,
+            ..Self::default()
+        }
     }
 
-    /// The table of which the source has refused to read rows again.
-    pub fn unread(&self) -> Option<TableNo> {
-        self.unread
+    /// Sets the snapshot that catch-up reads from.
+    pub fn set_snapshot(&mut self, snapshot: Option<Held>) {
+        self.snapshot = snapshot;
     }
 
-    /// Takes V, if what it is needed for isn't in one that is kept.
-    pub(super) async fn look_up(&mut self, source: &dyn Connector) -> Result<()> {
-        let source = source.followable()?;
+    /// Returns whether the target matches the source as it was just before the current transaction.
+    pub fn is_exact(&self) -> bool {
+        self.exact
+    }
+
+    /// Returns the table for which a re-read failed permanently, if any.
+    pub fn failed_table(&self) -> Option<TableNo> {
+        self.failed_table
+    }
+
+    /// Returns whether no row read from the source can be newer than `position`.
+    pub fn is_covered_by(&self, position: LogOrder) -> bool {
+        let is_passed = |snapshot: &Held| position >= snapshot.end;
+        self.snapshot.as_ref().is_none_or(is_passed) && position >= self.read_until
+    }
+
+    pub fn begin_transaction(&mut self, source: &dyn Connector, origin: &Origin) -> Result<()> {
+        self.exact = match &self.snapshot {
+            Some(held) => !source.followable()?.is_in(origin, &held.snapshot)?,
+            None => self.strict,
+        };
+        self.transaction.clone_from(origin);
+        Ok(())
+    }
+
+    /// Records that the log reached `position` without a transaction.
+    pub fn advance(&mut self, position: LogOrder) {
+        self.exact |= self.strict && self.is_covered_by(position);
+    }
+
+    /// Records that rows as new as `position` were copied to the target.
+    pub fn record_read_ahead(&mut self, position: LogOrder) {
+        self.read_until = position;
+    }
+
+    /// Schedules `columns` of a row to be re-read at the next flush.
+    pub fn schedule(&mut self, no: TableNo, key: RowKey, columns: Vec<u32>) {
+        let omitted = self.omitted.entry(no).or_default();
+        omitted.keys.insert(key);
+        omitted.columns.extend(columns);
+    }
+
+    /// Opens a snapshot that includes the current transaction. Returns `None` if none is needed.
+    pub async fn open_snapshot(&mut self, source: &dyn Followable) -> Result<Option<Held>> {
+        if !self.exact {
+            return Ok(None);
+        }
         let deadline = Instant::now() + Duration::from_millis(limits::BEGIN_DEADLINE_MS);
-        while self.exact {
+        loop {
             let Some(held) = source.hold().await? else {
-                let what = "the log leaves out values, and the source can't be read as it was";
-                return Err(Error::permanent(Code::Internal, what));
+                let message =
+                    "the change log omits values, and the source has no snapshot to read them from";
+                return Err(Error::permanent(Code::Internal, message));
             };
-            // A server may send a transaction before others see it.
-            if source.is_in(&self.origin, &held.snapshot)? {
-                // What was gathered before is exact, and needs what is kept.
-                self.apply().await?;
-                self.held = Some(held);
-                self.exact = false;
-                // So that a quiet log goes on beyond it.
-                source.log_end().await?;
-            } else if Instant::now() > deadline {
-                let what = "a transaction that the log has isn't seen at the source";
-                return Err(Error::transient(Code::SourceFailed, what));
-            } else {
-                sleep(LOOK_AGAIN).await;
+            // A server may stream a transaction before it is visible to other sessions.
+            if source.is_in(&self.transaction, &held.snapshot)? {
+                return Ok(Some(held));
             }
+            if Instant::now() > deadline {
+                let message =
+                    "timed out waiting for a logged transaction to become visible on the source";
+                return Err(Error::transient(Code::SourceFailed, message));
+            }
+            sleep(VISIBILITY_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Switches to a snapshot returned by [`Self::open_snapshot`].
+    pub fn switch_snapshot(&mut self, snapshot: Held) {
+        self.snapshot = Some(snapshot);
+        self.exact = false;
+    }
+
+    /// Releases the snapshot once strict apply has passed it.
+    pub fn release_passed_snapshot(&mut self) {
+        if self.exact && self.strict {
+            self.snapshot = None;
+        }
+    }
+
+    /// Copies the `missing` rows, whose key changed and which the target lacks, and then the scheduled values.
+    pub async fn flush(
+        &mut self,
+        session: &mut ApplySession<'_>,
+        missing: Vec<(TableNo, Vec<RowKey>)>,
+    ) -> Result<()> {
+        for (no, keys) in missing {
+            self.reread(session, no, &keys, None).await?;
+        }
+        for (no, omitted) in std::mem::take(&mut self.omitted) {
+            let keys: Vec<RowKey> = omitted.keys.into_iter().collect();
+            self.reread(session, no, &keys, Some(&omitted.columns))
+                .await?;
         }
         Ok(())
     }
 
-    /// Reads rows at V that got another key and aren't there, or `only` some columns of those that are.
-    pub(super) async fn read_again(
+    /// Inserts the rows with `keys` from the snapshot, or updates `only` the given columns of those rows.
+    async fn reread(
         &mut self,
+        session: &mut ApplySession<'_>,
         no: TableNo,
-        mut keys: &[Key],
+        mut keys: &[RowKey],
         only: Option<&BTreeSet<u32>>,
     ) -> Result<()> {
-        let (Some(held), Some(table)) = (&mut self.held, self.tables.get_mut(&no)) else {
-            let what = format!("a row of {no} is to be read again, and nothing was kept for it");
-            return Err(Error::permanent(Code::Internal, what));
+        let (Some(snapshot), Some(table)) = (&mut self.snapshot, session.tables.get_mut(&no))
+        else {
+            let message = format!("cannot re-read a row of {no}: no source snapshot is open");
+            return Err(Error::permanent(Code::Internal, message));
         };
-        let mut count = AGAIN_ROWS;
+        let mut count = INITIAL_FETCH_ROWS;
         while !keys.is_empty() {
-            let (some, rest) = keys.split_at(count.min(keys.len()));
+            let (chunk, rest) = keys.split_at(count.min(keys.len()));
             keys = rest;
             let mut request = FetchRequest {
                 table: table.plan.clone(),
                 no,
                 keys: RowBatch::new(table.key.len()),
             };
-            for cell in some.iter().flatten() {
+            for cell in chunk.iter().flatten() {
                 request.keys.push(cell);
             }
-            let fetched = held.fetch(request).await;
+            let fetched = snapshot.fetch(request).await;
             if matches!(&fetched, Err(error) if error.class == ErrorClass::Permanent) {
-                self.unread = Some(no);
+                self.failed_table = Some(no);
             }
             let rows = table.rows(fetched?)?;
             count = if rows.is_full() {
@@ -102,7 +194,7 @@ impl Set<'_> {
             } else {
                 count * 2
             };
-            let patches = only.map(|columns| patches(&rows, &table.key, columns));
+            let patches = only.map(|columns| to_patches(&rows, &table.key, columns));
             let changes = NetChanges {
                 table: no,
                 truncate: false,
@@ -114,22 +206,23 @@ impl Set<'_> {
                 patches: patches.unwrap_or_default(),
                 strict: false,
             };
-            self.applier.apply(changes).await?;
+            session.applier.apply(changes).await?;
         }
         Ok(())
     }
 }
 
-fn patches(rows: &RowBatch, key: &[usize], columns: &BTreeSet<u32>) -> Vec<Patch> {
+/// Converts rows into partial updates of `columns`.
+fn to_patches(rows: &RowBatch, key: &[usize], columns: &BTreeSet<u32>) -> Vec<Patch> {
     let cells: Vec<Option<&[u8]>> = rows.cells().collect();
-    let each = cells.chunks(rows.columns().max(1)).map(|row| Patch {
+    let patches = cells.chunks(rows.columns().max(1)).map(|row| Patch {
         key: { key.iter() }
-            .map(|place| row[*place].unwrap_or_default().to_vec())
+            .map(|index| row[*index].unwrap_or_default().to_vec())
             .collect(),
         cells: { columns.iter() }
             .map(|column| (*column, row[*column as usize].map(<[u8]>::to_vec)))
             .collect(),
         came: false,
     });
-    each.collect()
+    patches.collect()
 }

@@ -1,4 +1,4 @@
-//! The source's clock, by which an archive says what it has of which moment.
+//! The source server's clock, which dates the transactions in an archive.
 
 use common::id::Millis;
 
@@ -6,42 +6,44 @@ use crate::connector::Result;
 use crate::meter::{Wait, now_ms};
 use crate::unit::TaskContext;
 
-/// The log may have whole seconds, of which the middle is told.
-const SLACK_MS: u64 = 1_000;
+/// Tolerance for logs with one-second resolution, whose timestamps are reported as mid-second.
+const TOLERANCE_MS: u64 = 1_000;
 
-/// See the module.
+/// One reading of the source's clock and its offset from the local clock.
 #[derive(Clone, Copy, Debug)]
-pub struct Clock {
-    /// What it showed when it was asked.
-    pub asked: Millis,
-    /// How much later it is than this machine's, at most.
-    ahead: i64,
+pub struct SourceClock {
+    /// The source's time when the clock was read.
+    pub sampled_at: Millis,
+    /// Upper bound on how far the source's clock is ahead of the local clock.
+    offset_ms: i64,
 }
 
-impl Clock {
-    /// Without a server it is this machine's.
-    pub async fn ask(ctx: &TaskContext) -> Result<Clock> {
-        // Taken before the answer comes, so that nothing that is committed by then is ever ahead.
-        let here = now_ms();
+impl SourceClock {
+    /// Reads the source's clock, or the local clock if the source has no server.
+    pub async fn sample(ctx: &TaskContext) -> Result<SourceClock> {
+        // Read before the query, so that no committed transaction appears to be in the future.
+        let local_ms = now_ms();
         let source = ctx.source()?;
         let machine = ctx.meter.timed(Wait::Source, source.machine()).await?;
-        let there = machine.clock_us.map(|us| us / 1_000);
-        let there = there.map_or(here, |ms| u64::try_from(ms).unwrap_or_default());
-        Ok(Clock {
-            asked: Millis(there),
-            ahead: (there + 1).cast_signed().saturating_sub(here.cast_signed()),
+        let remote = machine.clock_us.map(|us| us / 1_000);
+        let remote = remote.map_or(local_ms, |ms| u64::try_from(ms).unwrap_or_default());
+        Ok(SourceClock {
+            sampled_at: Millis(remote),
+            offset_ms: (remote + 1)
+                .cast_signed()
+                .saturating_sub(local_ms.cast_signed()),
         })
     }
 
-    /// When a transaction was committed, `told` by the log and read when it is `now` here; the one before it was
-    /// committed at `before`. Some logs have what its session took for the time, and sessions can be told any: what is
-    /// still to come says nothing.
-    pub fn dated(&self, told: Millis, before: Millis, now: u64) -> Millis {
-        let now = now.saturating_add_signed(self.ahead);
-        if told.0 > now.saturating_add(SLACK_MS) {
-            before
+    /// Returns the commit time of a transaction that has the timestamp `logged` and was read at local
+    /// time `now`. A session can set an arbitrary timestamp in some logs, so a timestamp in the future
+    /// is replaced by the `previous` commit time.
+    pub fn commit_time(&self, logged: Millis, previous: Millis, now: u64) -> Millis {
+        let now = now.saturating_add_signed(self.offset_ms);
+        if logged.0 > now.saturating_add(TOLERANCE_MS) {
+            previous
         } else {
-            told.min(Millis(now))
+            logged.min(Millis(now))
         }
     }
 }
@@ -51,20 +53,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_was_committed_in_the_future() {
-        // An hour ahead of this machine's.
-        let clock = Clock {
-            asked: Millis(3_600_000),
-            ahead: 3_600_000,
+    fn commit_time_is_never_in_the_future() {
+        // The source is one hour ahead of the local clock.
+        let clock = SourceClock {
+            sampled_at: Millis(3_600_000),
+            offset_ms: 3_600_000,
         };
-        let before = Millis(3_500_000);
-        for (told, expected) in [
+        let previous = Millis(3_500_000);
+        for (logged, expected) in [
             (3_600_900, 3_600_900),
             (3_601_500, 3_601_000),
             (9_999_999, 3_500_000),
         ] {
-            let dated = clock.dated(Millis(told), before, 1_000);
-            assert_eq!(dated, Millis(expected), "{told}");
+            let commit_time = clock.commit_time(Millis(logged), previous, 1_000);
+            assert_eq!(commit_time, Millis(expected), "{logged}");
         }
     }
 }

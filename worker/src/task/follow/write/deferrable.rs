@@ -10,10 +10,9 @@
 use common::change::Op;
 use common::change::net::Row;
 use common::code::{Code, Failure};
-use common::limits;
+use common::id::TableNo;
 
 use super::super::images::{Image, Table};
-use super::Set;
 use crate::connector::spool::RowSpool;
 use crate::connector::{Error, Result};
 
@@ -56,17 +55,10 @@ pub(super) fn reorder(
     Ok(ready)
 }
 
-impl Set<'_> {
-    /// Inserts the rows that were held back. Called when the source transaction commits.
-    pub(super) async fn insert_deferred(&mut self) -> Result<()> {
-        while let Some((table, row)) = self.deferred.pop()? {
-            Box::pin(self.image(table, change(Op::Insert, None, Some(row)))).await?;
-            if self.bytes >= limits::FOLLOW_SET_BYTES {
-                Box::pin(self.apply()).await?;
-            }
-        }
-        Ok(())
-    }
+/// Removes the next held-back row and returns it as an insert. Called when the source transaction commits.
+pub(super) fn next_insert(held: &mut RowSpool) -> Result<Option<(TableNo, Image)>> {
+    let next = held.pop()?;
+    Ok(next.map(|(table, row)| (table, change(Op::Insert, None, Some(row)))))
 }
 
 fn change(op: Op, old: Option<Row>, new: Option<Row>) -> Image {

@@ -1,60 +1,67 @@
-//! Children that followed their parent to other values while they were being copied: see [`super::cascade`]. One whose
-//! own key changed by that, from a range that wasn't read yet to one that was, is in no copy and in no log. One that
-//! was copied with values which another parent had before is taken for that one's child by the replay.
+//! Copies child rows again whose values ON UPDATE CASCADE changed during the initial copy.
 //!
-//! So they are read at the source, as they are now. These rows are newer than the replay, like any of the copy, and
-//! it ends beyond the moment of their reading. If they have moved on, it meets that change too.
+//! A child whose key moved from an unread range to a range already read is in neither the copy nor the
+//! log. A child copied with values that another parent had earlier is mistaken for that parent's child.
+//! Both are read from the source in their current state. Like any copied row, they may be newer than
+//! the log position, so catch-up continues past the time of the read and sees any later change.
 
+use common::change::LogOrder;
 use common::change::cascade::{Cascade, Due, Fate};
 use common::change::net::Row;
 
-use super::Set;
-use super::cascade::{batch, replacing, rows};
+use super::cascade_writer::{CascadeWriter, replace_rows, to_batch, to_rows};
 use crate::connector::{Followable, ReadRequest, Result};
 
-impl Set<'_> {
-    /// After what is `done` was done to the rows that the target has.
-    pub(super) async fn read_moved(&mut self, source: &dyn Followable, done: &Due) -> Result<()> {
-        for (number, fate) in done.keys().filter(|(_, fate)| fate.is_moved()) {
-            let Fate::Set(values) = fate else { continue };
-            let first = &self.cascades.keys()[*number];
-            let mut keys = self.cascades.below(first);
-            keys.push(first.clone());
-            let is_reused = self.pending.was_vacated(*number, values);
-            for key in keys {
-                let own = &self.tables[&key.child].key;
-                let is_followed = !self.next.apart.aside.contains_key(&key.child);
-                let is_own = key.columns.iter().any(|column| own.contains(column));
-                // A table without a key was read at a known place of the log.
-                if is_followed && (is_own || is_reused && !own.is_empty()) {
-                    self.read_children(source, &key, values).await?;
-                    self.read_until = source.log_end().await?.order;
-                }
+/// Copies the children affected by the `applied` actions. Returns the end of the log after the last
+/// read, or `None` if nothing was read.
+pub async fn recopy_children(
+    writer: &mut CascadeWriter<'_, '_>,
+    source: &dyn Followable,
+    applied: &Due,
+) -> Result<Option<LogOrder>> {
+    let mut read_until = None;
+    for (number, action) in applied.keys().filter(|(_, action)| action.is_moved()) {
+        let Fate::Set(values) = action else { continue };
+        let first = &writer.tracker.foreign_keys.keys()[*number];
+        let mut keys = writer.tracker.foreign_keys.below(first);
+        keys.push(first.clone());
+        let is_reused = writer.tracker.was_vacated(*number, values);
+        for key in keys {
+            let row_key = &writer.session.tables[&key.child].key;
+            let is_replicated = !writer.checkpoint.apart.aside.contains_key(&key.child);
+            let changes_key = key.columns.iter().any(|column| row_key.contains(column));
+            // A table without a key was copied at a known log position.
+            if is_replicated && (changes_key || is_reused && !row_key.is_empty()) {
+                copy_matching_rows(writer, source, &key, values).await?;
+                read_until = Some(source.log_end().await?.order);
             }
         }
-        Ok(())
     }
+    Ok(read_until)
+}
 
-    async fn read_children(
-        &mut self,
-        source: &dyn Followable,
-        key: &Cascade,
-        values: &Row,
-    ) -> Result<()> {
-        let Some(table) = self.tables.get_mut(&key.child) else {
-            return Ok(());
-        };
-        let request = ReadRequest::source(&table.plan, Vec::new(), Vec::new());
-        let values = batch(values.len(), [values]);
-        let mut reader = source.having(request, &key.key.columns, &values).await?;
-        while let Some(read) = reader.next().await? {
-            let read: Vec<Row> = rows(&table.rows(read)?).collect();
-            self.applier
-                .apply(replacing(table, &[], &read, false))
-                .await?;
-            self.open = true;
-        }
-        self.next.touched.insert(key.child);
-        Ok(())
+/// Copies the child rows that reference `values` from the source to the target.
+async fn copy_matching_rows(
+    writer: &mut CascadeWriter<'_, '_>,
+    source: &dyn Followable,
+    key: &Cascade,
+    values: &Row,
+) -> Result<()> {
+    let Some(table) = writer.session.tables.get_mut(&key.child) else {
+        return Ok(());
+    };
+    let request = ReadRequest::source(&table.plan, Vec::new(), Vec::new());
+    let values = to_batch(values.len(), [values]);
+    let mut reader = source.having(request, &key.key.columns, &values).await?;
+    while let Some(read) = reader.next().await? {
+        let read: Vec<Row> = to_rows(&table.rows(read)?).collect();
+        writer
+            .session
+            .applier
+            .apply(replace_rows(table, &[], &read, false))
+            .await?;
+        writer.session.in_transaction = true;
     }
+    writer.checkpoint.touched.insert(key.child);
+    Ok(())
 }

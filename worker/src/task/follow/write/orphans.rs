@@ -1,117 +1,126 @@
-//! Children whose parent went while they, or it, were being copied: see [`super::cascade`]. They are looked for once,
-//! when all tables stand at one place of the log. The source is asked about each: it may have orphans of its own,
-//! and find a parent where the target doesn't, as by a text in another case.
+//! Cleans up child rows whose parent was deleted while either table was being copied.
+//!
+//! Cleanup runs once, when all tables are at the same log position. Each orphan is checked against the
+//! source, which may have orphans of its own or match a parent that the target does not match, for
+//! example through a case-insensitive collation.
 
 use std::collections::BTreeSet;
 
-use common::change::cascade::{Cascade, Fate, cells};
+use common::change::Mark;
+use common::change::cascade::{Cascade, Cascades, Fate, cells};
 use common::change::net::Row;
 use common::id::TableNo;
 use common::plan::TablePlan;
 use common::schema::ForeignKey;
 use common::value::RowBatch;
 
-use super::Set;
-use super::cascade::{VALUES_MAX, batch, rows};
+use super::cascade_writer::{CascadeWriter, SEARCH_VALUES_MAX, to_batch, to_rows};
 use crate::connector::search::{Among, columns_named};
 use crate::connector::{Followable, ReadRequest, Result};
 
-impl Set<'_> {
-    /// A new copy has met no cascade from another table, and while the old one wasn't followed none went through it.
-    pub(super) fn note_orphaned(&mut self, copied: &[TableNo]) {
-        let mut reached = BTreeSet::new();
-        for no in copied {
-            self.cascades.reach(*no, &mut reached);
-        }
-        let children = self.cascades.keys().iter().map(|key| key.child);
-        let children = children.filter(|child| reached.contains(child));
-        self.next.orphaned.extend(children);
+/// Schedules cleanup for reloaded tables and their descendants. No action from another table reached
+/// the new copy, and none passed through the table while it was suspended.
+pub fn schedule_cleanup(cascades: &Cascades, checkpoint: &mut Mark, reloaded: &[TableNo]) {
+    let mut reached = BTreeSet::new();
+    for no in reloaded {
+        cascades.reach(*no, &mut reached);
     }
+    let children = cascades.keys().iter().map(|key| key.child);
+    let children = children.filter(|child| reached.contains(child));
+    checkpoint.orphaned.extend(children);
+}
 
-    /// Gives the orphans of [`common::change::Mark::orphaned`] their fate, and commits. Nothing is gathered by now.
-    pub async fn sweep(&mut self, source: &dyn Followable) -> Result<()> {
-        let order = self.next.position.order;
-        let is_ahead = self.next.since.values().any(|since| *since > order);
-        if self.next.orphaned.is_empty() || is_ahead {
-            return Ok(());
-        }
-        let mut due = std::mem::take(&mut self.next.orphaned);
-        while let Some(child) = self.highest(&due) {
-            due.remove(&child);
-            let keys = self.cascades.keys().iter().filter(|key| key.child == child);
-            for key in keys.cloned().collect::<Vec<Cascade>>() {
-                // Its new copy has them looked for again.
-                let is_aside = |no| self.next.apart.aside.contains_key(no);
-                if [key.parent, child].iter().any(is_aside) {
-                    continue;
-                }
-                if let Some(fate) = key.orphaned()
-                    && self.sweep_one(source, &key, &fate).await?
-                {
-                    due.extend(self.cascades.to(child).map(|(_, own)| own.child));
-                }
+/// Applies the ON DELETE actions to the orphans in the scheduled tables. Returns whether cleanup ran.
+pub async fn clean_up(writer: &mut CascadeWriter<'_, '_>, source: &dyn Followable) -> Result<bool> {
+    let order = writer.checkpoint.position.order;
+    let is_ahead = writer.checkpoint.since.values().any(|since| *since > order);
+    if writer.checkpoint.orphaned.is_empty() || is_ahead {
+        return Ok(false);
+    }
+    let foreign_keys = &writer.tracker.foreign_keys;
+    let mut remaining = std::mem::take(&mut writer.checkpoint.orphaned);
+    while let Some(child) = next_table(foreign_keys, &remaining) {
+        remaining.remove(&child);
+        let keys = foreign_keys.keys().iter().filter(|key| key.child == child);
+        for key in keys {
+            // Reloading a suspended table schedules its cleanup again.
+            let is_suspended = |no| writer.checkpoint.apart.aside.contains_key(no);
+            if [key.parent, child].iter().any(is_suspended) {
+                continue;
+            }
+            if let Some(action) = key.orphaned()
+                && clean_up_foreign_key(writer, source, key, &action).await?
+            {
+                remaining.extend(foreign_keys.to(child).map(|(_, key)| key.child));
             }
         }
-        self.write_mark().await
     }
+    Ok(true)
+}
 
-    /// Parents come before their children, as far as keys don't go round.
-    fn highest(&self, due: &BTreeSet<TableNo>) -> Option<TableNo> {
-        let keys = self.cascades.keys().iter();
-        let waiting = keys.filter(|key| key.parent != key.child && due.contains(&key.parent));
-        let waiting: BTreeSet<TableNo> = waiting.map(|key| key.child).collect();
-        due.difference(&waiting).next().or(due.first()).copied()
-    }
+/// Selects parents before their children, unless the foreign keys form a cycle.
+fn next_table(cascades: &Cascades, remaining: &BTreeSet<TableNo>) -> Option<TableNo> {
+    let keys = cascades.keys().iter();
+    let waiting = keys.filter(|key| key.parent != key.child && remaining.contains(&key.parent));
+    let waiting: BTreeSet<TableNo> = waiting.map(|key| key.child).collect();
+    remaining
+        .difference(&waiting)
+        .next()
+        .or(remaining.first())
+        .copied()
+}
 
-    /// Whether rows went, whose own children are orphans now.
-    async fn sweep_one(
-        &mut self,
-        source: &dyn Followable,
-        key: &Cascade,
-        fate: &Fate,
-    ) -> Result<bool> {
-        let among = Among::Orphans(key.parent, key.referenced.clone());
-        let (mut search, mut went) = (self.search(key, fate, among), false);
-        loop {
-            let (mut found, is_all) = self.page(&mut search).await?;
-            let values = found.iter().map(|row| cells(row, &key.columns)).collect();
-            let tables = [key.parent, key.child].map(|no| &self.tables[&no].plan);
-            let (kept, before) = (kept(source, tables, &key.key, values).await?, found.len());
-            found.retain(|row| !kept.contains(&cells(row, &key.columns)));
-            // Those that stay are found again.
-            search.limit = search.limit.max((before - found.len()) * 2);
-            went |= *fate == Fate::Deleted && !found.is_empty();
-            self.change(key, fate, found).await?;
-            if is_all {
-                return Ok(went);
-            }
+/// Cleans up the orphans of one foreign key. Returns whether rows were deleted, which may orphan
+/// their own children.
+async fn clean_up_foreign_key(
+    writer: &mut CascadeWriter<'_, '_>,
+    source: &dyn Followable,
+    key: &Cascade,
+    action: &Fate,
+) -> Result<bool> {
+    let among = Among::Orphans(key.parent, key.referenced.clone());
+    let (mut search, mut deleted) = (writer.child_search(key, action, among), false);
+    loop {
+        let (mut found, is_last) = writer.next_page(&mut search).await?;
+        let values = found.iter().map(|row| cells(row, &key.columns)).collect();
+        let [parent, child] = [key.parent, key.child].map(|no| &writer.session.tables[&no].plan);
+        let kept = source_orphans(source, parent, child, &key.key, values).await?;
+        let before = found.len();
+        found.retain(|row| !kept.contains(&cells(row, &key.columns)));
+        // The next search returns the retained rows again.
+        search.limit = search.limit.max((before - found.len()) * 2);
+        deleted |= *action == Fate::Deleted && !found.is_empty();
+        writer.apply_action(key, action, found).await?;
+        if is_last {
+            return Ok(deleted);
         }
     }
 }
 
-/// Those of the values that children at the source have. Where a parent has them by now, it came beyond the
-/// target's position, and so did its children.
-async fn kept(
+/// Returns the `values` that have children but no identical parent on the source. A parent that has
+/// them now was inserted after the target's position, and so were its children.
+async fn source_orphans(
     source: &dyn Followable,
-    [parent, child]: [&TablePlan; 2],
+    parent: &TablePlan,
+    child: &TablePlan,
     key: &ForeignKey,
     values: BTreeSet<Row>,
 ) -> Result<BTreeSet<Row>> {
-    let mut kept = BTreeSet::new();
-    for some in Vec::from_iter(values).chunks(VALUES_MAX) {
-        let some = batch(key.columns.len(), some);
-        // Children first: a parent that comes in between is seen.
-        let children = found(source, child, &key.columns, &some).await?;
+    let mut orphans = BTreeSet::new();
+    for chunk in Vec::from_iter(values).chunks(SEARCH_VALUES_MAX) {
+        let chunk = to_batch(key.columns.len(), chunk);
+        // Read the children first, so that a parent inserted between the reads is seen.
+        let children = matching_values(source, child, &key.columns, &chunk).await?;
         if !children.is_empty() {
-            let parents = found(source, parent, &key.references_columns, &some).await?;
-            kept.extend(children.difference(&parents).cloned());
+            let parents = matching_values(source, parent, &key.references_columns, &chunk).await?;
+            orphans.extend(children.difference(&parents).cloned());
         }
     }
-    Ok(kept)
+    Ok(orphans)
 }
 
-/// What the source has in these columns and takes for one of the values.
-async fn found(
+/// Returns the values in the columns `names` that the source considers equal to one of `values`.
+async fn matching_values(
     source: &dyn Followable,
     table: &TablePlan,
     names: &[String],
@@ -127,7 +136,7 @@ async fn found(
         BTreeSet::new(),
     );
     while let Some(read) = reader.next().await? {
-        found.extend(rows(&read));
+        found.extend(to_rows(&read));
     }
     Ok(found)
 }

@@ -1,27 +1,106 @@
-//! A session at the target that may write changes, and what the target knows by then.
+//! The fenced target session through which changes are applied.
+//!
+//! Opening a session takes the CDC fence: no earlier session of the job can commit afterwards.
 
+use common::change::net::NetChanges;
 use common::change::{FollowMode, Mark, Secured};
 use common::code::Code;
 use common::epoch::Unit;
+use common::id::TableNo;
+use common::job::JobSpec;
 use common::plan::TablePlan;
 
-use super::as_altered;
+use super::super::images::{Table, Tables};
+use super::stop::with_table_context;
 use crate::connector::changes::{Marks, WATCHED, mark_of};
 use crate::connector::{ApplyWork, Error, Result, TargetApplier, WatchWork};
+use crate::meter::{Meter, Wait};
 use crate::unit::TaskContext;
 
-/// Takes the fence of following: whoever followed before commits nothing any more. What the target
-/// stands for by then; None = nothing was applied yet.
-pub async fn take_over(ctx: &TaskContext) -> Result<Option<Mark>> {
-    // Of no table: nothing is written, and to ask about a thousand takes as long as writes may stand.
-    let (_, marks) = begin(ctx, &[]).await?;
+/// The values of a row's key columns.
+pub type RowKey = Vec<Vec<u8>>;
+
+/// A target session, the tables that it writes and the state of its transaction.
+pub struct ApplySession<'a> {
+    /// The job, or `None` for reverse replication, which writes to the application's own tables and
+    /// never reloads them.
+    pub reloadable_job: Option<&'a JobSpec>,
+    pub meter: &'a Meter,
+    pub applier: Box<dyn TargetApplier>,
+    pub tables: Tables,
+    /// Whether the target transaction contains uncommitted changes.
+    pub in_transaction: bool,
+    /// Bytes flushed to the target since the last commit.
+    pub uncommitted_bytes: usize,
+}
+
+impl<'a> ApplySession<'a> {
+    pub fn new(
+        ctx: &'a TaskContext,
+        applier: Box<dyn TargetApplier>,
+        plans: Vec<TablePlan>,
+    ) -> Result<Self> {
+        let numbered = (0u32..).map(TableNo).zip(plans);
+        let tables = numbered.map(|(no, plan)| Ok((no, Table::new(ctx, plan, no)?)));
+        let spec = &ctx.job.spec;
+        Ok(Self {
+            reloadable_job: Some(spec).filter(|_| spec.reverse.is_none()),
+            meter: &ctx.meter,
+            applier,
+            tables: tables.collect::<Result<_>>()?,
+            in_transaction: false,
+            uncommitted_bytes: 0,
+        })
+    }
+
+    /// Replaces the connection after an error. Fails if the task has lost the fence.
+    pub async fn reconnect(&mut self, ctx: &TaskContext) -> Result<()> {
+        (self.applier, _) = connect(ctx, &self.plans()).await?;
+        Ok(())
+    }
+
+    /// Returns the current plans of all tables, in table number order.
+    pub fn plans(&self) -> Vec<TablePlan> {
+        self.tables
+            .values()
+            .map(|table| table.plan.clone())
+            .collect()
+    }
+
+    pub fn plan(&self, no: TableNo) -> Option<&TablePlan> {
+        self.tables.get(&no).map(|table| &table.plan)
+    }
+
+    /// Attributes an error to a table; see [`with_table_context`].
+    pub fn table_error(&self, no: TableNo, error: Error) -> Error {
+        match self.plan(no) {
+            Some(plan) => with_table_context(self.reloadable_job, plan, error),
+            None => error,
+        }
+    }
+
+    /// Applies changes in the target transaction. Returns the keys of partial updates that found no row.
+    pub async fn apply(&mut self, changes: NetChanges) -> Result<Vec<RowKey>> {
+        let no = changes.table;
+        let applying = self.applier.apply(changes);
+        let applied = self.meter.timed(Wait::Target, applying).await;
+        let missing = applied.map_err(|error| self.table_error(no, error))?;
+        self.in_transaction = true;
+        Ok(missing)
+    }
+}
+
+/// Takes the CDC fence and returns the target's checkpoint, or `None` if nothing was applied yet.
+pub async fn take_fence(ctx: &TaskContext) -> Result<Option<Mark>> {
+    // Pass no tables: nothing is written, and inspecting many would prolong cutover downtime.
+    let (_, marks) = connect(ctx, &[]).await?;
     marks.lanes.get(&0).map(|text| mark_of(text)).transpose()
 }
 
-fn work(ctx: &TaskContext, plans: &[TablePlan]) -> Result<ApplyWork> {
+fn apply_work(ctx: &TaskContext, plans: &[TablePlan]) -> Result<ApplyWork> {
     let Unit::Task(task) = ctx.lease.unit else {
-        let what = "following is a task";
-        return Err(Error::permanent(Code::Internal, what));
+        let message = "CDC requires a task lease";
+        return Err(Error::permanent(Code::Internal, message));
     };
     Ok(ApplyWork {
         job: ctx.job.uid.clone(),
@@ -33,41 +112,52 @@ fn work(ctx: &TaskContext, plans: &[TablePlan]) -> Result<ApplyWork> {
     })
 }
 
-pub async fn begin(
+async fn connect(
     ctx: &TaskContext,
     plans: &[TablePlan],
 ) -> Result<(Box<dyn TargetApplier>, Marks)> {
-    let work = work(ctx, plans)?;
+    let work = apply_work(ctx, plans)?;
     let mut applier = ctx.target()?.writable()?.applier(work).await?;
     let marks = applier.begin().await?;
     Ok((applier, marks))
 }
 
-/// A session for the tables as they are where the target stands, which is at `from` until something was applied.
-pub async fn at_mark(
+/// Connects with the table definitions that are valid at the target's checkpoint. Returns the
+/// connection, the stored metadata, the checkpoint (`from` if none is stored) and the table plans.
+pub async fn connect_at_checkpoint(
     ctx: &TaskContext,
     from: &Secured,
 ) -> Result<(Box<dyn TargetApplier>, Marks, Mark, Vec<TablePlan>)> {
     let mut plans = ctx.plan()?.tables.clone();
-    let (mut applier, mut marks) = begin(ctx, &plans).await?;
-    let mark = match marks.lanes.get(&0) {
+    let (mut applier, mut marks) = connect(ctx, &plans).await?;
+    let checkpoint = match marks.lanes.get(&0) {
         Some(text) => mark_of(text)?,
         None => Mark {
             position: from.position.clone(),
             ..Mark::default()
         },
     };
-    if !mark.altered.is_empty() {
-        as_altered(&mut plans, &mark);
+    if !checkpoint.altered.is_empty() {
+        update_plans(&mut plans, &checkpoint);
         drop(applier);
-        (applier, marks) = begin(ctx, &plans).await?;
+        (applier, marks) = connect(ctx, &plans).await?;
     }
-    Ok((applier, marks, mark, plans))
+    Ok((applier, marks, checkpoint, plans))
 }
 
-/// From where on the target tells who else writes to it, if that is to be noted anew: whoever cuts the job
-/// over asks. A way back needs none, its target's gate is closed.
-pub async fn watch(
+/// Updates `plans` with the altered and added tables that the checkpoint records.
+pub fn update_plans(plans: &mut Vec<TablePlan>, checkpoint: &Mark) {
+    for (no, table) in &checkpoint.altered {
+        match plans.get_mut(no.0 as usize) {
+            Some(plan) => plan.clone_from(table),
+            None => plans.push(table.clone()),
+        }
+    }
+}
+
+/// Starts detecting writes to the target by other clients, which cutover checks. Returns the baseline
+/// to store, if it is new. Reverse replication needs none because its target has a write block.
+pub async fn start_write_detection(
     ctx: &TaskContext,
     strict: bool,
     plans: &[TablePlan],
@@ -78,23 +168,23 @@ pub async fn watch(
     if !strict || !is_live || spec.reverse.is_some() || spec.reload.is_some() {
         return None;
     }
-    let noted = marks.lanes.get(&WATCHED).map(String::as_str);
-    let asked: Result<Option<String>> = async {
+    let stored = marks.lanes.get(&WATCHED).map(String::as_str);
+    let baseline: Result<Option<String>> = async {
         let target = ctx.target()?;
         let Ok(guard) = target.guardable() else {
             return Ok(None);
         };
         let work = WatchWork {
             job: ctx.job.uid.clone(),
-            unit: work(ctx, &[])?.unit(),
+            unit: apply_work(ctx, &[])?.unit(),
             tables: plans.iter().map(|plan| plan.target.clone()).collect(),
         };
-        guard.watch(&work, noted).await
+        guard.watch(&work, stored).await
     }
     .await;
-    // Following is worth more.
-    asked.unwrap_or_else(|error| {
-        tracing::info!(lease = %ctx.lease, %error, "who else writes to the target isn't noted");
+    // A failure of write detection must not stop CDC.
+    baseline.unwrap_or_else(|error| {
+        tracing::info!(lease = %ctx.lease, %error, "could not start detecting writes to the target by other clients");
         None
     })
 }

@@ -1,4 +1,4 @@
-//! How an error of one table's changes is told.
+//! Errors that stop CDC because of the changes to one table.
 
 use common::code::{Code, ErrorClass};
 use common::job::JobSpec;
@@ -8,20 +8,21 @@ use crate::connector::Error;
 
 /// The log does not list the rows that a TRUNCATE removed, so a job that appends cannot delete just those.
 pub fn shared_table_truncated(plan: &TablePlan) -> Error {
-    let what = format!(
+    let message = format!(
         "{} was truncated at the source; with target mode append, truncating {} could delete rows that this job did not write",
         plan.source.full_name(),
         plan.target.full_name()
     );
-    Error::permanent(Code::SharedTableTruncated, what)
+    Error::permanent(Code::SharedTableTruncated, message)
 }
 
-/// What stops a job for good because of one table names that table, and the way on.
-pub fn about(job: Option<&JobSpec>, plan: &TablePlan, mut error: Error) -> Error {
+/// Adds the table name and the command that reloads the table to a permanent, table-specific error.
+/// `job` is `None` if the job cannot reload tables; the error is then returned unchanged.
+pub fn with_table_context(job: Option<&JobSpec>, plan: &TablePlan, mut error: Error) -> Error {
     let Some(job) = job else {
         return error;
     };
-    let one_table = matches!(
+    let is_table_specific = matches!(
         error.failure.code,
         Code::NotRepresentable
             | Code::ValueChanged
@@ -30,7 +31,7 @@ pub fn about(job: Option<&JobSpec>, plan: &TablePlan, mut error: Error) -> Error
             | Code::ReplayMismatch
             | Code::LogUnusable
     );
-    if error.class != ErrorClass::Permanent || !one_table || error.failure.table.is_some() {
+    if error.class != ErrorClass::Permanent || !is_table_specific || error.failure.table.is_some() {
         return error;
     }
     let table = plan.source.full_name();
