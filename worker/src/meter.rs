@@ -3,12 +3,13 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use common::change::FollowProgress;
 use common::directive::{Busy, Progress};
 use common::epoch::Lease;
 
+use crate::connector::clock::now_ms;
 use crate::lag::Lag;
 
 /// What a unit waits for.
@@ -145,10 +146,4 @@ impl Meter {
 /// Also after a panic: what is kept here is whole at any moment.
 pub fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Milliseconds of Unix time.
-pub fn now_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    since.map_or(0, |since| since.as_millis() as u64)
 }

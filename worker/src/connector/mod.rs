@@ -13,6 +13,7 @@ pub(crate) mod answers;
 pub mod archive;
 mod broken;
 pub mod changes;
+pub(crate) mod clock;
 mod counting;
 mod days;
 mod end;
@@ -34,6 +35,7 @@ pub mod postgres;
 mod probe;
 mod read;
 mod recovery;
+mod registry;
 mod relay;
 mod replaced;
 mod room;
@@ -49,10 +51,8 @@ mod wire;
 mod within;
 mod write;
 
-use common::code::Code;
 use common::job::{Endpoint, Reload};
-use common::plan::{Plan, TablePlan};
-use common::schema::Engine;
+use common::plan::TablePlan;
 
 pub(crate) use self::answers::{at_target, listed};
 pub use self::changes::{
@@ -70,6 +70,7 @@ pub use self::look::{CheckRequest, Connector, Inspection};
 pub use self::others::Others;
 pub use self::probe::{Probed, Unknown};
 pub use self::read::{Portion, ReadRequest, SourceReader};
+pub use self::registry::{beside, open};
 pub use self::room::Room;
 pub use self::row_count::Coverage;
 use self::spelling::Archived;
@@ -87,40 +88,4 @@ struct Kind {
     /// See [`beside`].
     beside: fn(&mut [TablePlan], &Reload),
     archived: Archived,
-}
-
-/// The one place that names every engine's folder.
-fn kind(engine: Engine) -> &'static Kind {
-    match engine {
-        Engine::Sqlite => &sqlite::KIND,
-        Engine::Mysql => &mysql::KIND,
-        Engine::Postgres => &postgres::KIND,
-    }
-}
-
-/// The connector for an endpoint.
-pub fn open(endpoint: &Endpoint, secrets: &Secrets) -> Result<Box<dyn Connector>> {
-    if endpoint.is_archive() {
-        return Ok(Box::new(archive::Archive::new(endpoint, secrets)?));
-    }
-    let Some(engine) = endpoint.engine() else {
-        let schemes = Engine::ALL.iter().flat_map(|engine| engine.facts().schemes);
-        let schemes: Vec<String> = schemes.map(|scheme| format!("{scheme}:")).collect();
-        let what = format!("the URL's scheme is not one of {}", schemes.join(", "));
-        return Err(Error::permanent(Code::Usage, what));
-    };
-    (kind(engine).open)(endpoint, secrets)
-}
-
-/// What is known of an engine's rows without its server.
-fn archived(engine: Engine) -> &'static Archived {
-    &kind(engine).archived
-}
-
-/// A plan whose tables lie beside those of the same names until they are exchanged, see
-/// [`TargetApplier::exchange`].
-pub fn beside(plan: &Plan, reload: &Reload) -> Plan {
-    let mut plan = plan.clone();
-    (kind(plan.target.engine).beside)(&mut plan.tables, reload);
-    plan
 }

@@ -11,8 +11,9 @@ use common::task::TaskResult;
 
 use crate::connector::archive::keepers::Keepers;
 use crate::connector::archive::parent;
+use crate::connector::clock::now_ms;
 use crate::connector::{Error, Result, StreamRequest};
-use crate::meter::{Wait, now_ms};
+use crate::meter::Wait;
 use crate::unit::TaskContext;
 
 /// The end of the backup that this one goes on from, once the source's log is found to go on from there too.

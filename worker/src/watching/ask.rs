@@ -14,8 +14,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::Answers;
 use crate::Asks;
+use crate::connector::clock::now_ms;
 use crate::connector::{self, Gauge, LOCK_WAIT, Result, own};
-use crate::meter::now_ms;
 use crate::secret::Secrets;
 
 const EVERY: Duration = Duration::from_secs(1);

@@ -12,11 +12,12 @@ use common::schema::{CellForm, Engine};
 
 use super::bucket::Bucket;
 use super::decode::{self, Wanted};
+use super::engine_formats::engine_formats;
 use super::fold::rows;
 use super::layout::Layout;
 use super::shelf::{self, Link, State, Summary};
 use super::sink::blocking;
-use crate::connector::{Error, Result, archived};
+use crate::connector::{Error, Result};
 
 /// Chains that an error names.
 const NAMED_MAX: usize = 3;
@@ -39,7 +40,7 @@ impl Asked {
         match until {
             Until::Time(time) => Ok(Asked::Time(*time)),
             Until::Position(text) => {
-                let order = (archived(engine).order)(text);
+                let order = (engine_formats(engine).order)(text);
                 order.map(Asked::Order).ok_or_else(|| {
                     let what = format!(
                         "{text:?} is no position in the log of {}: `sterna backup show` has some",

@@ -32,6 +32,7 @@ use super::bucket::Bucket;
 use super::chain;
 use super::check::Level;
 use super::decode::Wanted;
+use super::engine_formats::engine_formats;
 use super::fit;
 use super::kept::{Schema, Table, objects_of};
 use super::layout::Layout;
@@ -46,7 +47,6 @@ use crate::connector::answers::unasked;
 use crate::connector::{
     ApplyWork, CheckRequest, Connector, DefineWork, Error, Inspection, Occupied, ReadRequest,
     ResolveWork, Result, Role, Sign, Signs, SourceReader, TargetApplier, TargetWriter, Writable,
-    archived,
 };
 use crate::faults;
 use crate::secret::Secrets;
@@ -200,7 +200,7 @@ impl Archive {
             );
         }
         if matches!(self.until, Some(Until::Time(_))) {
-            let said = (archived(schema.engine).moments)(&schema.version);
+            let said = (engine_formats(schema.engine).moments)(&schema.version);
             notes.extend(said.map(str::to_owned));
         }
         let abroad = fit::is_abroad(schema.engine, spec);
@@ -352,7 +352,7 @@ impl Connector for Archive {
     async fn read(&self, mut request: ReadRequest) -> Result<Box<dyn SourceReader>> {
         let backup = self.open().await?;
         let kept = backup.schema.table(&request.table)?.form;
-        let dynamic = archived(backup.schema.engine).dynamic.as_ref();
+        let dynamic = engine_formats(backup.schema.engine).dynamic.as_ref();
         let dynamic =
             dynamic.filter(|_| (kept, request.form) == (CellForm::Native, CellForm::Canonical));
         let reshape = dynamic

@@ -7,7 +7,8 @@ use common::schema::{CellForm, Column, Engine, Member, TableSchema};
 use common::value::RowBatch;
 
 use super::asked::whole;
-use crate::connector::{Connector, Result, archived};
+use super::engine_formats::engine_formats;
+use crate::connector::{Connector, Result};
 
 /// Rows that are looked at for their types.
 const SURVEY_BYTES: usize = 8 << 20;
@@ -28,7 +29,7 @@ pub async fn tables(
     if abroad {
         count_partitions(tables, engine);
     }
-    let Some(dynamic) = &archived(engine).dynamic else {
+    let Some(dynamic) = &engine_formats(engine).dynamic else {
         return Ok(Vec::new());
     };
     let rules = spec.rules_by_table();

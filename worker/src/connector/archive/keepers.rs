@@ -112,7 +112,7 @@ mod tests {
     use super::super::books::{Books, Opened};
     use super::super::chain::tests::make;
     use super::*;
-    use crate::meter::now_ms;
+    use crate::connector::clock::now_ms;
 
     fn jobs(names: &[&String]) -> BTreeSet<JobUid> {
         names.iter().map(|name| JobUid((*name).clone())).collect()

@@ -20,9 +20,10 @@ use parquet::file::properties::{
 };
 use parquet::schema::types::{ColumnPath, SchemaDescPtr, SchemaDescriptor, Type, TypePtr};
 
+use super::engine_formats::engine_formats;
 use super::typed::Shape;
 use crate::connector::spelling::{Spelling, Style};
-use crate::connector::{Error, Result, archived};
+use crate::connector::{Error, Result};
 
 /// The last column's name, unless the table has one of that name.
 const EXACT: &str = "_exact";
@@ -141,7 +142,7 @@ impl Layout {
 fn kept(table: &TableSchema, engine: Engine, objects: &[SchemaObject]) -> Vec<Kept> {
     let kept = |column: &Column| {
         let shape = Shape::of(column, engine.dialect());
-        let spelling = (archived(engine).spelling)(column, objects);
+        let spelling = (engine_formats(engine).spelling)(column, objects);
         Kept::new(column.name.clone(), shape, spelling)
     };
     table.columns.iter().map(kept).collect()

@@ -20,6 +20,7 @@ mod client;
 mod connector;
 mod decode;
 mod encode;
+mod engine_formats;
 mod error;
 mod exact;
 mod fit;

@@ -22,8 +22,8 @@ use futures::{StreamExt, TryStreamExt};
 use super::books::Books;
 use super::bucket::{Bucket, Created, Entry};
 use super::journal::CHANGES;
+use crate::connector::clock::now_ms;
 use crate::connector::{Error, Result};
-use crate::meter::now_ms;
 
 /// Manifests read at a time.
 const READS: usize = 16;

@@ -11,7 +11,8 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::connector::Connector;
-use crate::meter::{Meter, now_ms};
+use crate::connector::clock::now_ms;
+use crate::meter::Meter;
 use crate::unit::TaskContext;
 
 pub struct Show {

@@ -13,7 +13,7 @@ use super::session::ApplySession;
 use crate::connector::changes::{ALWAYS, WATCHED};
 use crate::connector::{Error, Result, StreamRequest};
 use crate::faults;
-use crate::meter::now_ms;
+use crate::connector::clock::now_ms;
 use crate::unit::TaskContext;
 
 /// Tracks the committed checkpoint and builds the next one.

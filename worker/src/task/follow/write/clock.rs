@@ -3,7 +3,8 @@
 use common::id::Millis;
 
 use crate::connector::Result;
-use crate::meter::{Wait, now_ms};
+use crate::connector::clock::now_ms;
+use crate::meter::Wait;
 use crate::unit::TaskContext;
 
 /// Tolerance for logs with one-second resolution, whose timestamps are reported as mid-second.
