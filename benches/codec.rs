@@ -54,7 +54,7 @@ fn copy(criterion: &mut Criterion) {
                 let mut piece = Vec::new();
                 loop {
                     piece.clear();
-                    encoder.fill(&mut piece, PIECE).expect("cells that fit");
+                    encoder.fill(&mut piece, PIECE).expect("the cells can be encoded");
                     if black_box(&piece).is_empty() {
                         break;
                     }

@@ -166,7 +166,7 @@ async fn run(partitions: u32, workers: u32, voters: u32) {
     submit(&addresses).await;
     let copying = wait_for(&addresses, |status| status.partitions.committed > 0).await;
     let planned = submitted.elapsed();
-    println!("planned and handed out: {planned:.1?} to the first commit");
+    println!("planning and assignment: {planned:.1?} to the first commit");
     let (started, entries) = (Instant::now(), commit_index(&members));
     let before = copying.partitions.committed;
     let half = partitions / 2;
@@ -190,7 +190,7 @@ async fn run(partitions: u32, workers: u32, voters: u32) {
         member.show("at the end");
         let snapshot = member.metric("sterna_raft_snapshot_bytes");
         println!(
-            "  {:.0} bytes of snapshot a partition, plan and bounds included",
+            "  {:.0} snapshot bytes per partition, including plan and bounds",
             snapshot / f64::from(partitions)
         );
     }
@@ -208,13 +208,13 @@ async fn report_idle(members: &[Member], workers: u32) {
         if let Some(leader) = members.iter().find(|member| attached(member)) {
             break leader;
         }
-        assert!(Instant::now() < deadline, "the workers didn't join");
+        assert!(Instant::now() < deadline, "the workers did not join");
         tokio::time::sleep(Duration::from_millis(100)).await;
     };
     let before = leader.cpu();
     tokio::time::sleep(IDLE).await;
     let share = (leader.cpu() - before) / IDLE.as_secs_f64();
-    println!("idle: the leader hears {workers} workers with {share:.2} of a core");
+    println!("idle: the leader uses {share:.2} cores for the heartbeats of {workers} workers");
 }
 
 fn commit_index(members: &[Member]) -> f64 {
@@ -227,7 +227,7 @@ fn commit_index(members: &[Member]) -> f64 {
 /// Kills the leader and measures until the next partition is committed.
 async fn report_failover(members: &mut Vec<Member>) {
     let Some(leader) = members.iter().position(Member::leads) else {
-        return println!("failover: no leader to take away");
+        return println!("failover: no leader to kill");
     };
     members[leader].show("leader, before it is killed,");
     let at = Instant::now();
@@ -240,7 +240,7 @@ async fn report_failover(members: &mut Vec<Member>) {
     })
     .await;
     println!(
-        "failover: {elected:.2?} to a leader's answer, {:.2?} to a commit",
+        "failover: {elected:.2?} until a new leader responds, {:.2?} until the next commit",
         at.elapsed()
     );
 }
@@ -280,7 +280,7 @@ async fn submit(addresses: &[String]) {
         {
             return;
         }
-        assert!(attempt < 300, "nobody takes the job");
+        assert!(attempt < 300, "no coordinator accepted the job");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }

@@ -23,7 +23,7 @@ pub fn is_wanted() -> bool {
     let has = |wanted: &str| std::env::args().any(|arg| arg == wanted);
     let wanted = has("--bench") && !has("--list");
     if !wanted {
-        eprintln!("nothing is measured: that takes `cargo bench`");
+        eprintln!("skipped: run `cargo bench` to measure");
     }
     wanted
 }
@@ -158,5 +158,5 @@ pub fn apply(state: &mut State, command: Command) -> Applied {
         commands: vec![command],
     };
     let answer = state.apply_entry(entry).pop().expect("one answer");
-    answer.expect("a command in order")
+    answer.expect("the command is accepted")
 }

@@ -98,7 +98,7 @@ fn copy(partitions: u32, workers: u32, rates: &Rates) -> (f64, &'static str) {
             .zip(&shares)
             .map(|(stream, (rate, _))| stream.left / rate);
         let step = to_go.fold(f64::INFINITY, f64::min);
-        assert!(step.is_finite(), "nothing runs and not all is committed");
+        assert!(step.is_finite(), "no stream is running, but some partitions are not committed");
         now += step;
         for (stream, (rate, limit)) in streams.iter_mut().zip(&shares) {
             stream.left -= step * rate;
@@ -117,7 +117,7 @@ fn copy(partitions: u32, workers: u32, rates: &Rates) -> (f64, &'static str) {
 /// `moving`: streams of each worker that move rows.
 fn share(stream: &Stream, moving: &BTreeMap<WorkerId, f64>, rates: &Rates) -> (f64, &'static str) {
     if stream.between {
-        return (1.0, "the two phases");
+        return (1.0, "two-phase commit");
     }
     let together: f64 = moving.values().sum();
     let beside = moving.get(&stream.worker).copied().unwrap_or(1.0);

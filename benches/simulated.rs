@@ -127,7 +127,7 @@ fn result(task: &TaskKind, partitions: u32) -> TaskResult {
         | TaskKind::CountRows(_)
         | TaskKind::Examine { .. }
         | TaskKind::Repair { .. } => {
-            unreachable!("the benchmark's job neither follows nor compares")
+            unreachable!("the benchmark job uses neither CDC nor comparison")
         }
         TaskKind::Release => TaskResult::Done,
         TaskKind::Catalogue { .. } => TaskResult::Surveyed(Survey::default()),

@@ -38,7 +38,7 @@ pub struct Cli {
 }
 
 /// What help calls those of [`Global`], apart from the command's own.
-const EVERYWHERE: &str = "Options of every command";
+const EVERYWHERE: &str = "Global options";
 
 /// Options of every command.
 #[derive(Clone, Debug, Args)]
@@ -176,13 +176,13 @@ pub struct DemoArgs {
 }
 
 #[derive(Clone, Debug, Args)]
-#[command(after_help = "\
-Example, the same on each of three machines with its own name and addresses:
+#[command(after_help = "Example (run on each of three machines, with that machine's name and addresses):
   sterna coordinator --name c1 --data-dir /var/lib/sterna --listen 10.0.0.11:7400 \\
       --http 10.0.0.11:7461 --bootstrap-expect 3 \\
       --join 10.0.0.11:7400,10.0.0.12:7400,10.0.0.13:7400
 
-At the start one line is printed on stdout: listening grpc=HOST:PORT http=HOST:PORT")]
+At startup, the coordinator prints one line on stdout:
+  listening grpc=HOST:PORT http=HOST:PORT")]
 pub struct CoordinatorArgs {
     /// Name of this member, different on each
     #[arg(long, env = "STERNA_NAME")]
@@ -240,11 +240,11 @@ pub struct CoordinatorArgs {
 }
 
 #[derive(Clone, Debug, Args)]
-#[command(after_help = "\
-Example:
+#[command(after_help = "Example:
   sterna worker --join 10.0.0.11:7400,10.0.0.12:7400,10.0.0.13:7400 --slots 8
 
-SIGTERM drains: what is in flight ends (within --drain-timeout), nothing new is taken.")]
+On SIGTERM, the worker accepts no new work and waits up to --drain-timeout
+for running work to finish.")]
 pub struct WorkerArgs {
     /// Name of this worker, different on each [default: host name and process id]
     #[arg(long, env = "STERNA_NAME")]
@@ -277,14 +277,13 @@ pub struct WorkerArgs {
 }
 
 #[derive(Clone, Debug, Args)]
-#[command(after_help = "\
-A job file, TOML (YAML and JSON are read too):
+#[command(after_help = "Example job file in TOML (YAML and JSON are also supported):
   version = 1
   name = \"shop\"
   [source]
   url = \"mysql://db1/shop\"
   user = \"sterna\"
-  password = { file = \"/run/secrets/shop\" }   # or { env = \"NAME\" }; the workers resolve it
+  password = { file = \"/run/secrets/shop\" }   # or { env = \"NAME\" }; read by the workers
   [target]
   url = \"sqlite:/srv/shop.db\"
   mode = \"require-empty\"                      # append, truncate, recreate
@@ -295,7 +294,7 @@ A job file, TOML (YAML and JSON are read too):
   mode = \"live\"                               # auto, off, point-in-time
   drift = \"stop\"                              # apply
   dropped = \"keep\"                            # drop
-  [throttle]                                    # `sterna set --help` has all of it
+  [throttle]                                  # see `sterna set --help` for all keys
   max_rate = { rows = \"50k/s\" }")]
 pub struct ApplyArgs {
     /// The job file: .toml, .yaml, .yml or .json
@@ -329,9 +328,9 @@ pub struct StatusArgs {
 }
 
 #[derive(Clone, Debug, Args)]
-#[command(after_help = "\
-Ends with 0 when the job is in that phase or past it, with 124 when the time is over, and at once \
-with the job's own exit code when it can't get there any more.
+#[command(after_help = "Exits with status 0 when the job reaches or passes the phase, and with 124
+on timeout. If the job can no longer reach the phase, exits immediately with
+the job's exit status.
 
 Example:
   sterna wait -j shop --for Completed --timeout 2h")]
@@ -443,7 +442,7 @@ pub struct DocsArgs {
 
 fn parse_duration(text: &str) -> Result<Duration, String> {
     humantime::parse_duration(text)
-        .map_err(|error| format!("{error}; write the unit, as in 90s or 10m"))
+        .map_err(|error| format!("{error}; specify a number and a unit, such as 90s or 10m"))
 }
 
 fn phases() -> String {
@@ -452,7 +451,7 @@ fn phases() -> String {
 
 fn parse_phase(text: &str) -> Result<Phase, String> {
     let named = text.parse::<Phase>();
-    named.map_err(|()| format!("is not a phase: {}", phases()))
+    named.map_err(|()| format!("unknown phase; expected one of: {}", phases()))
 }
 
 #[cfg(test)]

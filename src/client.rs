@@ -49,7 +49,7 @@ impl Client {
                 format!("http://{address}")
             };
             let wrong = |error| {
-                let what = format!("{address:?} is not an address (HOST:PORT): {error}");
+                let what = format!("invalid coordinator address {address:?}, expected HOST:PORT: {error}");
                 Failure::new(Code::Usage, what)
             };
             let endpoint = Endpoint::from_shared(url).map_err(wrong)?;
@@ -68,7 +68,7 @@ impl Client {
         ask: impl AsyncFn(Admin) -> std::result::Result<Response<v1::JsonReply>, Status>,
     ) -> Result<T> {
         let reply = self.try_each(&ask).await?.into_inner();
-        proto::from_json("answer", &reply.json)
+        proto::from_json("response", &reply.json)
             .map_err(|error| Failure::new(Code::Internal, error.to_string()))
     }
 
@@ -78,13 +78,13 @@ impl Client {
     ) -> Result<Response<R>> {
         let started = Instant::now();
         loop {
-            let mut last = Failure::new(Code::NoCoordinator, "no address was given");
+            let mut last = Failure::new(Code::NoCoordinator, "no coordinator address was specified");
             for (address, admin) in &self.peers {
                 let deadline = Instant::now() + REQUEST_DEADLINE;
                 let status = match timeout_at(deadline, ask(admin.clone())).await {
                     Ok(Ok(response)) => return Ok(response),
                     Ok(Err(status)) => status,
-                    Err(_) => Status::deadline_exceeded("no answer in time"),
+                    Err(_) => Status::deadline_exceeded("the request timed out"),
                 };
                 match judge(address, &status) {
                     Attempt::Final(failure) => return Err(failure),

@@ -109,9 +109,10 @@ impl Embedded {
 fn says_yes(said: &OsStr) -> Result<bool> {
     let read = BoolishValueParser::new().parse_ref(&Command::new("worker"), None, said);
     read.map_err(|_| {
-        let what = format!("{NO_GOVERNOR} is {}: neither yes nor no", said.display());
+        let what = format!("{NO_GOVERNOR} is set to {}, which is not a Boolean value", said.display());
         Failure::new(Code::Usage, what).fix(format!(
-            "{NO_GOVERNOR}=true for full speed, also where others work at the source; false, or unset it"
+            "set {NO_GOVERNOR}=true to disable automatic throttling; set it to false or unset \
+             it to keep automatic throttling"
         ))
     })
 }

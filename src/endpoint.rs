@@ -60,7 +60,7 @@ fn take_with(
     variable: Option<String>,
     around: &Surroundings,
 ) -> Result<Taken> {
-    let usage = |what: String| Failure::new(Code::Usage, format!("the {role}'s URL {what}"));
+    let usage = |what: String| Failure::new(Code::Usage, format!("the {role} URL {what}"));
     if is_archive(text) {
         let (url, typed) = archive_url(text).map_err(usage)?;
         let said = typed.or(variable).filter(|_| !url.starts_with("file:"));
@@ -134,16 +134,17 @@ fn url_forms() -> String {
 fn absolute(path: &str, form: &str) -> std::result::Result<String, String> {
     let path = path.strip_prefix("//").unwrap_or(path);
     if path.is_empty() {
-        return Err(format!("names no file: use {form}"));
+        return Err(format!("has no file path: use {form}"));
     }
     if path == ":memory:" {
-        return Err("names a database in memory, which ends with its connection".to_owned());
+        return Err("refers to an in-memory database, which exists only within one connection: use a \
+             file".to_owned());
     }
     let absolute = std::path::absolute(path).map_err(|error| error.to_string())?;
     // The folder's real name, so that the same file always gives the same state directory.
     let real = match (absolute.parent(), absolute.file_name()) {
         (Some(folder), Some(name)) => folder.canonicalize().map(|folder| folder.join(name)),
-        _ => return Err("names a folder, not a file".to_owned()),
+        _ => return Err("refers to a directory, not a file".to_owned()),
     };
     let path = real.unwrap_or(absolute);
     let path = path.to_str().ok_or("is not valid UTF-8")?;
@@ -156,24 +157,25 @@ fn archive_url(text: &str) -> std::result::Result<(String, Option<String>), Stri
         let (path, options) = path.split_at(path.find('?').unwrap_or(path.len()));
         let url = if path.starts_with("//") {
             Url::parse(&format!("file:{path}"))
-                .map_err(|error| format!("can't be read: {error}"))?
+                .map_err(|error| format!("is invalid: {error}"))?
         } else {
             let path = std::path::absolute(path).map_err(|error| error.to_string())?;
-            Url::from_file_path(path).map_err(|()| "names no folder".to_owned())?
+            Url::from_file_path(path).map_err(|()| "does not contain a valid directory path".to_owned())?
         };
         let folder = url.to_file_path();
-        let folder = folder.map_err(|()| "names no folder of this machine: use file:///PATH")?;
-        let url = Url::from_file_path(folder).map_err(|()| "names no folder".to_owned())?;
+        let folder = folder.map_err(|()| "does not refer to a local directory: use file:///PATH")?;
+        let url = Url::from_file_path(folder).map_err(|()| "does not contain a valid directory path".to_owned())?;
         let url = url.as_str().trim_end_matches('/');
         return Ok((format!("{url}{options}"), None));
     }
-    let mut url = Url::parse(text).map_err(|error| format!("can't be read: {error}"))?;
+    let mut url = Url::parse(text).map_err(|error| format!("is invalid: {error}"))?;
     if url.host_str().is_none_or(str::is_empty) {
-        return Err("names no bucket: use s3://BUCKET/FOLDER".to_owned());
+        return Err("has no bucket name: use s3://BUCKET/FOLDER".to_owned());
     }
     if url.fragment().is_some() || has_secret_option(text) {
         return Err(
-            "has a secret, or the way to one, in the wrong place: use the environment".to_owned(),
+            "contains a credential option or a # fragment, which is not allowed: pass \
+             credentials in environment variables".to_owned(),
         );
     }
     let secret = url.password().map(decode).transpose()?;
@@ -186,37 +188,37 @@ fn archive_url(text: &str) -> std::result::Result<(String, Option<String>), Stri
 
 /// The URL without its password, and the password, decoded. The text is never repeated in an error.
 fn server_url(text: &str) -> std::result::Result<(String, Option<String>), String> {
-    let hint = "special characters in user and password are written %40 (@), %3A (:), %2F (/), \
-                or give the password in the environment";
+    let hint = "percent-encode special characters in the user name and password (%40 for @, %3A for \
+         :, %2F for /), or pass the password in the environment";
     let place = text.split_once("://").map_or("", |(_, rest)| rest);
     let place = place.split(['/', '?']).next().unwrap_or_default();
     let (info, host) = place.rsplit_once('@').unwrap_or(("", place));
     // Without an @ it may be a part of a password.
     if host.contains(',') && (!info.is_empty() || !text.contains('@')) {
-        let what = "names several servers: name the one that is meant, which is the primary if it is followed or \
-                    written to";
+        let what = "lists several servers: specify only one, which must be the primary for CDC or \
+             for writing";
         return Err(what.to_owned());
     }
-    let mut url = Url::parse(text).map_err(|error| format!("can't be read: {error}; {hint}"))?;
+    let mut url = Url::parse(text).map_err(|error| format!("is invalid: {error}; {hint}"))?;
     if url.host_str().is_none_or(str::is_empty) {
-        return Err(format!("names no host; {hint}"));
+        return Err(format!("has no host; {hint}"));
     }
     if url.path().trim_matches('/').is_empty() {
-        return Err("names no database: add /DATABASE".to_owned());
+        return Err("has no database name: add /DATABASE".to_owned());
     }
     if url.fragment().is_some() {
-        return Err(format!("has a part after #; {hint}"));
+        return Err(format!("contains an unescaped # (write it as %23); {hint}"));
     }
     if has_secret_option(text) {
-        let what = "has a password, or the way to one, among its options";
-        return Err(format!("{what}: write USER:PASSWORD@HOST; {hint}"));
+        let what = "has a password or password file among its query parameters";
+        return Err(format!("{what}: use USER:PASSWORD@HOST instead; {hint}"));
     }
     let password = url.password().map(decode).transpose()?;
     // A URL with a host, checked above, can have its password removed.
     let _ = url.set_password(None);
     let clean = one_spelling(url.as_str());
     if has_password(&clean) || url.path().contains('@') {
-        return Err(format!("has more than one place for a password; {hint}"));
+        return Err(format!("is ambiguous about which part is the password; {hint}"));
     }
     Ok((clean, password))
 }
@@ -232,13 +234,13 @@ pub fn one_spelling(url: &str) -> String {
 
 /// `%40` -> `@`.
 pub fn decode(text: &str) -> std::result::Result<String, String> {
-    let wrong = "has a password with a % that isn't followed by two hex digits: write %25";
+    let wrong = "has a password with a % that is not followed by two hexadecimal digits: write % as %25";
     let bytes: Vec<u8> = percent_encoding::percent_decode_str(text).collect();
     // The decoder passes invalid escapes through. Each valid one shortens the text by two bytes.
     if bytes.len() + 2 * text.matches('%').count() != text.len() {
         return Err(wrong.to_owned());
     }
-    String::from_utf8(bytes).map_err(|_| "has a password that is not UTF-8".to_owned())
+    String::from_utf8(bytes).map_err(|_| "has a password that is not valid UTF-8".to_owned())
 }
 
 /// The text with the password of every URL in it taken out.
@@ -357,23 +359,23 @@ mod tests {
     #[test]
     fn a_url_leads_to_one_place() {
         let (url, _) = taken("sqlite:copy.db", None);
-        let here = std::env::current_dir().expect("there is one");
-        let here = here.canonicalize().expect("it is there");
+        let here = std::env::current_dir().expect("the working directory is readable");
+        let here = here.canonicalize().expect("the working directory exists");
         assert_eq!(url, format!("sqlite:{}/copy.db", here.display()));
         assert_eq!(taken("sqlite:///tmp/x.db", None).0, "sqlite:/tmp/x.db");
         let around = Surroundings::default();
         assert!(take_with("source", "sqlite:", None, &around).is_err());
         let bare = take_with("source", "Cargo.toml", None, &around).err();
-        let said = bare.expect("it has no scheme").to_string();
+        let said = bare.expect("a URL without a scheme is rejected").to_string();
         assert!(said.contains("use sqlite:Cargo.toml"), "{said}");
         let many = take_with("source", "postgres://u@a:1,b:2/d", None, &around).err();
-        let said = many.expect("which of them?").to_string();
+        let said = many.expect("a URL with several hosts is rejected").to_string();
         assert!(said.contains("several servers"), "{said}");
     }
 
     #[test]
     fn an_archive_s_url_has_one_spelling() {
-        let here = std::env::current_dir().expect("there is one");
+        let here = std::env::current_dir().expect("the working directory is readable");
         assert_eq!(taken("file:///srv/a%20b/", None).0, "file:///srv/a%20b");
         assert_eq!(
             taken("file:///srv/a/?age=/k", None).0,

@@ -99,12 +99,8 @@ pub fn json(failure: &Failure, exit: u8) -> serde_json::Value {
 /// A code's page, for `explain` and docs/errors.
 pub fn page(code: Code) -> String {
     format!(
-        "# {code}: {title}\n\n\
-         | | |\n|---|---|\n\
-         | name | `{code:?}` |\n\
-         | exit status | {exit} |\n\
-         | what it means for the data | {effect} |\n\
-         | what to do | {fix} |\n",
+        "# {code}: {title}\n\n| | |\n|---|---|\n| name | `{code:?}` |\n| exit status | {exit} \
+         |\n| effect on the data | {effect} |\n| what to do | {fix} |\n",
         title = code.title(),
         exit = code.exit(),
         effect = code.effect(),
@@ -143,8 +139,8 @@ mod tests {
             assert_eq!(found, page(*code), "run `sterna docs errors docs/errors`");
         }
         let pages = std::fs::read_dir(dir)
-            .expect("docs/errors is there")
+            .expect("docs/errors exists")
             .count();
-        assert_eq!(pages, Code::ALL.len() + 1, "a page of no code, or no index");
+        assert_eq!(pages, Code::ALL.len() + 1, "docs/errors must contain one page per code and an index");
     }
 }

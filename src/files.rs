@@ -36,11 +36,11 @@ pub fn read_job_with(path: &Path, over: &[Node]) -> Result<JobSpec> {
         .read_to_end(&mut bytes)
         .map_err(unread)?;
     if bytes.len() as u64 > BYTES_MAX {
-        let what = format!("{shown}: is larger than 1 MiB");
+        let what = format!("{shown}: the job file is larger than 1 MiB");
         return Err(Failure::new(Code::JobFile, what));
     }
     let text = text_of(bytes).ok_or_else(|| {
-        let what = format!("{shown}: is neither UTF-8 nor UTF-16");
+        let what = format!("{shown}: the job file is neither UTF-8 nor UTF-16 text");
         Failure::new(Code::JobFile, what)
     })?;
     let spec = tree(path, &text).and_then(|mut root| {

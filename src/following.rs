@@ -13,8 +13,8 @@ use crate::output;
 
 /// The one line that says that the target is where the source is.
 pub fn in_sync(follow: &FollowStatus) -> String {
-    let position = follow.position.as_deref().unwrap_or("its log's end");
-    format!("in sync: the target shows whole transactions of the source, as of {position}")
+    let position = follow.position.as_deref().unwrap_or("the end of its change log");
+    format!("in sync: the target is transactionally consistent with the source, as of {position}")
 }
 
 /// What a copy that has ended shows: the position, if there is one.
@@ -34,8 +34,8 @@ pub fn kept(status: &JobStatus, spec: &JobSpec) -> Option<String> {
     }
     let what = Engine::of_url(&status.source)?.facts().kept?;
     let what = what.replace("UID", &status.uid);
-    let give_up = "to give it up, add --cancel";
-    Some(format!("{give_up}: until then the source {what}"))
+    let give_up = "to cancel the job, add --cancel";
+    Some(format!("{give_up}; until then, the source {what}"))
 }
 
 /// For a line of progress, while changes are applied; else nothing.
@@ -44,7 +44,7 @@ pub fn parts(status: &JobStatus) -> Vec<String> {
         return Vec::new();
     };
     let doing = match follow.stage {
-        FollowStage::Replaying => "replaying what was written meanwhile",
+        FollowStage::Replaying => "replaying changes made during the copy",
         FollowStage::Finishing => "applying the last changes",
         FollowStage::Following if follow.in_sync => "in sync",
         FollowStage::Following => "catching up",
@@ -91,27 +91,27 @@ pub fn lines(status: &JobStatus) -> Vec<String> {
     let paused = status.intent == Intent::Pause && !status.phase.is_ended();
     let stage = match follow.stage {
         FollowStage::Following if paused => "paused",
-        FollowStage::Securing => "the source's log is being secured",
-        FollowStage::Secured => "the source keeps its log; rows are copied",
-        FollowStage::Replaying => "what was written while copying is replayed",
+        FollowStage::Securing => "establishing the start position in the source's change log",
+        FollowStage::Secured => "waiting for the initial copy; the source retains its change log",
+        FollowStage::Replaying => "replaying changes made during the copy",
         FollowStage::Following if follow.in_sync => "in sync",
         FollowStage::Following => "catching up",
-        FollowStage::Finishing => "the last changes are applied",
-        FollowStage::Standing => "stands",
+        FollowStage::Finishing => "applying the last changes",
+        FollowStage::Standing => "not applying changes",
     };
     let mut line = format!("follow      {stage}");
     if let Some(since) = follow.caught_up_since_ms {
         let time = Duration::from_millis(status.now_ms.since(since));
-        line.push_str(&format!(" since {}", output::duration(time)));
+        line.push_str(&format!(" for {}", output::duration(time)));
     }
     if follow.completing && !status.phase.is_ended() {
-        line.push_str("  (complete asked for)");
+        line.push_str("  (completion requested)");
     }
     lines.push(line);
     if let Some(position) = &follow.position {
         lines.push(format!("position    {position}"));
     } else if let Some(position) = &follow.secured_position {
-        lines.push(format!("position    {position}  (secured)"));
+        lines.push(format!("position    {position}  (start position)"));
     }
     if let Some(lag) = lag(follow) {
         lines.push(format!("lag         {lag}"));
@@ -135,10 +135,10 @@ fn headroom(follow: &FollowStatus) -> String {
         .headroom_ms
         .map(|ms| format!("{:.1} h", ms as f64 / 3_600_000.0));
     match (bytes, time) {
-        (None, None) => "no bound".to_owned(),
-        (Some(bytes), None) => format!("{bytes} of log"),
-        (None, Some(time)) => format!("{time} of log"),
-        (Some(bytes), Some(time)) => format!("{bytes}, {time} of log"),
+        (None, None) => "no known limit on change log retention".to_owned(),
+        (Some(bytes), None) => format!("{bytes} of change log retention left"),
+        (None, Some(time)) => format!("{time} of change log retention left"),
+        (Some(bytes), Some(time)) => format!("{bytes}, {time} of change log retention left"),
     }
 }
 

@@ -47,13 +47,12 @@ pub fn page(title: &str, body: &str) -> String {
     let title = escape(title);
     let version = env!("CARGO_PKG_VERSION");
     format!(
-        "<!doctype html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n\
-         <meta name=\"viewport\" content=\"width=device-width,initial-scale=1\">\n\
-         <meta name=\"generator\" content=\"sterna {version}\">\n\
-         <title>{title}</title>\n<style>\n{STYLE}</style>\n</head>\n<body>\n<main>\n\
-         <h1>{title}</h1>\n{body}</main>\n\
-         <footer>Written by sterna {version}. Values of the databases may be in this file.</footer>\n\
-         </body>\n</html>\n"
+        "<!doctype html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n<meta \
+         name=\"viewport\" content=\"width=device-width,initial-scale=1\">\n<meta \
+         name=\"generator\" content=\"sterna \
+         {version}\">\n<title>{title}</title>\n<style>\n{STYLE}</style>\n</head>\n<body>\n<main>\n<h1>{title}</h1>\n{body}</main>\n<footer>Generated \
+         by sterna {version}. This file may contain data from the \
+         databases.</footer>\n</body>\n</html>\n"
     )
 }
 
@@ -179,10 +178,10 @@ pub fn writable(path: &Path) -> Result<()> {
     let refused = |what: String| Err(Failure::new(Code::Usage, what));
     match std::fs::metadata(path) {
         // It would be replaced: /dev/null, say.
-        Ok(found) if !found.is_file() => refused(format!("{} is no file", path.display())),
+        Ok(found) if !found.is_file() => refused(format!("{} is not a regular file", path.display())),
         _ => match new_beside(path) {
             Ok(_) => Ok(()),
-            Err(error) => refused(format!("{} can't be written: {error}", path.display())),
+            Err(error) => refused(format!("cannot write {}: {error}", path.display())),
         },
     }
 }
@@ -222,8 +221,8 @@ mod tests {
     fn a_file_is_its_owner_s_and_is_written_whole() {
         let dir = tempfile::tempdir().expect("a folder");
         let path = dir.path().join("report.html");
-        writable(&path).expect("a folder of ours");
-        assert!(!path.exists(), "nothing is written by looking");
+        writable(&path).expect("the directory is writable");
+        assert!(!path.exists(), "the check must not create the file");
         write(&path, "one").expect("written");
         write(&path, "two").expect("written again");
         assert_eq!(std::fs::read_to_string(&path).expect("there"), "two");
@@ -232,8 +231,8 @@ mod tests {
         );
         assert_eq!(mode & 0o777, 0o600);
         let names = std::fs::read_dir(dir.path()).expect("a folder").count();
-        assert_eq!(names, 1, "nothing is left beside it");
-        assert!(writable(dir.path()).is_err(), "a folder is no file");
+        assert_eq!(names, 1, "no temporary file remains");
+        assert!(writable(dir.path()).is_err(), "a directory is rejected");
         assert!(writable(&dir.path().join("no/such/x.html")).is_err());
     }
 }

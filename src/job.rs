@@ -29,7 +29,7 @@ pub fn asked_from(args: &JobArgs, from: Option<&str>) -> Result<(JobSpec, Secret
             settings::over(spec, set)?
         }
         (None, _, _) => {
-            let what = "name a source and a target, or a job file with -f";
+            let what = "specify a source and a target URL, or a job file with -f";
             return Err(Failure::new(Code::Usage, what));
         }
     };
@@ -70,8 +70,9 @@ pub fn source(url: &str) -> Result<(Endpoint, Secrets)> {
 /// An archive alone, and the secret of its key, if the URL names one.
 pub fn archive(url: &str) -> Result<(Endpoint, Secrets)> {
     if !is_archive(url) {
-        let what = format!("{} is no archive's URL", endpoint::redact(url));
-        let fix = "write file:///FOLDER, s3://BUCKET/FOLDER, gs:// or az://";
+        let what = format!("{} is not an archive URL", endpoint::redact(url));
+        let fix = "use file:///FOLDER, s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or \
+             az://CONTAINER/FOLDER";
         return Err(Failure::new(Code::Usage, what).fix(fix));
     }
     let mut secrets = Secrets::default();
@@ -222,7 +223,7 @@ mod tests {
         assert!(plain.throttle.governor);
         assert_ne!(
             spec, plain,
-            "a resumed clone sees that the options are others"
+            "a resumed clone must detect changed options"
         );
     }
 

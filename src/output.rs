@@ -52,7 +52,7 @@ pub fn plain(text: &str) -> Result<()> {
 fn gone(error: std::io::Error) -> Failure {
     Failure::new(
         Code::Internal,
-        format!("stdout can't be written to: {error}"),
+        format!("cannot write to stdout: {error}"),
     )
 }
 

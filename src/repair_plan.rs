@@ -62,7 +62,7 @@ pub fn read(path: &Path) -> Result<RepairPlan> {
     let plan: RepairPlan = serde_json::from_str(&text).map_err(|error| wrong(error.to_string()))?;
     if plan.kind != KIND || plan.api_version != API_VERSION {
         let found = format!("{} {}", plan.kind, plan.api_version);
-        return Err(wrong(format!("it is {found:?}, not {KIND} {API_VERSION}")));
+        return Err(wrong(format!("the file's kind and version are {found:?}; expected {KIND} {API_VERSION}")));
     }
     let problems = plan.spec.problems();
     match problems.first() {

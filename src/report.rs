@@ -54,12 +54,12 @@ pub fn text(status: &JobStatus, verify: VerifyMode) -> String {
         lines.push(format!("position  target = source as of {position}"));
     }
     lines.push(format!("target    {}", proof(status, verify)));
-    lines.extend(legend(status).map(|legend| format!("proof     {legend}")));
+    lines.extend(legend(status).map(|legend| format!("legend    {legend}")));
     lines.push(format!("source    {}", source(status.source_proof)));
     if status.partitions.redone > 0 {
         let redone = output::count(status.partitions.redone);
         lines.push(format!(
-            "redone    {redone} partitions, after a loss or a failure"
+            "retried   {redone} partitions were copied again after a worker loss or failure"
         ));
     }
     lines.extend({ accepted(status).into_iter() }.map(|loss| format!("accepted  {loss}")));
@@ -112,11 +112,14 @@ pub fn unverified_append(status: &JobStatus) -> Failure {
         .collect::<Vec<_>>()
         .join(", ");
     let what =
-        format!("rows were added to what the target had, which can't be told from it: {names}");
+        format!("appended rows cannot be verified because they cannot be distinguished from the \
+             target's existing rows: {names}");
     Failure::new(Code::NotVerified, what)
-        .fix("`sterna verify` compares both ends, and lists what only the target has as extra")
-        .fix("--target-mode truncate, where the tables were empty: then all rows are the job's")
-        .fix("--verify none: without a proof, and with exit status 0")
+        .fix("run `sterna verify` to compare both sides; rows that exist only on the target \
+             are reported as extra")
+        .fix("or, only if the tables were empty before the job, copy again with --target-mode \
+             truncate, which deletes all their rows")
+        .fix("or use --verify none in future appends to skip verification and exit with status 0")
 }
 
 /// Names the columns that a comparison left out. None if it compared all.
@@ -144,7 +147,7 @@ fn verified(table: &TableStatus) -> &'static str {
         (TableProof::Unchanged, _) => "unchanged",
         (TableProof::AsCopied, _) => "as copied",
         (TableProof::Snapshot, _) => "snapshot",
-        (TableProof::None, true) => "written since",
+        (TableProof::None, true) => "no, source changed",
         (TableProof::None, false) => "no",
     }
 }
@@ -154,20 +157,21 @@ fn legend(status: &JobStatus) -> Option<String> {
     let said = [
         (
             TableProof::Compared,
-            "compared: with the source's rows, read again",
+            "compared: the target matches a second read of the source",
         ),
         (
             TableProof::Unchanged,
-            "unchanged: the target has what was copied, and the source's server says that its rows are \
-             still those",
+            "unchanged: the target matches the copied rows, and the source server reports no \
+             writes since",
         ),
         (
             TableProof::Snapshot,
-            "snapshot: the target has the rows of the snapshot, as many as the source counted in it",
+            "snapshot: the target matches the rows and the row count of the source snapshot",
         ),
         (
             TableProof::AsCopied,
-            "as copied: the target has what was copied, whatever the source has by now",
+            "as copied: the target matches the copied rows, but the source may have changed \
+             since",
         ),
     ];
     let is_there = |proof: TableProof| status.tables.iter().any(|table| table.proof == proof);
@@ -196,27 +200,29 @@ fn proof_of_all_columns(status: &JobStatus, verify: VerifyMode) -> &'static str 
                 .iter()
                 .any(|table| table.proof == TableProof::AsCopied) =>
         {
-            "verified as copied: every row was read back and is the one that was read at the source"
+            "verified as copied: every row was read back and matches the row that was copied \
+             from the source"
         }
         (true, _) if status.source_proof == SourceProof::Snapshot => {
-            "verified: every row was read back and is equal to the snapshot's"
+            "verified: every row was read back and matches the source snapshot"
         }
-        (true, _) => "verified: every row was read back and is equal to the source's",
+        (true, _) => "verified: every row was read back and matches the source",
         (false, _) if status.tables.iter().any(|table| table.written_since) => {
-            "NOT verified where the source was written to since (see the notes): `sterna verify` \
-             compares both ends as they are"
+            "NOT verified for tables that changed on the source after the copy (see the \
+             notes): run `sterna verify` to compare the current data"
         }
-        (false, VerifyMode::None) => "NOT verified, as asked",
+        (false, VerifyMode::None) => "NOT verified: verification was disabled",
         (false, VerifyMode::Full) => "NOT verified",
     }
 }
 
 fn source(proof: SourceProof) -> &'static str {
     match proof {
-        SourceProof::Unmoved => "was not written to meanwhile: the copy shows one moment",
-        SourceProof::Reread => "was read again and still equal: the copy shows one moment",
-        SourceProof::Waived => "may have been written to meanwhile, as allowed",
-        SourceProof::Replayed => "was followed: what was written meanwhile is in the target",
+        SourceProof::Unmoved => "was not written to during the copy: the copy is consistent",
+        SourceProof::Reread => "was read again and had not changed: the copy is consistent",
+        SourceProof::Waived => "may have been written to during the copy, as the job allows: the copy may be \
+             inconsistent",
+        SourceProof::Replayed => "changes made during the copy were replayed on the target",
         SourceProof::Snapshot => {
             "was read in one consistent snapshot: changes committed after it are NOT in the copy"
         }

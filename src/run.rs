@@ -71,7 +71,7 @@ impl Ended {
     /// Its end was told: the same command again is a new job.
     pub fn told(mut self) {
         if let Err(failure) = self.dir.reported() {
-            tracing::warn!(%failure, "the next run will report this job again");
+            tracing::warn!(%failure, "could not update the state directory; the next run will report this job again");
         }
     }
 }
@@ -93,7 +93,7 @@ pub async fn run(ask: Ask<'_>, global: &Global, mut signals: Signals) -> Result<
         progress.finish();
         progress = Progress::new(ask.progress, global);
         progress.say(&format!(
-            "the earlier run's backup can't be finished: {}",
+            "the previous run's backup cannot be finished: {}",
             lost.what
         ));
         drive(&embedded, &mut dir, &ask, &mut progress, &mut signals).await
@@ -105,11 +105,11 @@ pub async fn run(ask: Ask<'_>, global: &Global, mut signals: Signals) -> Result<
     hint::reach(None);
     progress.finish();
     if let Ok(Watched::Stopped(..)) = &end {
-        output::note(global.quiet, "stopping: work in flight is rolled back …");
+        output::note(global.quiet, "stopping: rolling back uncommitted work …");
     }
     // Whatever is still open is resolved by the next run: leaving late helps nobody.
     if timeout(STOP_DEADLINE, embedded.stop()).await.is_err() {
-        tracing::warn!("the workers didn't stop in time");
+        tracing::warn!("timed out waiting for the workers to stop");
     }
     Ok(match end? {
         Watched::Stopped(stop, kept) => End::Stopped(stop, kept),
@@ -174,12 +174,12 @@ async fn drive(
         // Too late for a job that has ended meanwhile: then that is what is reported.
         match client.set_intent(&spec.name, "complete").await {
             Err(failure) if failure.code != Code::WrongState => return Err(failure),
-            _ => progress.say("completing: what the source's log holds now is the last"),
+            _ => progress.say("completing: applying the changes logged on the source so far"),
         }
     } else if spec.follow == FollowMode::Live {
         let follow = client.job(&spec.name).await?.follow;
         if follow.is_some_and(|follow| follow.completing) {
-            progress.say("completing, as an earlier run was asked to");
+            progress.say("completing, as requested by a previous run");
         }
         let verbs = "status|set|pause|resume|cutover|complete";
         progress.say(&elsewhere(embedded, verbs, spec));
@@ -196,7 +196,7 @@ async fn drive(
     // So that the workers are given nothing new while they stop.
     let pausing = async {
         if let Err(failure) = client.set_intent(&spec.name, "pause").await {
-            tracing::info!(%failure, "the job was not paused");
+            tracing::info!(%failure, "could not pause the job");
         }
         let status = client.job(&spec.name).await.ok()?;
         following::kept(&status, spec)
@@ -217,7 +217,7 @@ async fn end_cutover(client: &Client, name: &str) {
             return Ok(());
         }
         if let Err(failure) = client.cut_over(name, "abort", "").await {
-            tracing::info!(%failure, "the cutover goes on to its end");
+            tracing::info!(%failure, "could not abort the cutover; waiting for it to finish");
         }
         while is_active(&client.job(name).await?) {
             sleep(WATCH_POLL).await;
@@ -225,7 +225,7 @@ async fn end_cutover(client: &Client, name: &str) {
         Ok::<(), Failure>(())
     };
     if timeout(CUTOVER_DEADLINE, ending).await.is_err() {
-        tracing::warn!("the cutover isn't over: the same command goes on with it");
+        tracing::warn!("the cutover has not finished: run the same command again to continue it");
     }
 }
 
@@ -239,7 +239,7 @@ pub async fn give_up(ask: Ask<'_>, global: &Global, mut signals: Signals) -> Res
         let name = dir.submitted().map_or(&ask.spec.name, |s| &s.spec.name);
         match client.find_job(name).await? {
             Some(job) if !matches!(job.phase, Phase::Completed | Phase::Cancelled) => {
-                output::note(global.quiet, "ending the job …");
+                output::note(global.quiet, "cancelling the job …");
                 begin::cancel(&client, name).await.map(|()| true)
             }
             _ => Ok(false),
@@ -255,7 +255,7 @@ pub async fn give_up(ask: Ask<'_>, global: &Global, mut signals: Signals) -> Res
 }
 
 fn interrupted(_: Stop) -> Failure {
-    let what = "the job isn't ended yet: the same command goes on with it";
+    let what = "the job is not fully cancelled yet: run the same command again to finish cancelling it";
     Failure::new(Code::Interrupted, what)
 }
 
@@ -310,8 +310,8 @@ pub fn stopped(stop: Stop, kept: &str, held: Option<String>, global: &Global) ->
     let had_password = std::env::args().any(|word| endpoint::redact(&word) != word);
     let mut failure = Failure::new(Code::Interrupted, kept).fix(format!("to resume: {typed}"));
     if had_password {
-        let hint = "with the passwords in the URLs again, or in STERNA_SOURCE_PASSWORD and \
-                    STERNA_TARGET_PASSWORD";
+        let hint = "add the passwords to the URLs again, or set STERNA_SOURCE_PASSWORD and \
+             STERNA_TARGET_PASSWORD";
         failure = failure.fix(hint);
     }
     failure.fixes.extend(held);

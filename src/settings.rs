@@ -13,7 +13,8 @@ pub fn parse_all(settings: &[String]) -> Result<Vec<Node>> {
     let parse = |setting: &String| {
         let (key, value) = split(setting).ok_or_else(|| {
             let what = format!(
-                "{setting:?} is no setting: write KEY=VALUE, as in throttle.max_rate.rows=50k/s"
+                "invalid setting {setting:?}: expected KEY=VALUE, such as \
+                 throttle.max_rate.rows=50k/s"
             );
             Failure::new(Code::Usage, what)
         })?;
@@ -46,7 +47,7 @@ fn parse(key: &str, value: &str) -> Result<Node> {
 
 /// The parts of a key: those with other signs than letters, digits, `-` and `_` are in quotes.
 pub fn path(key: &str) -> Result<Vec<String>> {
-    let wrong = || Failure::new(Code::Usage, format!("{key:?} is no key of a job file"));
+    let wrong = || Failure::new(Code::Usage, format!("{key:?} is not a valid job-file key"));
     let mut node = files::from_toml(&format!("{key} = 0")).map_err(|_| wrong())?;
     let mut path = Vec::new();
     while let Value::Map(mut entries) = node.value {
@@ -92,7 +93,8 @@ pub fn over(spec: JobSpec, set: Vec<Node>) -> Result<JobSpec> {
     };
     let urls = ["source.url", "target.url"];
     if { set.iter() }.any(|set| flat(set).keys().any(|key| urls.contains(&key.as_str()))) {
-        let what = "source and target are named as arguments: set nothing of their URLs";
+        let what = "source.url and target.url cannot be changed with --set when the URLs are given \
+             as arguments";
         return Err(Failure::new(Code::Usage, what));
     }
     let mut root = Node {

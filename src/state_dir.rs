@@ -84,7 +84,7 @@ impl StateDir {
         };
         if !identity.is_of(spec) {
             let what = format!(
-                "{} belongs to {} -> {}",
+                "state directory {} belongs to {} -> {}",
                 path.display(),
                 identity.source,
                 identity.target
@@ -223,7 +223,7 @@ fn base() -> Result<PathBuf> {
         (Some(base), _) => PathBuf::from(base),
         (None, Some(home)) => PathBuf::from(home).join(".local/state"),
         (None, None) => {
-            let what = "there is no HOME to keep the progress in: name a directory";
+            let what = "cannot choose a state directory because neither XDG_STATE_HOME nor HOME is set";
             return Err(Failure::new(Code::Usage, what).fix("add --state-dir DIR"));
         }
     };

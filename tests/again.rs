@@ -61,7 +61,7 @@ async fn a_clone_copies_the_table_again_that_has_stopped_it() {
     source.exec(&made).await;
     let again = ["--complete", "--reload", "item"];
     let nothing = lab.follow(&source, &target, &again).run().await;
-    assert_eq!(nothing.code, 2, "there is nothing to go on with: {nothing}");
+    assert_eq!(nothing.code, 2, "there is no job to resume: {nothing}");
     lab.follow_a_while(&source, &target, &[]).await;
     let altered = [
         "ALTER TABLE item DROP n, ADD m VARCHAR(9) DEFAULT 'x'",

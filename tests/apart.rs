@@ -38,7 +38,7 @@ async fn refused(dir: &Dir, source: &str, target: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_source_under_another_name_is_never_the_target() {
     let kinds = [Kind::Sqlite, Kind::Mariadb, Kind::Postgres];
-    let lab = Lab::new(&kinds).await.expect("none is optional");
+    let lab = Lab::new(&kinds).await.expect("these engines are always available");
     for kind in kinds {
         let source = lab.database(kind, "one").await;
         source.exec(&CRATES).await;

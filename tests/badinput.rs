@@ -71,7 +71,7 @@ async fn missing_databases_files_and_servers() {
     refused(&clone(&b, &missing, &copy).run().await, 8, "ST2003");
     assert!(
         !Path::new(&dir.file("missing.db")).exists(),
-        "reading made a file"
+        "opening the source created the file"
     );
     let closed = format!(
         "mysql://root@127.0.0.1:{}/x",
@@ -99,7 +99,7 @@ async fn a_target_that_is_not_empty_is_left_alone() {
     refused(&finished, 8, "ST3001");
     assert!(
         finished.stderr.contains("keyed"),
-        "names the table: {finished}"
+        "the error must name the table: {finished}"
     );
     oracle::assert_equal(&server.url("twin"), &target).await;
     leftovers::none_on(&server).await;
@@ -160,7 +160,7 @@ async fn a_folder_that_can_t_be_written_is_a_read_only_target() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_state_directory_is_temporary() {
     if !server::is_root() {
-        skipped("a full state directory needs root, to mount a small one");
+        skipped("mounting a small state directory requires root");
         return;
     }
     let dir = Dir::new();
@@ -287,7 +287,7 @@ async fn patterns_and_urls_that_mean_nothing() {
     assert!(finished.stderr.contains("nothing*"), "{finished}");
     assert!(
         !Path::new(&dir.file("copy.db")).exists(),
-        "the target was made all the same"
+        "the target was created despite the error"
     );
     for bad in ["oracle://x/y", "mysql://", "nonsense", "sqlite:"] {
         let finished = clone(&dir, bad, &target).run().await;
@@ -317,7 +317,7 @@ async fn a_source_that_changes_is_noticed() {
         }
         let running = command.spawn();
         let copy = format!("{database}_copy.narrow");
-        crate::harness::wait::until("the first rows to be there", secs(60), || async {
+        crate::harness::wait::until("the first rows to be copied", secs(60), || async {
             (server.count(&copy).await > 0).then_some(())
         })
         .await;

@@ -57,7 +57,7 @@ async fn a_copy_steps_back_where_a_source_gets_slow_and_speeds_up_again() {
     applied.expect_ok();
     let knows = |status: &Value| told(status).contains("without this job");
     cluster
-        .until_status("shop", "it to know what reads take", soon(), knows)
+        .until_status("shop", "the baseline read latency", soon(), knows)
         .await;
 
     way.delay(Duration::from_millis(40));
@@ -66,16 +66,16 @@ async fn a_copy_steps_back_where_a_source_gets_slow_and_speeds_up_again() {
         knows(status) && percent.is_some_and(|percent| percent <= 1)
     };
     let status = cluster
-        .until_status("shop", "it to step back", soon(), steps_back)
+        .until_status("shop", "the job to slow down", soon(), steps_back)
         .await;
     assert!(reasons(&status).contains(&"governor"), "{status}");
 
     way.delay(Duration::ZERO);
     there.store(false, Ordering::Relaxed);
-    others.await.expect("they were answered");
+    others.await.expect("the other session's queries succeed");
     let speeds_up = |status: &Value| status["throttle"]["speed_percent"] == 100;
     let status = cluster
-        .until_status("shop", "it to speed up", soon(), speeds_up)
+        .until_status("shop", "the job to speed up", soon(), speeds_up)
         .await;
     assert!(!reasons(&status).contains(&"governor"), "{status}");
     let free = ["set", "-j", "shop", "--unset", "throttle.max_rate"];
@@ -123,20 +123,20 @@ async fn a_standby_that_stops_replaying_slows_a_job_down() {
     applied.expect_ok();
     let listed = lags("target:walreceiver");
     cluster
-        .until_status("shop", "the primary to tell of it", soon(), listed)
+        .until_status("shop", "lag reported by the primary", soon(), listed)
         .await;
     let url = standby.url("postgres");
     let asked = format!("throttle.replicas=[\"{url}\"]");
     let set = ["set", "-j", "shop", &asked];
     cluster.sterna(&set).ok().await;
     cluster
-        .until_status("shop", "the standby to tell of it", soon(), lags(&url))
+        .until_status("shop", "lag reported by the standby", soon(), lags(&url))
         .await;
 
     standby.sql("postgres", "SELECT pg_wal_replay_resume()");
     let free = |status: &Value| status["throttle"]["speed_percent"] == 100;
     cluster
-        .until_status("shop", "it to speed up", soon(), free)
+        .until_status("shop", "the job to speed up", soon(), free)
         .await;
     // Sessions that work, as their users know them.
     let busy = [(); 3].map(|()| tokio::spawn(sleeps(primary.url("dst"))));
@@ -154,7 +154,7 @@ async fn a_standby_that_stops_replaying_slows_a_job_down() {
             && !free(status)
     };
     cluster
-        .until_status("shop", "load to slow it down", soon(), is_busy)
+        .until_status("shop", "throttling by server load", soon(), is_busy)
         .await;
     let end = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE query LIKE 'SELECT pg_sleep%'";
     primary.sql("dst", end);
@@ -183,14 +183,14 @@ async fn a_replica_that_stops_applying_slows_a_job_down() {
         primary.port
     );
     replica.exec("", &[&change, "START SLAVE"]).await;
-    until("the replica to follow", soon(), || async {
+    until("replication to start", soon(), || async {
         let all = replica.databases().await;
         all.contains(&"dst".to_owned()).then_some(())
     })
     .await;
     let mut lock = replica.connect("").await;
     let locked = lock.query_drop("FLUSH TABLES WITH READ LOCK").await;
-    locked.expect("it is allowed to");
+    locked.expect("the lock is granted");
 
     let url = replica.url("dst");
     let limits = |rate: &str| {
@@ -200,17 +200,17 @@ async fn a_replica_that_stops_applying_slows_a_job_down() {
     let applied = cluster.apply("shop", &source, &target, &slow).await;
     applied.expect_ok();
     cluster
-        .until_status("shop", "the replica to tell of it", soon(), lags(&url))
+        .until_status("shop", "lag reported by the replica", soon(), lags(&url))
         .await;
 
     let unlocked = lock.query_drop("UNLOCK TABLES").await;
-    unlocked.expect("it was locked");
+    unlocked.expect("the lock is released");
     // The changed file does what `sterna set` does.
     let free = cluster.apply("shop", &source, &target, &limits("")).await;
     free.expect_ok();
     cluster.wait_completed("shop", secs(60)).await.expect_ok();
     assert_eq!(primary.count("dst.t").await, ROWS);
-    until("the replica to have all", soon(), || async {
+    until("the replica to catch up", soon(), || async {
         (replica.count("dst.t").await == ROWS).then_some(())
     })
     .await;

@@ -58,7 +58,7 @@ async fn mysql9_by_caching_sha2() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn postgres_by_scram() {
-    let lab = Lab::new(&[Kind::Sqlite]).await.expect("SQLite is there");
+    let lab = Lab::new(&[Kind::Sqlite]).await.expect("SQLite is always available");
     let server = postgres::Server::start(&[]);
     server.create("bulk");
     let rules = "host all bulk all scram-sha-256\nhost all all all trust\n";

@@ -84,6 +84,6 @@ async fn views_and_functions_of_others_are_made_without_super() {
     let four: Option<u32> = conn
         .query_first("SELECT twice(id) FROM late")
         .await
-        .expect("both are there");
+        .expect("the view and the function exist");
     assert_eq!(four, Some(4));
 }

@@ -16,13 +16,13 @@ async fn the_demo_survives_its_kills_and_proves_it() {
     for word in ["kill -9 w", "leader", "redone", "source = target"] {
         assert!(
             said.contains(word),
-            "the demo doesn't speak of {word:?}: {finished}"
+            "the demo output lacks {word:?}: {finished}"
         );
     }
     let left = std::fs::read_dir(dir.path()).expect("readable").count();
     assert_eq!(
         left, 2,
-        "the demo leaves nothing but our two files of its output"
+        "only the captured stdout and stderr files may remain"
     );
 }
 
@@ -79,7 +79,7 @@ async fn services_are_those_of_this_version() {
         ("sterna-coordinator.service", "coordinator"),
         ("sterna-worker@.service", "worker"),
     ] {
-        let text = std::fs::read_to_string(format!("{units}/{unit}")).expect("it is shipped");
+        let text = std::fs::read_to_string(format!("{units}/{unit}")).expect("the unit file exists");
         let starts = format!("\nExecStart=/usr/local/bin/sterna {command}\n");
         assert!(text.contains(&starts), "{unit}");
         let help = Sterna::new(dir.path(), &[command, "--help"]).ok().await;

@@ -165,13 +165,13 @@ async fn without_a_terminal_progress_is_plain_lines() {
     no_terminal_codes(&finished);
     assert!(
         !finished.stderr.trim().is_empty(),
-        "no line of progress: {finished}"
+        "no progress line was printed: {finished}"
     );
     let none = ["--progress", "none", "--target-mode", "recreate", "-q"];
     let target = server.create("copy2").await;
     let dir = Dir::new();
     let silent = clone(&dir, &source, &target).args(&none).ok().await;
-    assert_eq!(silent.stderr, "", "quiet means quiet");
+    assert_eq!(silent.stderr, "", "-q must suppress all stderr output");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -185,7 +185,7 @@ async fn errors_have_no_colour_when_nobody_wants_any() {
     }
     assert!(
         !Path::new(&dir.file("x.db")).exists(),
-        "the target was made all the same"
+        "the target was created despite the error"
     );
 }
 

@@ -60,7 +60,7 @@ async fn a_job_s_life_can_be_read_in_status_and_events() {
         .sterna(&["wait", "-j", "shop", "--for", "Copying"])
         .run()
         .await;
-    assert_eq!(again.code, 0, "past the phase is fine: {again}");
+    assert_eq!(again.code, 0, "waiting for an earlier phase must succeed: {again}");
 }
 
 /// One partition's two-phase commit: assigned, prepared, decided, committed, all of one epoch.
@@ -121,7 +121,7 @@ async fn pause_resume_and_cancel() {
         .await;
     assert_eq!(
         paused["phase"], "Copying",
-        "it should have been paused half way: {paused}"
+        "the job must be paused while copying: {paused}"
     );
     let started = Instant::now();
     let waited = cluster
@@ -152,7 +152,7 @@ async fn pause_resume_and_cancel() {
     assert_eq!(waited.code, 7, "cancelled can't complete: {waited}");
     assert!(
         started.elapsed() < secs(500),
-        "at once, not at the end of the time"
+        "wait must return at once instead of timing out"
     );
     cluster
         .until_status("shop", "the end", secs(30), |s| s["phase"] == "Cancelled")
@@ -245,7 +245,7 @@ async fn members_come_and_go_and_everyone_answers() {
         .ok()
         .await;
     cluster
-        .until_peers("it to be gone", |peers| {
+        .until_peers("the peer to be removed", |peers| {
             peers.len() == 3 && peers.iter().all(|peer| peer["name"] != *leaving)
         })
         .await;
@@ -255,7 +255,7 @@ async fn members_come_and_go_and_everyone_answers() {
 async fn sigterm_of_the_leader_hands_over() {
     let mut cluster = Box::pin(Cluster::start(3, 0)).await;
     let old = cluster.leader().await;
-    let index = cluster.index_of(&old).expect("one of ours");
+    let index = cluster.index_of(&old).expect("the leader is a known coordinator");
     let process = cluster.coordinators[index].process.take().expect("it runs");
     let started = Instant::now();
     process.signal("TERM");
@@ -297,7 +297,7 @@ async fn sigterm_of_a_worker_drains() {
     let status = cluster.status("shop").await;
     assert_eq!(
         status["partitions"]["redone"], 0,
-        "a drain loses nothing: {status}"
+        "draining must not repeat partitions: {status}"
     );
     oracle::assert_equal(&source, &target).await;
     leftovers::none_on(&server).await;
@@ -310,7 +310,7 @@ async fn health_and_metrics_are_served() {
     for coordinator in &cluster.coordinators {
         let get = |path: &'static str| http_get(&coordinator.http, path);
         assert_eq!(get("/healthz").await.expect("an answer").0, 200);
-        until("it to know a leader", secs(20), || async {
+        until("the coordinator to become ready", secs(20), || async {
             (get("/readyz").await?.0 == 200).then_some(())
         })
         .await;
@@ -381,12 +381,12 @@ async fn a_password_is_written_nowhere() {
         .expect("an answer");
     assert!(!metrics.1.contains(CANARY));
     let written = cluster.everything_written();
-    assert!(written.len() > 5, "state and logs were looked at");
+    assert!(written.len() > 5, "state and log files were found");
     for (path, bytes) in written {
         let found = bytes
             .windows(CANARY.len())
             .any(|window| window == CANARY.as_bytes());
-        assert!(!found, "the password stands in {path}");
+        assert!(!found, "the password appears in {path}");
     }
 }
 
@@ -419,7 +419,7 @@ async fn a_cluster_that_was_killed_goes_on_where_it_was() {
         })
         .await;
     let status = cluster.status("shop").await;
-    assert_eq!(status["phase"], "Copying", "too late to kill anything");
+    assert_eq!(status["phase"], "Copying", "copying finished before the kill");
     for coordinator in &mut cluster.coordinators {
         coordinator.process.take().expect("it runs").kill().await;
     }

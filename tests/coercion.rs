@@ -126,7 +126,7 @@ impl Bed<'_> {
             return if found.is_empty() {
                 Ok(false)
             } else {
-                Err(format!("changed without a word: {}", found.join("; ")))
+                Err(format!("changed silently: {}", found.join("; ")))
             };
         }
         let is_final = matches!(self.case.becomes, Refused);
@@ -145,7 +145,7 @@ impl Bed<'_> {
         let args = ["-t", self.table.as_str(), "--accept", &accept];
         let accepted = lab.clone(self.source, &target, &args).run().await;
         if accepted.code == 0 {
-            return Err("accepted, it was taken".to_owned());
+            return Err("the copy succeeded with --accept but must fail".to_owned());
         }
         let named = self.names_acceptance(&accepted);
         named.or_else(|_| self.is_named(&accepted)).map(|()| false)
@@ -169,7 +169,7 @@ impl Bed<'_> {
         if [1, 8].contains(&finished.code) && errors == 1 && is_named {
             Ok(())
         } else {
-            Err(format!("not one error that names it: {finished}"))
+            Err(format!("expected one error that names the column: {finished}"))
         }
     }
 

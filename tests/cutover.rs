@@ -162,7 +162,7 @@ async fn forth_and_back_under_pgbench() {
         !is_measured || pauses[rounds / 2] < PAUSE_MS,
         "{pauses:?} ms"
     );
-    until("both sides to hold the same", secs(30), || async {
+    until("source and target to be equal", secs(30), || async {
         let (one, other) = (source.sql("shop", CONTENT), target.sql("shop", CONTENT));
         (one == other).then_some(())
     })
@@ -173,7 +173,7 @@ async fn forth_and_back_under_pgbench() {
     let refused = source.try_sql("shop", "INSERT INTO pgbench_branches VALUES (9, 9)");
     assert!(
         refused.is_err_and(|said| said.contains("Sterna")),
-        "the old side takes no writes"
+        "the inactive side must reject writes"
     );
     scene.complete().await;
     // Its own sessions go first.

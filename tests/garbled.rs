@@ -166,7 +166,7 @@ async fn what_a_latin1_client_has_defined_means_the_same() {
             b"CREATE TRIGGER fills BEFORE INSERT ON t FOR EACH ROW SET NEW.gr\xf6\xdfe = 'gro\xdf'",
             b"CREATE FUNCTION f () RETURNS char(2) CHARSET utf8mb4 DETERMINISTIC RETURN '\xc3\xa9'",
         ] {
-            client.query_drop(statement).await.expect("it is taken");
+            client.query_drop(statement).await.expect("the statement succeeds");
         }
         client.disconnect().await.expect("it ends");
         let target = lab.database(kind, "latin_copy").await;

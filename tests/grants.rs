@@ -40,10 +40,10 @@ async fn users_of_mariadb_go_along() {
         .expect("it may");
     app.query_drop("SELECT * FROM secret")
         .await
-        .expect_err("it may not");
+        .expect_err("SELECT on secret is denied");
     app.query_drop("DELETE FROM t")
         .await
-        .expect_err("it may not");
+        .expect_err("DELETE is denied");
     let users = "SELECT COUNT(*) = 0 FROM mysql.user WHERE user = 'other'";
     assert_eq!(target.says(users).await, Ok(true));
 }
@@ -88,7 +88,7 @@ async fn roles_of_postgres_go_along() {
     let hash = "SELECT rolpassword, rolcanlogin FROM pg_authid WHERE rolname = 'app'";
     assert_eq!(one.sql("shop", hash), two.sql("shop", hash));
     let mut app = PgConnection::connect(&urls[1].replace("postgres@", "app@")).await;
-    let app = app.as_mut().expect("it signs in");
+    let app = app.as_mut().expect("the application can authenticate");
     for (sql, may) in [
         ("INSERT INTO t (v) SELECT count(*) FROM t", true),
         ("SELECT * FROM secret", false),

@@ -71,7 +71,7 @@ async fn a_job_waits_for_whoever_may_say_no_and_names_him() {
     let all = ["window", "check", "critical_load"];
     let held = |status: &Value| status["phase"] == "Copying" && reasons(status) == all;
     let status = cluster
-        .until_status("shop", "all to say no", soon(), held)
+        .until_status("shop", "all throttle reasons", soon(), held)
         .await;
     assert_eq!(status["partitions"]["committed"], 0);
 
@@ -79,10 +79,10 @@ async fn a_job_waits_for_whoever_may_say_no_and_names_him() {
     let said = cluster.sterna(&unset).ok().await;
     assert!(said.stdout.contains("-> not set"), "{said}");
     yes.store(true, Ordering::Relaxed);
-    std::fs::remove_file(&flag).expect("it is there");
+    std::fs::remove_file(&flag).expect("the flag file exists");
     let critical = |status: &Value| reasons(status) == ["critical_load"];
     let status = cluster
-        .until_status("shop", "one to be left", soon(), critical)
+        .until_status("shop", "critical_load to be the only reason", soon(), critical)
         .await;
     let told = status["limited_by"].as_str().unwrap_or_default();
     assert!(
@@ -95,7 +95,7 @@ async fn a_job_waits_for_whoever_may_say_no_and_names_him() {
     let metric = "sterna_throttled{job=\"shop\",reason=\"critical_load\"} 1";
     assert!(metrics.contains(metric), "{metrics}");
 
-    until("a line of the journal", soon(), || async {
+    until("the throttled event", soon(), || async {
         let events = cluster.events("shop").await;
         let mut events = events.iter();
         events.find(|event| event["event"] == "throttled")?;

@@ -238,7 +238,7 @@ async fn a_compressed_transaction_is_not_unpacked_whole() {
         ])
         .await;
     let came = "SELECT count(*) = 1 FROM t";
-    until("the row after it", secs(60), || async {
+    until("the row written after the large transaction", secs(60), || async {
         (target.says(came).await == Ok(true)).then_some(())
     })
     .await;

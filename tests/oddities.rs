@@ -108,7 +108,7 @@ async fn a_unique_key_of_any_length_goes_to_mysql_9() {
     let refused = mysql_async::prelude::Queryable::query_drop(&mut conn, twice).await;
     assert!(
         refused.is_err(),
-        "the key isn't there, or sees more than its collation"
+        "the unique key is missing or ignores the collation"
     );
 }
 
@@ -142,11 +142,11 @@ async fn rows_without_their_parents_are_copied_and_named() {
     let new = sqlx::query("INSERT INTO bill VALUES (5, 9)")
         .execute(&mut conn)
         .await;
-    assert!(new.is_err(), "the key isn't there");
+    assert!(new.is_err(), "the foreign key is not enforced");
     let early = sqlx::query(sqlx::AssertSqlSafe(mend.to_owned()));
     assert!(
         early.execute(&mut conn).await.is_err(),
-        "every row has its parent"
+        "validation must fail while orphan rows exist"
     );
     target
         .exec(&["DELETE FROM bill WHERE id IN (2, 3)", mend])

@@ -74,7 +74,7 @@ async fn a_worker_that_finds_nobody_says_where_it_looks() {
     let args = ["worker", "--name", "lonely", "--join", &nobody];
     let worker = Sterna::new(dir.path(), &args).spawn();
     let says = || async { worker.err().contains(&nobody).then_some(()) };
-    until("a word of it", secs(30), says).await;
+    until("the address in the worker's log", secs(30), says).await;
 }
 
 /// Also of one that is gone, whose name another has taken.
@@ -108,7 +108,7 @@ async fn events_name_workers_as_people_do() {
 async fn a_clone_answers_its_own_user_alone() {
     use std::os::unix::fs::PermissionsExt;
     if !is_root() {
-        skipped("only root can be another user");
+        skipped("running as another user requires root");
         return;
     }
     let dir = Dir::new();
@@ -125,7 +125,7 @@ async fn a_clone_answers_its_own_user_alone() {
         .split("sterna -C ")
         .nth(1)
         .and_then(|rest| rest.split(' ').next());
-    let address = address.expect("the command for elsewhere").to_owned();
+    let address = address.expect("the output contains the coordinator address").to_owned();
     // Where anybody can run it.
     let binary = dir.file("sterna");
     std::fs::copy(env!("CARGO_BIN_EXE_sterna"), &binary).expect("copied");
@@ -148,7 +148,7 @@ async fn a_clone_answers_its_own_user_alone() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_source_is_let_go_by_who_gives_up() {
     let started = tokio::task::spawn_blocking(|| postgres::Server::start(&[]));
-    let server = started.await.expect("it starts or panics");
+    let server = started.await.expect("the server starts");
     server.create("shop");
     let table =
         "CREATE TABLE scale (id int PRIMARY KEY, w float8); INSERT INTO scale VALUES (1, '-0')";
@@ -187,7 +187,7 @@ async fn a_source_is_let_go_by_who_gives_up() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slot_is_not_taken_from_a_job_that_needs_it() {
     let started = tokio::task::spawn_blocking(|| postgres::Server::start(&[]));
-    let server = started.await.expect("it starts or panics");
+    let server = started.await.expect("the server starts");
     server.create("shop");
     let table = "CREATE TABLE item (id int PRIMARY KEY); INSERT INTO item VALUES (1)";
     server.sql("shop", table);

@@ -95,7 +95,7 @@ async fn a_plan_is_what_the_copy_does_and_changes_nothing() {
         assert_eq!(
             files(&lab),
             before,
-            "a plan keeps nothing, and makes no file"
+            "plan must not create files"
         );
         untouched(&lab, &to).await;
         assert_shape(&planned);
@@ -185,7 +185,7 @@ async fn a_job_file_says_the_same_as_the_command_line() {
     by_urls["job"].take();
     assert_eq!(by_file, by_urls);
     let both = run(&["plan", "-f", "job.toml", &from.url, &to.url]);
-    assert_eq!(both.run().await.code, 2, "a file and URLs are too much");
+    assert_eq!(both.run().await.code, 2, "a job file and URLs cannot be combined");
     let state = lab.dir.file("state");
     let cloned = run(&["clone", "-f", "job.toml", "--state-dir", &state]);
     cloned.ok().await;
@@ -198,7 +198,7 @@ async fn a_job_file_says_the_same_as_the_command_line() {
 /// A slip of the pen, and a table that was to stay behind would be copied.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pattern_that_leaves_nothing_out_is_said() {
-    let lab = Lab::new(&[]).await.expect("nothing is asked for");
+    let lab = Lab::new(&[]).await.expect("no server is needed");
     let from = shop(&lab).await;
     let to = lab.database(Kind::Sqlite, "copy").await;
     let planned = plan(&lab, &from, &to).args(&["-x", "albun"]).ok().await;
@@ -319,7 +319,7 @@ fn assert_no_silent_loss(finished: &Finished, columns: &[Value]) {
                 ".{}",
                 column["column"].as_str().unwrap_or_default()
             )));
-            assert_eq!(loss["accepted"], false, "nobody accepted it: {column:#}");
+            assert_eq!(loss["accepted"], false, "the loss was not accepted: {column:#}");
         }
     }
 }

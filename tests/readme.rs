@@ -126,7 +126,7 @@ impl Hosts {
             .flat_map(str::split_whitespace)
             .collect();
         let [address, verbs, "-j", job, ..] = words[..] else {
-            panic!("it doesn't say how it is ended:\n{said}");
+            panic!("the output has no `sterna -C` command:\n{said}");
         };
         assert!(verbs.contains("complete"), "{verbs}");
         let args = ["-C", address, "complete", "-j", job];
@@ -260,7 +260,7 @@ async fn the_readme_runs_a_cluster() {
                 let at = args
                     .iter()
                     .position(|arg| arg == flag)
-                    .expect("each has its own");
+                    .expect("the README command has this flag");
                 args[at + 1].clone_from(own);
             }
             running.push(hosts.sterna(&args).spawn());

@@ -44,7 +44,7 @@ async fn ctrl_c_stops_cleanly_and_the_same_command_goes_on() {
     assert_eq!(stopped.code, 130, "{stopped}");
     assert!(
         stopped.stderr.contains("sterna clone"),
-        "the command that resumes: {stopped}"
+        "the output must show the resume command: {stopped}"
     );
     assert_eq!(leftovers::prepared(&server).await, Vec::<String>::new());
     let finished = clone(&dir, &source, &target)
@@ -162,7 +162,7 @@ async fn a_lost_answer_to_xa_commit_is_resolved_by_the_ledger() {
     let small = ["--partition-size", "256KiB"];
     let mut running = clone(&dir, &source, &target).args(&small).spawn();
     let lost = std::sync::Mutex::new(&mut running);
-    until("the answer to be lost", secs(60), || async {
+    until("the response to be lost", secs(60), || async {
         let ended = !lost.lock().expect("one task").is_running();
         (ended || proxy.sprung() > 0).then_some(())
     })

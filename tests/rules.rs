@@ -243,7 +243,7 @@ async fn rules_that_dont_fit_are_all_named_and_nothing_is_changed() {
     ] {
         assert!(finished.stderr.contains(part), "{part}: {finished}");
     }
-    assert!(!std::path::Path::new(&path).exists(), "the target was made");
+    assert!(!std::path::Path::new(&path).exists(), "the target was created");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -287,7 +287,7 @@ async fn a_salt_that_is_not_there_is_found_before_anything_is_changed() {
     let finished = clone(&dir, &file, "state").run().await;
     assert_eq!(finished.code, 4, "{finished}");
     assert!(finished.stderr.contains("NO_SUCH_SALT"), "{finished}");
-    assert!(!std::path::Path::new(&path).exists(), "the target was made");
+    assert!(!std::path::Path::new(&path).exists(), "the target was created");
 }
 
 /// Who has accepted a cast isn't refused at the end: what it makes of a value is known and proven, or said

@@ -24,7 +24,7 @@ async fn plain_copy(server: &server::Server, from: &str, to: &str, tables: &[&st
 async fn says_no(what: &str, source: String, target: String) {
     let judged = tokio::spawn(async move { oracle::assert_equal(&source, &target).await });
     let verdict = judged.await;
-    assert!(verdict.is_err(), "the judge didn't notice: {what}");
+    assert!(verdict.is_err(), "the oracle did not detect: {what}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -167,8 +167,8 @@ async fn the_proxy_cuts_and_loses_answers() {
         .expect("through");
     proxy.trap(b"VALUES (42)", Trap::Silence);
     let lost = tokio::time::timeout(secs(1), conn.query_drop("INSERT INTO t VALUES (42)")).await;
-    assert!(lost.is_err(), "the answer came");
-    until("the statement itself to be done", secs(20), || async {
+    assert!(lost.is_err(), "the response was not dropped");
+    until("the statement to take effect", secs(20), || async {
         let done = server.count("d.t WHERE id = 42").await == 1;
         (done && proxy.sprung() == 1).then_some(())
     })
@@ -181,10 +181,10 @@ async fn the_proxy_cuts_and_loses_answers() {
     let cut = async { while conn.query_drop("SELECT 1").await.is_ok() {} };
     tokio::time::timeout(secs(120), cut)
         .await
-        .expect("the line is cut");
+        .expect("the connection is cut");
     proxy.blackhole(true);
     let deaf = tokio::time::timeout(secs(1), mysql_async::Conn::from_url(url.as_str())).await;
-    assert!(!matches!(deaf, Ok(Ok(_))), "nothing is heard");
+    assert!(!matches!(deaf, Ok(Ok(_))), "the proxy must drop all traffic");
     proxy.blackhole(false);
     proxy.delay(std::time::Duration::from_millis(50));
     let started = std::time::Instant::now();
@@ -210,8 +210,8 @@ async fn the_proxy_holds_back_refuses_and_loses_requests() {
     let (mut first, mut second) = (through().await.expect("up"), through().await.expect("up"));
     first.query_drop("SELECT 7").await.expect("not trapped");
     let insert = "INSERT INTO t VALUES (1)";
-    second.query_drop(insert).await.expect("not its turn");
-    assert!(first.query_drop(insert).await.is_err(), "the line is cut");
+    second.query_drop(insert).await.expect("the trap is not armed on this connection");
+    assert!(first.query_drop(insert).await.is_err(), "the connection is cut");
     assert_eq!((rows().await, proxy.sprung()), (1, 1), "never asked");
     // The work is done, the answer lost, and the client told.
     proxy.trap(b"VALUES (2)", Trap::LoseAnswer);
@@ -227,7 +227,7 @@ async fn the_proxy_holds_back_refuses_and_loses_requests() {
     held.await.expect("late, not lost");
     assert_eq!(rows().await, 3);
     proxy.refuse(1);
-    assert!(through().await.is_err(), "the next one only");
+    assert!(through().await.is_err(), "the next connection must be refused");
     assert!(through().await.is_ok());
     proxy.down();
     assert!(through().await.is_err());

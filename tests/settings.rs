@@ -221,7 +221,7 @@ async fn galera(extra: &[&str]) -> Option<Server> {
     ];
     let libraries = places.map(|place| format!("{place}/libgalera_smm.so"));
     let Some(library) = libraries.iter().find(|path| Path::new(path).exists()) else {
-        skipped("galera-4 isn't installed, nothing was tested on a cluster");
+        skipped("galera-4 is not installed, so Galera was not tested");
         return None;
     };
     let port = free_port();
@@ -247,7 +247,7 @@ async fn members_of_galera_clusters() {
     let Some(server) = galera(&["--log-slave-updates"]).await else {
         return;
     };
-    let other = galera(&[]).await.expect("there is one");
+    let other = galera(&[]).await.expect("Galera is installed");
     let lab = Lab::new(&[]).await.expect("always there");
     let at = async |server: &Server| Database {
         kind: Kind::Mariadb,

@@ -97,11 +97,11 @@ async fn pgbouncer_leads_clients_over_without_an_error_and_never_keeps_them() {
         (held.clone(), "0".to_owned())
     );
     assert!(hook("release", "switch_new", "60") && hook("release", "switch_new", "60"));
-    client.goes_on("the client to write at the new side").await;
+    client.goes_on("the client to write to the new database").await;
     assert_eq!(rows("switch_old"), held);
     // Nobody comes back after this one.
     assert!(hook("hold", "switch_new", "1"));
-    client.goes_on("the client to go on by itself").await;
+    client.goes_on("the hold to expire").await;
     // Nor after one that waits in vain for an open transaction.
     let mut open = PgConnection::connect(&pooler.url())
         .await
@@ -123,7 +123,7 @@ async fn pgbouncer_leads_clients_over_without_an_error_and_never_keeps_them() {
         server.port,
         "switch_new"
     ));
-    client.goes_on("the client to go on after a refusal").await;
+    client.goes_on("the client to continue after the failed hold").await;
     client.end().await;
 }
 
@@ -158,7 +158,7 @@ async fn haproxy_leads_new_connections_over_and_cuts_the_others() {
     let (port, folder) = (free_port(), tempfile::tempdir().expect("a folder"));
     let socket = folder.path().join("admin.sock").display().to_string();
     // The file that is shipped, with this test's places.
-    let shipped = std::fs::read_to_string(script("haproxy.cfg")).expect("it is there");
+    let shipped = std::fs::read_to_string(script("haproxy.cfg")).expect("haproxy.cfg exists");
     let state = folder.path().join("servers").display().to_string();
     std::fs::write(&state, "").expect("written");
     let file = shipped
@@ -189,7 +189,7 @@ async fn haproxy_leads_new_connections_over_and_cuts_the_others() {
     assert!(!hook("hold", "source"), "it can't hold anybody");
     assert!(hook("switch", "target") && hook("switch", "target"));
     let mut kept = first.1;
-    assert_eq!(kept.read(&mut [0; 9]).unwrap_or(0), 0, "it was cut");
+    assert_eq!(kept.read(&mut [0; 9]).unwrap_or(0), 0, "the old connection must be closed");
     assert_eq!(connect().expect("an answer").0, "target");
     assert!(hook("switch", "source"));
     assert_eq!(connect().expect("an answer").0, "source");

@@ -61,31 +61,31 @@ const LAYERS: &[Layer] = &[
         ],
         except: &["coordinator/src/raft/", "tests/tidy.rs"],
         words: &["openraft"],
-        why: "openraft is named only in coordinator/src/raft",
+        why: "openraft may be used only in coordinator/src/raft",
     },
     Layer {
         within: &["src/", "common/", "proto/", "coordinator/", "worker/"],
         except: &["worker/src/connector/", "worker/tests/"],
         words: &["sqlx", "mysql_async"],
-        why: "database drivers are named only in worker/src/connector (and tests)",
+        why: "database drivers may be used only in connectors and tests",
     },
     Layer {
         within: &["src/", "common/", "coordinator/", "worker/"],
         except: &[],
         words: &["prost"],
-        why: "prost types are known only to proto/",
+        why: "prost types may be used only in proto/",
     },
     Layer {
         within: &["coordinator/"],
         except: &[],
         words: &["worker::", "sterna_worker"],
-        why: "coordinator and worker never see each other",
+        why: "coordinator and worker must not depend on each other",
     },
     Layer {
         within: &["worker/"],
         except: &[],
         words: &["coordinator::", "sterna_coordinator"],
-        why: "coordinator and worker never see each other",
+        why: "coordinator and worker must not depend on each other",
     },
     Layer {
         within: &["src/", "common/src/", "coordinator/src/", "worker/src/"],
@@ -97,7 +97,7 @@ const LAYERS: &[Layer] = &[
             "dst_url",
             "worker_node",
         ],
-        why: "bounded channels only; the words are source, target and worker",
+        why: "use bounded channels, and the terms source, target and worker",
     },
     Layer {
         within: &["tests/"],
@@ -107,7 +107,7 @@ const LAYERS: &[Layer] = &[
             "tests/tidy.rs",
         ],
         words: &["sleep"],
-        why: "tests wait for a condition with a deadline (harness/wait.rs)",
+        why: "tests must poll for a condition with a deadline instead of sleeping",
     },
     Layer {
         within: &[
@@ -127,7 +127,7 @@ const LAYERS: &[Layer] = &[
             "XXX",
             "#[ignore",
         ],
-        why: "nothing unfinished and no silenced test lands",
+        why: "unfinished code and ignored tests must not be committed",
     },
 ];
 
@@ -278,13 +278,13 @@ fn what_is_declared_is_used() {
     for code in Code::ALL {
         let name = format!("Code::{code:?}");
         if !uses(&name, "common/src/code.rs") {
-            found.push(format!("{name} ({code}) is an error that nothing raises"));
+            found.push(format!("error {name} ({code}) is never raised"));
         }
     }
     for (path, variants) in metrics() {
         for variant in variants {
             if !uses(&format!("Metric::{variant}"), &path) {
-                found.push(format!("{path}: Metric::{variant} is never measured"));
+                found.push(format!("{path}: Metric::{variant} is never recorded"));
             }
         }
     }
@@ -316,7 +316,7 @@ fn every_error_has_its_page() {
     for code in Code::ALL {
         let page = root().join(format!("docs/errors/{code}.md"));
         if !read(&page).contains(code.title()) {
-            found.push(format!("docs/errors/{code}.md is missing or old"));
+            found.push(format!("docs/errors/{code}.md is missing or outdated"));
         }
     }
     none(&found);
@@ -370,7 +370,7 @@ fn every_mutation_finds_its_place_and_its_tests() {
                     let last = rest.rsplit("::").next().unwrap_or_default();
                     let test = format!("fn {last}");
                     if !last.is_empty() && !all.values().any(|text| names(text, &test)) {
-                        found.push(format!("{path}: there is no test {rest}"));
+                        found.push(format!("{path}: test {rest} does not exist"));
                     }
                 }
                 _ => {}
@@ -378,7 +378,7 @@ fn every_mutation_finds_its_place_and_its_tests() {
         }
         if !text.contains("noticed by: ") || !text.starts_with("what: ") {
             found.push(format!(
-                "{path} doesn't say what it takes away and who notices"
+                "{path} must start with `what: ` and have a `noticed by: ` line"
             ));
         }
     }
@@ -417,7 +417,7 @@ fn the_reader_of_the_tree_can_see() {
         .map(|(_, line)| line)
         .collect();
     assert!(code.iter().all(|line| !names(line, "tokio")), "{code:?}");
-    assert!(sources().len() > 30, "the tree was not found");
+    assert!(sources().len() > 30, "the source tree was not found");
 }
 
 /// Whether `word` stands in `line` as a word of its own.

@@ -25,7 +25,7 @@ const SHOP: &str = "CREATE TABLE system_user (id int PRIMARY KEY, system_user te
 #[tokio::test(flavor = "multi_thread")]
 async fn what_it_refuses_is_known_first_and_the_rest_means_the_same() {
     let Some(newer) = std::env::var_os("STERNA_TEST_POSTGRES_18") else {
-        return skipped("STERNA_TEST_POSTGRES_18 names no folder of its programs");
+        return skipped("STERNA_TEST_POSTGRES_18 is not set to the directory of the PostgreSQL 18 binaries");
     };
     let (old, new) = (Server::start(&[]), Server::start_of(newer.as_ref()));
     let version = "SELECT current_setting('server_version_num')::int < 160000";

@@ -28,7 +28,7 @@ async fn stopped_before_books(source: &str, target: &str) -> Cluster {
     let zombie = cluster.worker("zombie");
     zombie.says("create-before-books", secs(60)).await;
     // Meanwhile it locks tables of the source for a moment: stopped in that it would keep them.
-    until("all else to be done", secs(60), || async {
+    until("all other tasks to finish", secs(60), || async {
         let events = cluster.events("z").await;
         let tasks = |name: &str| -> BTreeSet<u64> {
             let of_it = events.iter().filter(|event| event["event"] == name);
@@ -56,7 +56,7 @@ async fn woken(cluster: &mut Cluster) {
     zombie.signal("CONT");
     cluster.until_workers(2).await;
     let position = cluster.workers.iter().position(|w| w.name == "zombie");
-    let zombie = cluster.workers.remove(position.expect("it was started"));
+    let zombie = cluster.workers.remove(position.expect("the worker was started"));
     // A worker that is told to end waits for what it has begun.
     zombie.signal("TERM");
     zombie.finish(secs(60)).await;
@@ -79,7 +79,7 @@ async fn a_woken_create_task_does_not_touch_a_mariadb() {
 async fn a_woken_create_task_does_not_touch_a_postgres() {
     let lab = Lab::new(&[Kind::Postgres])
         .await
-        .expect("it is always there");
+        .expect("PostgreSQL is always available");
     let source = lab.database(Kind::Postgres, "shop").await;
     let target = lab.database(Kind::Postgres, "copy").await;
     let table = "CREATE TABLE t (id int PRIMARY KEY, v text); \

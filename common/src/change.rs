@@ -232,7 +232,8 @@ impl LogState {
         if bytes.is_none() && time.is_none() {
             return None;
         }
-        Some("the source will soon remove the part of its log that is still needed".to_owned())
+        Some("the source will soon remove binlog or WAL data that the job still needs; \
+             increase its log retention".to_owned())
     }
 }
 

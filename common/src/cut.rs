@@ -51,9 +51,9 @@ impl fmt::Display for Cut {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Cut::ByKey { columns } => write!(f, "by key {}", columns.join(", ")),
-            Cut::Small => f.write_str("whole: small"),
-            Cut::NoKey => f.write_str("whole: no usable key, one snapshot"),
-            Cut::Elsewhere => f.write_str("by a job of its own, later"),
+            Cut::Small => f.write_str("not split: small table"),
+            Cut::NoKey => f.write_str("not split: no usable key, read in one snapshot"),
+            Cut::Elsewhere => f.write_str("by a separate reload job"),
         }
     }
 }

@@ -261,7 +261,7 @@ mod tests {
         assert_eq!(
             hasher.finish(),
             row(&[Some(b"a")]),
-            "a long row leaves nothing behind"
+            "a long row must not affect the next row"
         );
     }
 }

@@ -161,7 +161,7 @@ impl Expression {
             match cells.get(bound.place).copied().flatten() {
                 None => Ok(Value::Null),
                 Some(cell) => bind(&bound.canonical, cell).ok_or_else(|| {
-                    format!("the value of {} can't be read by an expression", bound.name)
+                    format!("the value of column {} cannot be converted for use in an expression", bound.name)
                 }),
             }
         });
@@ -220,7 +220,8 @@ fn parse(text: &str) -> Result<IdedExpr, ParseError> {
     }
     let too_long = || {
         ParseError::TooLarge(format!(
-            "is too long: {TOKENS_MAX} words and signs, nested {DEPTH_MAX} deep, are read"
+            "is too complex: the limits are {TOKENS_MAX} tokens and {DEPTH_MAX} levels of \
+             nesting"
         ))
     };
     let (tokens, depth) = extent::measure(text);
@@ -256,7 +257,7 @@ fn failed(error: &ExecutionError) -> Failed {
     let what = match error {
         ExecutionError::NoSuchOverload(overload) => {
             let types = overload.argument_types().join(", ");
-            let mut what = format!("{} doesn't take ({types})", overload.function());
+            let mut what = format!("{} does not accept arguments of type ({types})", overload.function());
             if overload
                 .argument_types()
                 .iter()
@@ -267,23 +268,23 @@ fn failed(error: &ExecutionError) -> Failed {
             return Failed::Types(what);
         }
         ExecutionError::UndeclaredReference(name) => {
-            return Failed::Types(format!("there is no {name}"));
+            return Failed::Types(format!("unknown identifier {name}"));
         }
         ExecutionError::DivisionByZero(_) => "division by zero".to_owned(),
-        ExecutionError::RemainderByZero(_) => "remainder of a division by zero".to_owned(),
-        ExecutionError::Overflow(operator, ..) => format!("{operator} overflows"),
+        ExecutionError::RemainderByZero(_) => "modulo by zero".to_owned(),
+        ExecutionError::Overflow(operator, ..) => format!("numeric overflow in {operator}"),
         ExecutionError::IndexOutOfBounds(_) => "an index is out of bounds".to_owned(),
-        ExecutionError::NoSuchKey(key) => format!("there is no {key}"),
-        ExecutionError::ValuesNotComparable(..) => "values that can't be compared".to_owned(),
-        ExecutionError::UnexpectedType { got, want } => format!("{got} where {want} is needed"),
+        ExecutionError::NoSuchKey(key) => format!("key {key} does not exist"),
+        ExecutionError::ValuesNotComparable(..) => "the values cannot be compared".to_owned(),
+        ExecutionError::UnexpectedType { got, want } => format!("expected {want}, found {got}"),
         ExecutionError::InvalidArgumentCount { expected, actual } => {
-            format!("{actual} arguments where {expected} are needed")
+            format!("expected {expected} arguments, found {actual}")
         }
         // Its message may hold the value.
         ExecutionError::FunctionError { function, .. } => {
-            format!("{function}() can't take the value")
+            format!("invalid argument value for {function}()")
         }
-        _ => "the values don't go together".to_owned(),
+        _ => "the operands are incompatible".to_owned(),
     };
     Failed::Other(what)
 }
@@ -393,7 +394,7 @@ impl Names {
                         Expr::Literal(LiteralValue::String(name)) => {
                             self.row(name.inner(), source);
                         }
-                        _ => self.problem("write row[\"column\"] with the name itself"),
+                        _ => self.problem("the column name in row[\"column\"] must be a string literal"),
                     };
                 }
                 let called = call.func_name.rsplit('.').next().unwrap_or_default();
@@ -402,9 +403,9 @@ impl Names {
                 {
                     self.problem(match nearest(called, &FUNCTIONS) {
                         Some(near) => {
-                            format!("there is no function {called}, did you mean {near}?")
+                            format!("unknown function {called}, did you mean {near}?")
                         }
-                        None => format!("there is no function {called}"),
+                        None => format!("unknown function {called}"),
                     });
                 }
                 for inner in call.target.as_deref().into_iter().chain(&call.args) {
@@ -436,7 +437,7 @@ impl Names {
                     }
                 }
             }
-            Expr::Struct(_) => self.problem("messages can't be made here"),
+            Expr::Struct(_) => self.problem("message (struct) literals are not supported"),
             Expr::Literal(_) | Expr::Unspecified => {}
         }
     }
@@ -449,7 +450,7 @@ impl Names {
         if source.copied_columns().any(|column| column.name == name) {
             self.columns.push(name.to_owned());
         } else if name == ROW {
-            self.problem("write row[\"column\"] to name a column through `row`");
+            self.problem("`row` must be used with a column name, as in row[\"column\"]");
         } else if !TYPES.contains(&name) {
             self.unknown(name, source);
         }

@@ -23,87 +23,97 @@ macro_rules! faults {
 
 faults! {
     // A worker and its leader.
-    WorkerBeforeReport = "worker-before-report": "A report is ready, not sent.";
-    WorkerAfterDirectives = "worker-after-directives": "Directives were heard, none is followed yet.";
-    WorkerAfterContext = "worker-after-context": "The job and its plan were fetched for a unit.";
+    WorkerBeforeReport = "worker-before-report": "A worker's report is ready but not yet sent.";
+    WorkerAfterDirectives = "worker-after-directives": "A worker has received directives but not yet acted on them.";
+    WorkerAfterContext = "worker-after-context": "A worker has fetched the job and its plan for a work unit.";
     // A partition, seen by its worker.
-    WorkerBeforeBegin = "worker-before-begin": "A partition was given, nothing is done.";
-    WorkerAfterBegin = "worker-after-begin": "The fence is raised, T is open.";
-    WorkerMidRead = "worker-mid-read": "Some rows are read from the source.";
-    WorkerMidLoad = "worker-mid-load": "Some rows are loaded.";
-    WorkerBeforePrepare = "worker-before-prepare": "All rows are loaded.";
-    WorkerAfterPrepare = "worker-after-prepare": "T is prepared, nobody knows.";
-    WorkerAfterAck = "worker-after-ack": "PrepareAck is said, the decision isn't known.";
-    WorkerBeforeCommit = "worker-before-commit": "The decision is known, T is prepared.";
-    WorkerAfterCommit = "worker-after-commit": "T is committed, nobody knows.";
-    WorkerBeforeRollback = "worker-before-rollback": "T is given up, not rolled back.";
-    WorkerAfterRollback = "worker-after-rollback": "T is rolled back, nobody knows.";
+    WorkerBeforeBegin = "worker-before-begin": "A partition has been assigned but not yet started.";
+    WorkerAfterBegin = "worker-after-begin": "The fence is raised and the partition's transaction is open.";
+    WorkerMidRead = "worker-mid-read": "Some rows of a partition have been read from the source.";
+    WorkerMidLoad = "worker-mid-load": "Some rows of a partition have been loaded into the target.";
+    WorkerBeforePrepare = "worker-before-prepare": "All rows are loaded, but the transaction is not yet prepared.";
+    WorkerAfterPrepare = "worker-after-prepare": "The transaction is prepared, but this is not yet reported.";
+    WorkerAfterAck = "worker-after-ack": "The prepare is acknowledged, but the commit decision has not arrived.";
+    WorkerBeforeCommit = "worker-before-commit": "The commit decision has arrived, but the transaction is not yet committed.";
+    WorkerAfterCommit = "worker-after-commit": "The transaction is committed, but this is not yet reported.";
+    WorkerBeforeRollback = "worker-before-rollback": "The transaction is abandoned but not yet rolled back.";
+    WorkerAfterRollback = "worker-after-rollback": "The transaction is rolled back, but this is not yet reported.";
     // A partition, seen by its target.
-    TargetBeforeKill = "target-before-kill": "The session of an older epoch is known, not killed (SQLite has none).";
-    TargetAfterKill = "target-after-kill": "The session of an older epoch is gone (SQLite: never).";
-    TargetBeforeEnd = "target-before-end": "A prepared transaction of an older epoch is listed (SQLite has none).";
-    TargetAfterEnd = "target-after-end": "It is committed or rolled back, nobody knows (SQLite: never).";
-    TargetBeforeFence = "target-before-fence": "Nothing older is left, the fence is not raised.";
-    TargetAfterFence = "target-after-fence": "The fence is raised, T is not open.";
-    TargetBeforeBooks = "target-before-books": "The load is counted, fence and ledger are not written.";
-    TargetAfterBooks = "target-after-books": "Fence and ledger are written in T, T is not prepared.";
-    TargetInDoubt = "target-in-doubt": "The answer of COMMIT is not known, the ledger not read.";
+    TargetBeforeKill = "target-before-kill": "The session of an older epoch has been found but not yet killed (not reached on \
+         SQLite).";
+    TargetAfterKill = "target-after-kill": "The session of an older epoch has been killed (not reached on SQLite).";
+    TargetBeforeEnd = "target-before-end": "A prepared transaction of an older epoch has been found but not yet resolved (not \
+         reached on SQLite).";
+    TargetAfterEnd = "target-after-end": "A prepared transaction of an older epoch is resolved, but this is not yet reported \
+         (not reached on SQLite).";
+    TargetBeforeFence = "target-before-fence": "All older transactions are resolved, but the fence is not yet raised.";
+    TargetAfterFence = "target-after-fence": "The fence is raised, but the transaction is not yet open.";
+    TargetBeforeBooks = "target-before-books": "The loaded rows are counted, but the fence and ledger rows are not yet written.";
+    TargetAfterBooks = "target-after-books": "The fence and ledger rows are written, but the transaction is not yet prepared.";
+    TargetInDoubt = "target-in-doubt": "The outcome of COMMIT is unknown, and the ledger has not yet been read.";
     // The other units of work.
-    WorkerBeforeTask = "worker-before-task": "A task was given, nothing is done.";
-    WorkerAfterTask = "worker-after-task": "A task is done, nobody knows.";
-    InspectMidway = "inspect-midway": "The source is inspected, the target perhaps not.";
-    InspectMidSample = "inspect-mid-sample": "Some tables are sampled.";
-    CreateBeforeBooks = "create-before-books": "Fence and ledger are about to be made.";
-    CreateAfterBooks = "create-after-books": "Fence and ledger are there, no table is.";
-    CreateMidway = "create-midway": "Some tables are made, or what they need.";
-    IndexMidway = "index-midway": "Some of a table's indexes are made (MySQL: all but its full-text ones at once).";
-    FollowBeforeApply = "follow-before-apply": "Changes are gathered, none is at the target.";
-    FollowAfterApply = "follow-after-apply": "Changes are in the target's open transaction, the mark is not.";
-    FollowBeforeCommit = "follow-before-commit": "Changes are applied, their transaction is not committed.";
-    FollowAfterCommit = "follow-after-commit": "Changes and mark are committed, the worker doesn't know.";
-    JoinBeforeExchange = "join-before-exchange": "A table was copied again up to the log's end, the old copy is in its place.";
-    JoinMidway = "join-midway": "The new copy is in its place, what is left of the old one is about to go (PostgreSQL, SQLite: nothing is done yet).";
-    JoinAfterExchange = "join-after-exchange": "The old copy is gone, the mark doesn't know the new one.";
-    ForeignKeysMidway = "foreign-keys-midway": "Some of a table's foreign keys are made, the last one is perhaps not checked (MySQL makes them all at once, SQLite with the table: never passed).";
-    ObjectsMidway = "objects-midway": "Some views, routines or triggers are made.";
-    VerifyMidway = "verify-midway": "Some rows are read back.";
-    ResolveMidway = "resolve-midway": "Some transactions are ended, the bookkeeping is there.";
-    ResolveBeforeForget = "resolve-before-forget": "All is ended, the bookkeeping is about to go.";
-    ResolveAfterForget = "resolve-after-forget": "The bookkeeping is gone, nobody knows.";
+    WorkerBeforeTask = "worker-before-task": "A task has been assigned but not yet started.";
+    WorkerAfterTask = "worker-after-task": "A task has finished, but this is not yet reported.";
+    InspectMidway = "inspect-midway": "The source has been inspected, but possibly not the target.";
+    InspectMidSample = "inspect-mid-sample": "The keys of some tables have been sampled.";
+    CreateBeforeBooks = "create-before-books": "The fence and ledger tables are about to be created.";
+    CreateAfterBooks = "create-after-books": "The fence and ledger tables exist, but no user table has been created.";
+    CreateMidway = "create-midway": "Some tables, or objects that they depend on, have been created.";
+    IndexMidway = "index-midway": "Some indexes of a table have been created (MySQL creates all but full-text indexes \
+         at once).";
+    FollowBeforeApply = "follow-before-apply": "Changes are buffered but not yet sent to the target.";
+    FollowAfterApply = "follow-after-apply": "Changes are applied in the open target transaction, but the checkpoint is not yet \
+         written.";
+    FollowBeforeCommit = "follow-before-commit": "Changes are applied, but their transaction is not yet committed.";
+    FollowAfterCommit = "follow-after-commit": "The changes and the checkpoint are committed, but the worker has not yet seen the \
+         result.";
+    JoinBeforeExchange = "join-before-exchange": "A reloaded table has caught up, but has not yet been swapped with the old table.";
+    JoinMidway = "join-midway": "The reloaded table is swapped in and the old one is about to be dropped (PostgreSQL, \
+         SQLite: nothing has changed yet).";
+    JoinAfterExchange = "join-after-exchange": "The table swap is complete, but the checkpoint does not yet record it.";
+    ForeignKeysMidway = "foreign-keys-midway": "Some foreign keys of a table exist, the last possibly not validated (not reached on \
+         MySQL or SQLite).";
+    ObjectsMidway = "objects-midway": "Some views, routines or triggers have been created.";
+    VerifyMidway = "verify-midway": "Some rows have been read back for verification.";
+    ResolveMidway = "resolve-midway": "Some transactions are resolved, and the metadata tables still exist.";
+    ResolveBeforeForget = "resolve-before-forget": "All transactions are resolved, and the job's metadata is about to be removed.";
+    ResolveAfterForget = "resolve-after-forget": "The job's metadata is removed, but this is not yet reported.";
     // The leader.
-    LeaderBeforeBegin = "leader-before-begin": "Elected, not sure yet of what was committed.";
-    LeaderBeforePropose = "leader-before-propose": "A batch is ready, not proposed.";
-    LeaderAfterPropose = "leader-after-propose": "A batch is in the log, nobody was told.";
-    LeaderBeforeDirectives = "leader-before-directives": "The workers are about to be told.";
-    AdminAfterSubmit = "admin-after-submit": "A job is in the log, its submitter was not told.";
+    LeaderBeforeBegin = "leader-before-begin": "A leader is elected but has not yet confirmed which entries are committed.";
+    LeaderBeforePropose = "leader-before-propose": "A batch of commands is ready but not yet proposed.";
+    LeaderAfterPropose = "leader-after-propose": "A batch of commands is in the Raft log, but workers have not been notified.";
+    LeaderBeforeDirectives = "leader-before-directives": "Directives are about to be sent to the workers.";
+    AdminAfterSubmit = "admin-after-submit": "A submitted job is in the Raft log, but the client has no response yet.";
     // The Raft store.
     RaftBeforeVote = "raft-before-vote": "A vote is about to be written.";
-    RaftAfterVote = "raft-after-vote": "A vote is durable, not told.";
+    RaftAfterVote = "raft-after-vote": "A vote is durable but not yet acknowledged.";
     RaftBeforeAppend = "raft-before-append": "Entries are about to be written.";
-    RaftAfterAppend = "raft-after-append": "Entries are durable, not acknowledged.";
+    RaftAfterAppend = "raft-after-append": "Entries are durable but not yet acknowledged.";
     RaftBeforeApply = "raft-before-apply": "Committed entries are about to be applied.";
     RaftBeforeSnapshot = "raft-before-snapshot": "A snapshot is about to be written.";
-    RaftAfterSnapshot = "raft-after-snapshot": "A snapshot is durable, not told.";
+    RaftAfterSnapshot = "raft-after-snapshot": "A Raft snapshot is durable but not yet acknowledged.";
     RaftBeforeInstall = "raft-before-install": "A leader's snapshot is about to be installed.";
-    RaftAfterInstall = "raft-after-install": "A leader's snapshot is installed, not told.";
-    RaftBeforePurge = "raft-before-purge": "Entries that a snapshot covers are about to go.";
+    RaftAfterInstall = "raft-after-install": "A leader's snapshot is installed but not yet acknowledged.";
+    RaftBeforePurge = "raft-before-purge": "Log entries covered by a snapshot are about to be purged.";
     // A cutover, step by step. Where a step is done, nobody knows it yet.
-    CutoverLooked = "cutover-looked": "Both ends were asked what could be in the way.";
-    CutoverArmMidway = "cutover-arm-midway": "The new side is guarded, the old one isn't.";
-    CutoverArmed = "cutover-armed": "Both sides are guarded.";
-    CutoverHeld = "cutover-held": "Clients are held.";
-    CutoverCloseMidway = "cutover-close-midway": "The old side's gate is closed, who had written before isn't waited for (SQLite: they are).";
-    CutoverClosed = "cutover-closed": "The old side takes no writes.";
-    CutoverDrained = "cutover-drained": "The new side has the last changes.";
-    CutoverSealed = "cutover-sealed": "Nobody can apply more there.";
-    CutoverSettleMidway = "cutover-settle-midway": "The new side's counters were raised, its log wasn't asked where it stands.";
-    CutoverSettled = "cutover-settled": "It was.";
-    CutoverBeforeSwitch = "cutover-before-switch": "The new side is about to get the authority.";
-    CutoverAfterSwitch = "cutover-after-switch": "It has it by the log, nobody was told.";
-    CutoverOpened = "cutover-opened": "A side takes writes again.";
-    CutoverSwitched = "cutover-switched": "Clients were led to the new side.";
-    CutoverReleased = "cutover-released": "Held clients go on.";
-    CutoverDisarmed = "cutover-disarmed": "A side isn't guarded any more.";
+    CutoverLooked = "cutover-looked": "The cutover's preflight checks have run on both sides.";
+    CutoverArmMidway = "cutover-arm-midway": "The write block is installed on the new side but not on the old side.";
+    CutoverArmed = "cutover-armed": "The write block is installed on both sides.";
+    CutoverHeld = "cutover-held": "Client traffic is paused.";
+    CutoverCloseMidway = "cutover-close-midway": "New writes are blocked on the old side, but open write transactions have not been \
+         awaited (except on SQLite).";
+    CutoverClosed = "cutover-closed": "All writes are blocked on the old side.";
+    CutoverDrained = "cutover-drained": "The last changes have been applied to the new side.";
+    CutoverSealed = "cutover-sealed": "Replication to the new side is fenced off.";
+    CutoverSettleMidway = "cutover-settle-midway": "The new side's sequences are advanced, but its change log position has not yet been \
+         read.";
+    CutoverSettled = "cutover-settled": "The new side's sequences are advanced and its change log position has been read.";
+    CutoverBeforeSwitch = "cutover-before-switch": "The new side is about to become the active side.";
+    CutoverAfterSwitch = "cutover-after-switch": "The switch of the active side is in the Raft log, but workers have not been notified.";
+    CutoverOpened = "cutover-opened": "A side accepts writes again.";
+    CutoverSwitched = "cutover-switched": "Client traffic has been switched to the new side.";
+    CutoverReleased = "cutover-released": "Paused clients have been resumed.";
+    CutoverDisarmed = "cutover-disarmed": "The write block has been removed from a side.";
     JoinBeforeReplay = "join-before-replay": "The source logs a reloaded table for the main job; the reload has not applied its last changes.";
     JoinAfterReplay = "join-after-replay": "A reload has applied its last changes; the main job has not caught up with it.";
 }
@@ -120,7 +130,7 @@ impl std::str::FromStr for Fault {
         let found = Fault::ALL.iter().find(|fault| fault.as_str() == text);
         found
             .copied()
-            .ok_or_else(|| format!("there is no fault point {text:?}"))
+            .ok_or_else(|| format!("unknown fault point {text:?}"))
     }
 }
 
@@ -146,11 +156,12 @@ impl std::str::FromStr for Action {
             Some(("stall", ms)) => ms
                 .parse()
                 .map(Action::Stall)
-                .map_err(|_| format!("{ms:?} is no number of ms")),
+                .map_err(|_| format!("{ms:?} is not a number of milliseconds")),
             // Read once, when a process starts.
             Some(("hold", file)) if !file.is_empty() => Ok(Action::Hold(file.to_owned().leak())),
             _ => Err(format!(
-                "{text:?} is not exit, stall:MS, hold:FILE or lose-answer"
+                "unknown fault action {text:?}: expected exit, stall:MS, hold:FILE or \
+                 lose-answer"
             )),
         }
     }
@@ -199,12 +210,12 @@ pub fn parse(text: &str) -> Result<Vec<Armed>, String> {
     for item in text.split(',').filter(|item| !item.is_empty()) {
         let (name, rest) = item
             .split_once('=')
-            .ok_or_else(|| format!("{item:?} is not NAME=ACTION"))?;
+            .ok_or_else(|| format!("invalid fault {item:?}: expected NAME=ACTION"))?;
         let (action, after) = match rest.split_once('@') {
             None => (rest, 1),
             Some((action, n)) => (
                 action,
-                n.parse().map_err(|_| format!("{n:?} is not a number"))?,
+                n.parse().map_err(|_| format!("the hit count {n:?} is not a number"))?,
             ),
         };
         armed.push(Armed {

@@ -54,14 +54,15 @@ losses! {
     DateRange = "date-range", "dates before the year 1, after 9999, or infinite", "becomes NULL";
     NulInText = "nul-in-text", "text with a NUL byte", "the NUL bytes are removed";
     NotANumber = "not-a-number", "NaN and infinite numbers", "becomes NULL";
-    NumberRange = "number-range", "numbers and times beyond the target's type, or with more digits", "is rounded to the digits there are, a time cut to them; one too large still stops the job";
+    NumberRange = "number-range", "numbers and times outside the range or precision of the target type", "is rounded (a time is truncated) to the target's precision; an out-of-range value \
+         still stops the job";
     NegativeZero = "negative-zero", "the floating-point number -0", "becomes 0";
-    StorageClass = "storage-class", "values of another kind than the column's type", "becomes what the source's own CAST makes of it";
-    TextLength = "text-length", "text or bytes longer than the target's type", "is cut off";
-    NotAMember = "not-a-member", "values that an enumeration doesn't list, texts that are no UUID", "becomes NULL";
+    StorageClass = "storage-class", "values whose storage class does not match the column's declared type", "is converted with the source's CAST";
+    TextLength = "text-length", "text or binary values longer than the target type allows", "is truncated";
+    NotAMember = "not-a-member", "values that are not in the enum, and strings that are not valid UUIDs", "becomes NULL";
     InvalidText = "invalid-text", "text that is not valid in its character set", "the invalid bytes become U+FFFD";
-    TypeCast = "type-cast", "a cast that may change values", "the target's type decides";
-    RowIdentity = "row-identity", "rows the target's unique key takes for equal", "not at all: such a row stops the job";
+    TypeCast = "type-cast", "a cast that may change values", "is converted by the target server";
+    RowIdentity = "row-identity", "distinct rows that a unique key on the target treats as duplicates", "is not changed: such a row still stops the job";
 }
 
 impl Loss {
@@ -128,7 +129,7 @@ impl FromStr for Loss {
                 None => String::new(),
             };
             let known = known.join(", ");
-            format!("there is no loss {text:?}; {hint}The codes are {known}")
+            format!("unknown loss code {text:?}; {hint}valid codes: {known}")
         })
     }
 }
@@ -150,7 +151,8 @@ impl FromStr for Acceptance {
         let loss: Loss = code.parse()?;
         if column != "*" && !column.contains('.') {
             return Err(format!(
-                "say for which column: {code}:TABLE.COLUMN, where both may be patterns, or {code}:*"
+                "a column is required: use {code}:TABLE.COLUMN (both may be patterns) or \
+                 {code}:* for all columns"
             ));
         }
         match Pattern::parse(column) {

@@ -25,8 +25,8 @@ use crate::schema::TableSchema;
 use crate::throttle::Throttle;
 use crate::verify::{RepairOptions, VerifyOptions};
 
-const URL_FORMS: &str = "use sqlite:PATH, mysql://USER@HOST:PORT/DB, mariadb://… or postgres://…, or an \
-                         archive's file:///PATH or s3://BUCKET/PATH";
+const URL_FORMS: &str = "is not a supported URL: use sqlite:PATH, mysql://USER@HOST:PORT/DB, mariadb://… or \
+     postgres://…, or file:///PATH or s3://BUCKET/PATH for an archive";
 
 /// The `[snapshot]` section of a job file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -417,7 +417,8 @@ impl JobSpec {
             add(
                 "name",
                 format!(
-                    "{:?} is not a name: use 1 to 64 of A-Z a-z 0-9 - _ .",
+                    "{:?} is not a valid job name: use 1 to 64 characters from A-Z a-z 0-9 - \
+                     _ .",
                     self.name
                 ),
             );
@@ -431,10 +432,10 @@ impl JobSpec {
             add(path, why.to_owned());
         }
         for path in self.parallel.too_few() {
-            add(path, "use 2 or more: one may be for following".to_owned());
+            add(path, "must be at least 2, because CDC may use one connection".to_owned());
         }
         if self.source.url == self.target.url {
-            add("target.url", "the target is the source".to_owned());
+            add("target.url", "must differ from the source URL".to_owned());
         }
         for problem in self.bound_problems() {
             add(&problem.path, problem.message);
@@ -445,7 +446,7 @@ impl JobSpec {
         if self.bucket_bytes == 0 || self.partition_bytes < self.bucket_bytes {
             add(
                 "chunk.partition_bytes",
-                "must be at least bucket_bytes, and both above 0".into(),
+                "must be at least bucket_bytes, and both must be greater than 0".into(),
             );
         }
         problems.extend(self.throttle.problems(self));

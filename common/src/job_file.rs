@@ -46,12 +46,12 @@ pub enum Value {
 impl Value {
     fn kind(&self) -> &'static str {
         match self {
-            Value::Null => "nothing",
-            Value::Bool(_) => "true or false",
+            Value::Null => "null",
+            Value::Bool(_) => "a boolean",
             Value::Int(_) | Value::Float(_) => "a number",
-            Value::Text(_) => "text",
+            Value::Text(_) => "a string",
             Value::List(_) => "a list",
-            Value::Map(_) => "a table of keys",
+            Value::Map(_) => "a table of key-value pairs",
         }
     }
 }
@@ -169,14 +169,14 @@ impl Check {
     }
 
     fn wrong_type(&mut self, node: &Node, path: &str, wanted: &str) {
-        let message = format!("is {}, {wanted} is needed", node.value.kind());
+        let message = format!("is {}, but must be {wanted}", node.value.kind());
         self.add(node.line, path, message);
     }
 
     /// The entries of a table, its unknown keys reported.
     fn fields<'a>(&mut self, node: &'a Node, path: &str, known: &[&str]) -> Fields<'a> {
         let Value::Map(entries) = &node.value else {
-            self.wrong_type(node, path, "a table of keys");
+            self.wrong_type(node, path, "a table of key-value pairs");
             return Fields::new();
         };
         let mut fields = Fields::new();
@@ -186,12 +186,12 @@ impl Check {
             if !known.contains(&entry.key.as_str()) {
                 let hint = match nearest(&entry.key, known) {
                     Some(near) => format!("did you mean `{near}`?"),
-                    None => format!("known here: {}", known.join(", ")),
+                    None => format!("valid keys: {}", known.join(", ")),
                 };
                 self.add(entry.line, &path, format!("is not a known key; {hint}"));
                 self.unknown_paths.insert(path);
             } else if fields.insert(entry.key.as_str(), &entry.node).is_some() {
-                self.add(entry.line, &path, "is there twice");
+                self.add(entry.line, &path, "is specified twice");
             }
         }
         fields
@@ -208,7 +208,7 @@ impl Check {
             Some(node) => match &node.value {
                 Value::Text(text) => Some(text.clone()),
                 _ => {
-                    self.wrong_type(node, path, "text");
+                    self.wrong_type(node, path, "a string");
                     None
                 }
             },
@@ -239,7 +239,7 @@ impl Check {
                 Some(near) => format!("did you mean {near:?}?"),
                 None => format!("use one of {}", names.join(", ")),
             };
-            self.add_at(path, format!("{text:?} is not a choice; {hint}"));
+            self.add_at(path, format!("{text:?} is not a valid value; {hint}"));
         }
         found.map(|(_, value)| *value)
     }
@@ -250,7 +250,7 @@ impl Check {
             && node.value != Value::Int(VERSION)
         {
             match node.value {
-                Value::Int(_) => self.add(node.line, "version", "only version 1 is known"),
+                Value::Int(_) => self.add(node.line, "version", "must be the number 1, without quotes; no other version is supported"),
                 _ => self.wrong_type(node, "version", "the unquoted integer 1"),
             }
         }
@@ -348,7 +348,7 @@ impl Check {
         match node.value {
             Value::Int(count) if u32::try_from(count).is_ok() => u32::try_from(count).ok(),
             _ => {
-                self.wrong_type(node, path, "a number from 2 on");
+                self.wrong_type(node, path, "an integer of at least 2");
                 None
             }
         }
@@ -381,8 +381,8 @@ impl Check {
         let node = fields.get(key)?;
         let read = match &node.value {
             Value::Text(text) => parse_bytes(text),
-            Value::Int(n) => Err(format!("is a bare number, write the unit: \"{n}B\"")),
-            _ => Err("is not a size, as in \"64MiB\"".to_owned()),
+            Value::Int(n) => Err(format!("needs a unit, as in \"{n}B\"")),
+            _ => Err("must be a size such as \"64MiB\"".to_owned()),
         };
         read.map_err(|message| self.add(node.line, path, message))
             .ok()
@@ -410,8 +410,8 @@ impl Check {
         let url_path = join(path, "url");
         let url = self.text(&fields, &url_path, true).unwrap_or_default();
         if has_password(&url) {
-            let message = "holds a password, which would be stored in the cluster's log; take it \
-                           out and use `password = { file = \"…\" }` or `{ env = \"…\" }`";
+            let message = "contains a password, which would be stored in the Raft log; remove it and \
+                 use `password = { file = \"…\" }` or `{ env = \"…\" }`";
             self.add_at(&url_path, message);
         } else {
             endpoint.url = theirs::ours(&url);
@@ -486,11 +486,11 @@ fn with_user(url: &str, user: &str) -> Result<String, String> {
             // The URL's problem was reported.
             Ok(String::new())
         } else {
-            Err("this kind of endpoint has no users".to_owned())
+            Err("cannot be set for a URL without a server".to_owned())
         };
     };
     if rest.contains('@') {
-        return Err("is named in the URL too; keep one of them".to_owned());
+        return Err("is also specified in the URL; remove one of the two".to_owned());
     }
     Ok(format!("{scheme}://{}@{rest}", encoded(user)))
 }

@@ -247,7 +247,7 @@ fn followed(
         (_, Some(LogFacts::Unusable(failure))) => Err(failure),
         (mode, Some(LogFacts::Usable | LogFacts::OnRequest)) => Ok(mode),
         (_, None) => {
-            let what = "nobody looked whether the source's log can be followed";
+            let what = "inspection did not check whether the source's change log is usable for CDC";
             Err(Failure::new(Code::Internal, what))
         }
     }
@@ -435,7 +435,8 @@ fn bounded(plan: Plan) -> Result<Plan, Failure> {
         .sum();
     if partitions > u64::from(limits::PARTITIONS_MAX) {
         let what = format!(
-            "{partitions} partitions are more than {}: raise partition_bytes",
+            "the job needs {partitions} partitions, but the limit is {}: increase \
+             --partition-size (chunk.partition_bytes)",
             limits::PARTITIONS_MAX
         );
         return Err(Failure::new(Code::JobFile, what));

@@ -174,7 +174,7 @@ impl FromStr for TypeCast {
         let (from, to) = text.split_once('=').unwrap_or_default();
         let (from, to) = (from.trim().to_owned(), to.trim().to_owned());
         if from.is_empty() || to.is_empty() {
-            return Err("write FROM=TO, as in 'tinyint(1)=boolean'".to_owned());
+            return Err("expected FROM=TO, as in 'tinyint(1)=boolean'".to_owned());
         }
         Pattern::parse(&from).map_err(|error| error.to_string())?;
         Ok(TypeCast { from, to })

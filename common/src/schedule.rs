@@ -44,7 +44,7 @@ fn lose_and_drain(state: &State, view: &ClusterView) -> Vec<Command> {
             continue;
         };
         if seen.health == Health::Lost {
-            let reason = "not heard from for a lease".to_owned();
+            let reason = "no heartbeat before its lease expired".to_owned();
             commands.push(Command::LoseWorker { worker, reason });
         } else if seen.draining && !record.draining {
             commands.push(Command::DrainWorker {

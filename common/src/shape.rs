@@ -154,7 +154,8 @@ pub fn refuse_unmasked(catalog: &Catalog, spec: &JobSpec) -> Result<(), Failure>
     if problems.is_empty() {
         return Ok(());
     }
-    let fix = "give each a mask of its own, or `drop = true`; a computed column may take its place (docs/rules.md)";
+    let fix = "mask each of these columns too, or set `drop = true` and optionally add a computed \
+         column instead (docs/guides/transform.md)";
     Err(Failure::new(Code::RuleInvalid, problems.join("; ")).fix(fix))
 }
 
@@ -184,7 +185,7 @@ fn idle_casts(sources: &[&TableSchema], spec: &JobSpec) -> Vec<String> {
     let told = |cast: &TypeCast| {
         let (from, to) = (&cast.from, &cast.to);
         format!(
-            "the cast {from}={to} changes nothing: the source's catalogue has no column of type {from}"
+            "the cast {from}={to} has no effect: no source column has the type {from}"
         )
     };
     spec.casts.iter().filter(idle).map(told).collect()
@@ -214,7 +215,7 @@ pub fn objects(
     let mut kept = Vec::new();
     for mut object in objects {
         if spec.excluding(&object).is_some() {
-            let note = format!("{} is left out", object.title());
+            let note = format!("{} is excluded", object.title());
             if !notes.contains(&note) {
                 notes.push(note);
             }
@@ -227,7 +228,8 @@ pub fn objects(
         match about {
             None => kept.push(object),
             Some(table) => notes.push(format!(
-                "{} {} names {}, whose names the job changes: it is not carried",
+                "{} {} is not migrated: it references {}, whose name or columns the job's \
+                 rules change",
                 object.kind,
                 object.name,
                 table.full_name()
@@ -277,15 +279,15 @@ pub fn renamed(
             Renamed::Whole => kept.push(object),
             Renamed::ButTheBody => {
                 notes.push(format!(
-                    "{named}: its own text names a schema that is called otherwise in the target; change it \
-                     there"
+                    "{named}: its body references a schema that has a different name on the \
+                     target; update the body there manually"
                 ));
                 kept.push(object);
             }
             Renamed::Unclear => {
                 notes.push(format!(
-                    "{named} is not carried: a table in it is called as its schema, which has another name in \
-                     the target"
+                    "{named} is not migrated: it uses a table with the same name as a renamed \
+                     schema, so its references are ambiguous"
                 ));
                 gone.extend(bare);
             }
@@ -301,7 +303,7 @@ pub fn renamed(
         kept = left;
         for object in without {
             let (kind, own) = (&object.kind, &object.name);
-            notes.push(format!("{kind} {own} is not carried: it needs {name}"));
+            notes.push(format!("{kind} {own} is not migrated: it depends on {name}"));
             gone.extend(own.rsplit('.').next().map(str::to_owned));
         }
     }
@@ -331,7 +333,7 @@ fn apply(
             if !change.null_if.is_empty() && !column.nullable && !is_key {
                 column.nullable = true;
                 notes.push(format!(
-                    "{full_name}.{} may be NULL in the target: its rule has null_if",
+                    "{full_name}.{} is nullable on the target: its rule uses null_if",
                     column.name
                 ));
             }

@@ -2,10 +2,10 @@
 
 /// `64MiB`, `500kB`, `1GiB`, `4096B`.
 pub fn parse_bytes(text: &str) -> Result<u64, String> {
-    let wrong = || format!("{text:?} is not a size, as in \"64MiB\"");
+    let wrong = || format!("{text:?} is not a valid size: use an integer with a unit, as in \"64MiB\"");
     let split = text
         .find(|c: char| !c.is_ascii_digit())
-        .ok_or_else(|| format!("{text:?} is a bare number, write the unit: \"{text}B\""))?;
+        .ok_or_else(|| format!("{text:?} needs a unit, as in \"{text}B\""))?;
     let (digits, unit) = text.split_at(split);
     let factor: u64 = match unit.trim() {
         "B" => 1,

@@ -70,7 +70,7 @@ impl RowBatch {
         let length = self.data.len() - start;
         assert!(
             length <= limits::CELL_BYTES_MAX,
-            "a reader let a cell of {length} bytes through"
+            "the reader did not reject an oversized cell of {length} bytes"
         );
         self.lengths.push(length as u32);
     }
@@ -80,7 +80,7 @@ impl RowBatch {
     pub fn adopt_row(&mut self, mut row: Vec<u8>, cells: &[Option<Range<usize>>]) {
         assert!(
             row.len() <= limits::CELL_BYTES_MAX,
-            "a reader let too long a row through"
+            "the reader did not reject an oversized row"
         );
         let mut end = 0;
         for cell in cells {

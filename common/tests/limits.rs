@@ -98,14 +98,14 @@ impl World {
         let mut model = Model::new(true);
         model.asked = asked;
         let first = model.join("w0", 1);
-        model.submit("limited").expect("it is valid");
+        model.submit("limited").expect("the job is valid");
         for _ in 0..20 {
             model.turn();
             for (lease, kind) in model.running_tasks() {
                 let result = model.honest(&kind, true);
                 model
                     .apply(Command::RecordTask { lease, result })
-                    .expect("it was leased");
+                    .expect("the task is leased");
             }
         }
         let job = model.state.job(JOB).expect("submitted");
@@ -244,7 +244,7 @@ impl World {
             let reason = "not heard from for a lease".to_owned();
             self.model
                 .apply(Command::LoseWorker { worker, reason })
-                .expect("it was there");
+                .expect("the worker is registered");
             self.model.view.workers.remove(&worker);
         }
         self.model.turn();
@@ -304,7 +304,7 @@ fn the_sum_of_all_parts_never_passes_the_whole() {
         let sum = world.sum();
         assert!(
             sum >= WHOLE / 100 * 95,
-            "seed {seed}: only {sum} in the end"
+            "seed {seed}: the final shares add up to only {sum}"
         );
     }
 }
@@ -380,7 +380,7 @@ fn a_new_leader_goes_on_from_where_the_last_one_was() {
         world.model.view.now = now;
     }
     for note in last.notes(&world.model.state, Millis(20_000)) {
-        world.model.apply(note).expect("the job is there");
+        world.model.apply(note).expect("the job exists");
     }
     // Following would be held back by now, but this job doesn't follow.
     world.model.view.throttles = last;
@@ -409,7 +409,7 @@ fn a_new_leader_goes_on_from_where_the_last_one_was() {
     spec.throttle = Box::default();
     let (job, spec, before) = (JOB, Box::new(spec), None);
     let amend = Command::AmendJob { job, spec, before };
-    world.model.apply(amend).expect("at any time");
+    world.model.apply(amend).expect("throttle settings can be changed at any time");
     next.decide(&world.model.state, 2, Millis(23_000));
     assert_eq!(next.gate(&world.model.state, JOB).open, 1_000);
 }

@@ -306,7 +306,7 @@ fn heal(model: &mut Model) {
             assert_eq!(
                 released,
                 job.is_followed(),
-                "the source keeps nothing for us"
+                "CDC resources on the source must be released"
             );
             let all: u64 = (1..=job.partitions().len() as u64).sum();
             assert_eq!(rows, all, "every partition counted exactly once");
@@ -332,7 +332,7 @@ fn heal(model: &mut Model) {
                 },
                 _ => continue,
             };
-            model.apply(command).expect("an honest word is accepted");
+            model.apply(command).expect("a valid acknowledgement is accepted");
         }
         for (lease, kind) in model.running_tasks() {
             let result = model.honest(&kind, true);
@@ -341,7 +341,7 @@ fn heal(model: &mut Model) {
                 .expect("accepted");
         }
     }
-    panic!("the job does not end: {:?}", model.state.job(JOB));
+    panic!("the job did not finish: {:?}", model.state.job(JOB));
 }
 
 proptest! {
@@ -465,7 +465,7 @@ fn a_partition_that_would_take_too_long_is_cut_before_it_begins() {
     assert_eq!(
         buckets(0)[0].until,
         buckets(2)[0].from,
-        "no key between the two"
+        "the two ranges must be adjacent"
     );
     assert_eq!(
         (
@@ -479,7 +479,7 @@ fn a_partition_that_would_take_too_long_is_cut_before_it_begins() {
         partition: PartitionNo(0),
         kept: 1,
     };
-    model.apply(cut).expect_err("it has begun");
+    model.apply(cut).expect_err("a started partition cannot be split");
     heal(&mut model);
 }
 

@@ -60,7 +60,7 @@ impl Cluster {
     }
 
     fn phase(&self, job: JobId) -> Phase {
-        self.model.state.job(job).expect("it is there").phase
+        self.model.state.job(job).expect("the job exists").phase
     }
 
     fn reload(&mut self, table: &str) {
@@ -134,7 +134,7 @@ impl Cluster {
                     key: KeySample::default(),
                 });
             }
-            let spec = &self.model.state.job(job).expect("it is there").spec;
+            let spec = &self.model.state.job(job).expect("the job exists").spec;
             catalog.tables.retain(|table| {
                 let name = table.schema.full_name();
                 !spec.select(&[&name]).0.is_empty()
@@ -146,17 +146,17 @@ impl Cluster {
     /// The open follow task of the job ends with this.
     fn found(&mut self, change: impl Fn(&mut Mark)) {
         let TaskResult::Followed(mut mark) = self.follow_result() else {
-            panic!("a follow task ends with a mark");
+            panic!("a CDC task must end with a checkpoint");
         };
         change(&mut mark);
-        let job = self.model.state.job(JOB).expect("it is there");
+        let job = self.model.state.job(JOB).expect("the job exists");
         let open = { job.leased_tasks() }.find(|(_, task)| task.kind.is_endless());
         let (no, task) = open.expect("it follows");
         let lease = self.model.lease_of_task(no.0, task.epoch.0);
         let result = TaskResult::Followed(mark);
         self.model
             .apply(Command::RecordTask { lease, result })
-            .expect("its own lease");
+            .expect("the lease is current");
     }
 
     /// It found that `users` isn't what was copied.
@@ -176,7 +176,7 @@ impl Cluster {
     }
 
     fn follow_result(&self) -> TaskResult {
-        let job = self.model.state.job(JOB).expect("it is there");
+        let job = self.model.state.job(JOB).expect("the job exists");
         let open = { job.leased_tasks() }.find(|(_, task)| task.kind.is_endless());
         self.model.honest(&open.expect("it follows").1.kind, true)
     }
@@ -208,12 +208,12 @@ fn a_table_is_copied_again_while_the_job_follows() {
         .model
         .state
         .job(reload)
-        .expect("a job of its own")
+        .expect("the reload runs as a separate job")
         .spec
         .clone();
     assert_eq!(spec.name, "shop/orders");
     // The others are followed all the while.
-    let job = cluster.model.state.job(JOB).expect("it is there");
+    let job = cluster.model.state.job(JOB).expect("the job exists");
     assert!(job.tasks().any(|(_, task)| {
         task.kind.is_endless() && matches!(task.stage, TaskStage::Leased { .. })
     }));
@@ -268,7 +268,7 @@ fn a_table_that_came_is_one_more() {
         mark.apart.newcomers.insert("newer".to_owned());
     });
     cluster.rest(NOTHING);
-    let job = cluster.model.state.job(JOB).expect("it is there");
+    let job = cluster.model.state.job(JOB).expect("the job exists");
     assert_eq!(job.totals.len(), 3);
     assert_eq!(job.partitions().len(), 4);
     cluster.complete(NOTHING);
@@ -285,7 +285,7 @@ fn a_copy_that_fails_stops_nothing_but_the_end() {
     };
     cluster.rest(fails);
     assert_eq!(cluster.phase(JOB), Phase::Following);
-    let job = cluster.model.state.job(JOB).expect("it is there");
+    let job = cluster.model.state.job(JOB).expect("the job exists");
     assert!(
         job.not_reloaded.contains_key("users"),
         "{:?}",
@@ -293,7 +293,7 @@ fn a_copy_that_fails_stops_nothing_but_the_end() {
     );
     cluster.complete(fails);
     assert_eq!(cluster.phase(JOB), Phase::Failed);
-    let job = cluster.model.state.job(JOB).expect("it is there");
+    let job = cluster.model.state.job(JOB).expect("the job exists");
     let failure = job.failure.clone().expect("a reason");
     assert_eq!(failure.code, Code::SchemaDrift);
     assert!(failure.what.contains("0000-00-00"), "{failure}");
@@ -338,7 +338,7 @@ fn a_name_that_no_table_has_stops_nothing() {
     let mut cluster = Cluster::following(DriftMode::Stop);
     cluster.reload("ordres");
     cluster.rest(NONE_THERE);
-    let job = cluster.model.state.job(JOB).expect("it is there");
+    let job = cluster.model.state.job(JOB).expect("the job exists");
     assert!(job.not_reloaded.contains_key("ordres"));
     cluster.complete(NONE_THERE);
     assert_eq!(cluster.phase(JOB), Phase::Completed);
@@ -351,7 +351,7 @@ fn a_table_that_was_dropped_meanwhile_stays_as_it_was() {
     cluster.rest(NONE_THERE);
     cluster.complete(NONE_THERE);
     assert_eq!(cluster.phase(JOB), Phase::Completed);
-    let job = cluster.model.state.job(JOB).expect("it is there");
+    let job = cluster.model.state.job(JOB).expect("the job exists");
     assert!(job.apart.aside[&TableNo(1)].gone);
 }
 
@@ -378,7 +378,7 @@ fn a_source_without_any_table_left_ends_the_job() {
 #[test]
 fn a_foreign_key_that_came_is_made_behind_all_indexes() {
     let mut cluster = Cluster::following(DriftMode::Stop);
-    let job = cluster.model.state.job(JOB).expect("it is there");
+    let job = cluster.model.state.job(JOB).expect("the job exists");
     let mut table = job.plan.as_ref().expect("a plan").tables[1].clone();
     table.target.foreign_keys.push(model::key_to_orders());
     let mark = Mark {
@@ -390,7 +390,7 @@ fn a_foreign_key_that_came_is_made_behind_all_indexes() {
     let followed = || Ok(TaskResult::Followed(Box::new(mark.clone())));
     cluster.complete(&|_, task| is_last(task).then(followed));
     assert_eq!(cluster.phase(JOB), Phase::Completed);
-    let job = cluster.model.state.job(JOB).expect("it is there");
+    let job = cluster.model.state.job(JOB).expect("the job exists");
     let given = |kind: TaskKind| {
         let tasks = job.tasks().filter(|(_, task)| task.kind == kind);
         tasks.map(|(_, task)| task.assigned_at).last()
@@ -404,7 +404,7 @@ fn a_foreign_key_that_came_is_made_behind_all_indexes() {
 #[test]
 fn a_table_that_the_source_dropped_goes_where_the_job_says_so() {
     let mut cluster = Cluster::following(DriftMode::Apply);
-    let job = |cluster: &Cluster| cluster.model.state.job(JOB).expect("it is there").clone();
+    let job = |cluster: &Cluster| cluster.model.state.job(JOB).expect("the job exists").clone();
     let mut spec = job(&cluster).spec;
     spec.dropped = Dropped::Drop;
     let amend = Command::AmendJob {
@@ -413,7 +413,7 @@ fn a_table_that_the_source_dropped_goes_where_the_job_says_so() {
         before: None,
     };
     let amended = cluster.model.apply(amend);
-    amended.expect("it may be changed at any time");
+    amended.expect("the option can be changed at any time");
     cluster.rest(NOTHING);
     cluster.altered("DROP TABLE users");
     cluster.rest(NONE_THERE);
@@ -451,7 +451,7 @@ fn tables_that_keep_coming_while_a_job_ends_stop_it_after_all() {
     for (drift, looks) in [(DriftMode::Stop, 1), (DriftMode::Apply, 3)] {
         let mut cluster = Cluster::following(drift);
         cluster.complete(ONE_MORE);
-        let job = cluster.model.state.job(JOB).expect("it is there");
+        let job = cluster.model.state.job(JOB).expect("the job exists");
         let code = job.failure.as_ref().map(|failure| failure.code);
         assert_eq!((job.phase, code), (Phase::Failed, Some(Code::SchemaDrift)));
         let is_look = |kind: &TaskKind| matches!(kind, TaskKind::Catalogue { .. });

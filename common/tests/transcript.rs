@@ -20,7 +20,7 @@ use model::{JOB, Model, line};
 fn scripts_print_what_they_say() {
     let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
     let mut scripts: Vec<_> = std::fs::read_dir(&folder)
-        .expect("the folder is there")
+        .expect("the scripts directory exists")
         .map(|entry| entry.expect("readable").path())
         .collect();
     scripts.sort();
@@ -266,7 +266,7 @@ fn before_submit(model: &mut Model, words: &[&str]) {
                 spec.parallel.max_target_connections = Some(2);
             }
         }
-        _ => panic!("nothing that a job can be asked for: {words:?}"),
+        _ => panic!("unknown job option: {words:?}"),
     }
 }
 
@@ -308,7 +308,7 @@ fn said(model: &Model, words: &[&str]) -> Command {
                     .find(|(no, _)| no.0 == number(task))
                     .map(|(_, task)| task.kind.clone())
             });
-            let kind = kind.expect("there is such a task");
+            let kind = kind.expect("the task exists");
             let mut result = model.honest(&kind, *word != "moved");
             if let (TaskResult::Compared(compared), "differs" | "busy") = (&mut result, *word) {
                 compared.at_target.rows += 1;
@@ -344,7 +344,7 @@ fn said(model: &Model, words: &[&str]) -> Command {
 
 /// The same job with another option.
 fn amended(model: &Model, what: &str) -> Command {
-    let mut spec = model.state.job(JOB).expect("it is there").spec.clone();
+    let mut spec = model.state.job(JOB).expect("the job exists").spec.clone();
     match what {
         "drift" => spec.drift = DriftMode::Apply,
         "follow" => spec.follow = FollowMode::Live,

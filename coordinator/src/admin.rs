@@ -158,16 +158,16 @@ impl Admin {
     async fn submit(&self, request: v1::SubmitJobRequest) -> Reply {
         let spec = admission::admit_spec(&request.spec)?;
         let uid = JobUid::parse(&request.uid)
-            .ok_or_else(|| invalid(Code::Usage, "uid is not 32 hex digits".to_owned()))?;
+            .ok_or_else(|| invalid(Code::Usage, "the job uid must consist of 32 hexadecimal digits".to_owned()))?;
         let submit = Command::SubmitJob { uid, spec };
         let applied = self.shared.propose(submit).await?;
         if faults::point(Fault::AdminAfterSubmit).await {
             // As if the connection broke: whoever repeats it is told of the same job, by its uid.
-            return Err(Status::unavailable("the answer was lost"));
+            return Err(Status::unavailable("the response was lost (injected fault)"));
         }
         match applied {
             Applied::Job(id) => self.job_by_id(id),
-            other => Err(internal(&format!("a submitted job was answered {other:?}"))),
+            other => Err(internal(&format!("unexpected result of submitting a job: {other:?}"))),
         }
     }
 
@@ -193,7 +193,7 @@ impl Admin {
             "cancel" => Box::new(set(Intent::Cancel)),
             "complete" => Box::new(|job| Command::Complete { job, lift: false }),
             "lift" => Box::new(|job| Command::Complete { job, lift: true }),
-            other => return Err(invalid(Code::Usage, format!("no intent {other:?}"))),
+            other => return Err(invalid(Code::Usage, format!("unknown intent {other:?}; expected run, pause, cancel, complete or lift"))),
         };
         self.shared.confirm().await?;
         let job = self.find_job(&request.job)?;
@@ -215,7 +215,7 @@ impl Admin {
             ("abort", _) => Command::AbortCutover {
                 job,
                 round: None,
-                failure: Failure::new(Code::CutoverAborted, "by its user"),
+                failure: Failure::new(Code::CutoverAborted, "aborted by the user"),
             },
             ("stopped", _) => Command::StoppedByHand { job },
             (action @ ("begin" | "look"), Ok(to)) => Command::CutOver {
@@ -224,7 +224,7 @@ impl Admin {
                 dry_run: action == "look",
             },
             (action, _) => {
-                let what = format!("no cutover {action:?} to {:?}", request.to);
+                let what = format!("invalid cutover request: action {action:?}, destination {:?}", request.to);
                 return Err(invalid(Code::Usage, what));
             }
         };
@@ -289,7 +289,7 @@ impl Admin {
             .consensus
             .with_state(|state| find_worker(state, &request.worker));
         let Some(worker) = found else {
-            let what = format!("there is no worker {:?}", request.worker);
+            let what = format!("worker {:?} does not exist", request.worker);
             let failure = Failure::new(Code::WrongState, what).fix("sterna node list");
             return Err(proto::status_of(Grpc::NotFound, &failure));
         };
@@ -364,7 +364,7 @@ impl Admin {
         if peers.iter().any(|peer| peer.name == name) {
             return Ok(());
         }
-        let what = format!("there is no coordinator {name:?}");
+        let what = format!("coordinator {name:?} is not a member of this cluster");
         let failure = Failure::new(Code::WrongState, what).fix("sterna operator raft list-peers");
         Err(proto::status_of(Grpc::NotFound, &failure))
     }

@@ -58,7 +58,7 @@ pub fn admit_spec(json: &[u8]) -> Result<Box<JobSpec>, Status> {
 /// Validates the patterns of a reload of the job `spec`.
 pub fn admit_reload(spec: JobSpec, tables: &[String]) -> Result<(), Status> {
     if tables.is_empty() {
-        return Err(invalid(Code::Usage, "name the tables to reload".to_owned()));
+        return Err(invalid(Code::Usage, "specify at least one table to reload".to_owned()));
     }
     check_size(
         tables.iter().map(|table| table.len() + 1).sum(),

@@ -201,7 +201,8 @@ impl Desk {
         let detector = &mut self.detector;
         let taken = others.any(|worker| detector.health(worker, now, limits) == Health::Live);
         if taken && self.rivals.insert(hello.incarnation) {
-            tracing::warn!(worker = %hello.name, "a second process of this name waits");
+            tracing::warn!(worker = %hello.name, "worker name is already in use; the new process waits until the existing one \
+                 exits");
         }
         taken
     }

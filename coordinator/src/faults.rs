@@ -49,7 +49,7 @@ pub(crate) async fn act(fault: Fault, action: Action) -> bool {
 fn read_environment() -> Armory {
     let text = std::env::var("STERNA_FAULT").unwrap_or_default();
     Armory::from_text(&text).unwrap_or_else(|error| {
-        tracing::error!(%error, "STERNA_FAULT is ignored");
+        tracing::error!(%error, "ignoring invalid STERNA_FAULT");
         Armory::default()
     })
 }

@@ -66,7 +66,7 @@ impl Leader {
         while !stop.is_cancelled() {
             let role = self.role.borrow_and_update().clone();
             if role.leading {
-                tracing::info!(term = role.term, "leads");
+                tracing::info!(term = role.term, "became the leader");
                 // Whatever it was doing is derived from the state again, here or elsewhere.
                 tokio::select! {
                     () = stop.cancelled() => {}
@@ -76,7 +76,7 @@ impl Leader {
                     view.workers.clear();
                     view.throttles = Throttles::default();
                 });
-                tracing::info!(term = role.term, "leads no more");
+                tracing::info!(term = role.term, "no longer the leader");
                 // While leadership is being handed over, proposals fail before the role changes.
                 tokio::select! {
                     () = stop.cancelled() => {}
@@ -235,7 +235,7 @@ impl Leader {
         let tally = self.shared.tally.clone();
         let lost = self.expired(&commands);
         let large = commands.first().filter(|c| is_large(c));
-        let instead = large.and_then(|c| too_large(c, "the plan is too large for one log entry"));
+        let instead = large.and_then(|c| too_large(c, "the plan is too large for one Raft log entry"));
         let proposal = self
             .shared
             .consensus
@@ -243,7 +243,7 @@ impl Leader {
         let answers = match self.in_time(proposal).await {
             Ok(answers) => answers,
             Err(ProposeError::Refused(what)) => {
-                tracing::error!(what, "an entry was refused");
+                tracing::error!(what, "Raft log entry rejected");
                 let Some(instead) = instead else {
                     return Turn::Refused;
                 };
@@ -263,7 +263,7 @@ impl Leader {
                 return Turn::Refused;
             }
             Err(error) => {
-                tracing::info!(?error, "a proposal was not taken");
+                tracing::info!(?error, "Raft proposal failed");
                 return Turn::Lost;
             }
         };
@@ -273,7 +273,7 @@ impl Leader {
             match answer {
                 Ok(_) => tally.commands_applied.fetch_add(1, Ordering::Relaxed),
                 Err(rejected) => {
-                    tracing::debug!(%rejected, "a command came too late");
+                    tracing::debug!(%rejected, "outdated command rejected");
                     tally.commands_rejected.fetch_add(1, Ordering::Relaxed)
                 }
             };
@@ -332,7 +332,7 @@ fn is_large(command: &Command) -> bool {
 
 /// What stops the job of a command that no entry can hold.
 fn too_large(command: &Command, what: &str) -> Option<Command> {
-    let failure = Failure::new(Code::JobFile, what).fix("raise bucket_bytes and partition_bytes");
+    let failure = Failure::new(Code::JobFile, what).fix("increase bucket_bytes and partition_bytes");
     match command {
         Command::AdoptPlan { job, .. } => Some(Command::RefusePlan { job: *job, failure }),
         Command::RecordTask { lease, .. } => Some(Command::RecordFailed {

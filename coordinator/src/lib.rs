@@ -79,12 +79,12 @@ pub struct CoordinatorConfig {
 /// Why a coordinator didn't start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    #[error("can't listen on {address}: {source}")]
+    #[error("cannot listen on {address}: {source}")]
     Listen {
         address: String,
         source: std::io::Error,
     },
-    #[error("{0} is no address that others can reach: give --advertise HOST:PORT")]
+    #[error("other nodes cannot connect to the wildcard address {0}: specify --advertise HOST:PORT")]
     NoAdvertise(String),
     #[error(transparent)]
     Raft(#[from] raft::StartError),
@@ -97,7 +97,7 @@ impl StartError {
             StartError::Listen { .. } | StartError::NoAdvertise(_) => Code::Usage,
             StartError::Raft(raft::StartError::DirBusy(_)) => Code::StateDirBusy,
             StartError::Raft(raft::StartError::Another { owner, .. }) => {
-                let fix = format!("start it with --name {owner}, or with a --data-dir of its own");
+                let fix = format!("start the coordinator with --name {owner}, or with a different --data-dir");
                 return Failure::new(Code::StateDirOther, self.to_string()).fix(fix);
             }
             StartError::Raft(raft::StartError::Full(_)) => Code::StateDirFull,
@@ -240,14 +240,14 @@ async fn serve_grpc(
     });
     let served = router.serve_with_incoming_shutdown(incoming, close.cancelled_owned());
     if let Err(error) = served.await {
-        tracing::error!(%error, "the gRPC server ended");
+        tracing::error!(%error, "gRPC server failed");
     }
 }
 
 async fn serve_http(router: axum::Router, listener: TcpListener, close: CancellationToken) {
     let served = axum::serve(listener, router).with_graceful_shutdown(close.cancelled_owned());
     if let Err(error) = served.await {
-        tracing::error!(%error, "the HTTP server ended");
+        tracing::error!(%error, "HTTP server failed");
     }
 }
 
@@ -301,22 +301,22 @@ impl Coordinator {
         if self.shared.role().leading {
             let transfer = self.shared.consensus.transfer_leader(None);
             match timeout(STOP_DEADLINE, transfer).await {
-                Ok(Ok(())) => tracing::info!("the leadership was handed over"),
-                other => tracing::debug!(?other, "leadership was not handed over"),
+                Ok(Ok(())) => tracing::info!("leadership transferred"),
+                other => tracing::debug!(?other, "leadership was not transferred"),
             }
         }
         self.shared.stop.cancel();
-        finish("the leader's loop", self.leader).await;
+        finish("the leader loop", self.leader).await;
         self.shared.tasks.close();
         if timeout(STOP_DEADLINE, self.shared.tasks.wait())
             .await
             .is_err()
         {
-            tracing::warn!("sessions did not end in time");
+            tracing::warn!("timed out waiting for worker sessions to close");
         }
         self.close.cancel();
         for server in self.servers {
-            finish("a server", server).await;
+            finish("a gRPC or HTTP server", server).await;
         }
         self.shared.consensus.shutdown().await;
     }
@@ -328,7 +328,7 @@ async fn finish(what: &str, mut task: JoinHandle<()>) {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::error!(%error, "{what} failed"),
         Err(_) => {
-            tracing::warn!("{what} did not end in time");
+            tracing::warn!("timed out waiting for {what} to stop");
             task.abort();
         }
     }

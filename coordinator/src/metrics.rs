@@ -25,7 +25,7 @@ const TABLE_LABELS_MAX: usize = 500;
 /// The one histogram: name and help.
 const TICKS: (&str, &str) = (
     "sterna_leader_tick_seconds",
-    "Time in which this leader derived what is to be done",
+    "Time that the leader spent computing the commands of one scheduling tick",
 );
 
 macro_rules! metrics {
@@ -53,37 +53,41 @@ macro_rules! metrics {
 }
 
 metrics! {
-    BuildInfo = "sterna_build_info", Gauge: "What runs here";
-    JobState = "sterna_job_state", Gauge: "1 for the phase a job is in";
-    JobAuthority = "sterna_job_authority", Gauge: "1 for the end at which applications write, of a job that follows";
-    JobProgress = "sterna_job_progress_ratio", Gauge: "Committed partitions of all";
-    Partitions = "sterna_partitions", Gauge: "Partitions of a job by state";
-    PartitionsRedone = "sterna_partitions_redone_total", Counter: "Partitions copied again after a loss or failure";
-    RowsCopied = "sterna_table_rows_copied_total", Counter: "Rows committed at the target";
-    BytesCopied = "sterna_table_bytes_copied_total", Counter: "Bytes of cells committed at the target";
-    CdcLagSeconds = "sterna_cdc_lag_seconds", Gauge: "Age of the oldest change of the source that is not applied; from the leader only";
-    CdcLagBytes = "sterna_cdc_lag_bytes", Gauge: "Bytes of the source's log that are not applied";
-    CdcRows = "sterna_cdc_rows_total", Counter: "Row changes applied since the running follow task began, by op";
-    CdcHeadroomBytes = "sterna_cdc_headroom_bytes", Gauge: "Bytes the source may still write before it removes what is needed; absent = no bound";
-    CdcHeadroomSeconds = "sterna_cdc_headroom_seconds", Gauge: "Time until the source removes what is needed; absent = no bound";
-    Throttled = "sterna_throttled", Gauge: "1 for each reason that holds a job back now; from the leader only";
-    ThrottledSeconds = "sterna_throttled_seconds_total", Counter: "Time for which this leader saw a job held back, by reason";
-    Workers = "sterna_workers", Gauge: "Registered workers by health; unknown where this coordinator doesn't lead";
-    LeaseExpirations = "sterna_lease_expirations_total", Counter: "Workers that lost their leases to this leader";
-    CommandsApplied = "sterna_leader_commands_total", Counter: "Commands this leader had applied";
-    CommandsRejected = "sterna_leader_commands_rejected_total", Counter: "Commands that came too late";
-    StorageFull = "sterna_state_dir_full", Gauge: "1 while the state directory can't be written";
-    RaftIsLeader = "sterna_raft_is_leader", Gauge: "1 on the leader";
-    RaftTerm = "sterna_raft_term", Gauge: "Raft term";
-    RaftCommitIndex = "sterna_raft_commit_index", Gauge: "Last log entry known to be committed";
-    RaftAppliedIndex = "sterna_raft_applied_index", Gauge: "Last log entry applied";
-    RaftLogEntries = "sterna_raft_log_entries", Gauge: "Log entries on disk";
-    RaftLogBytes = "sterna_raft_log_bytes", Gauge: "Size of the log's file";
-    RaftSnapshotBytes = "sterna_raft_snapshot_bytes", Gauge: "Size of the last snapshot";
-    RaftLeaderChanges = "sterna_raft_leader_changes_total", Counter: "Leader changes seen since the start";
-    RaftFsyncs = "sterna_raft_fsyncs_total", Counter: "Durable writes of the log";
-    RaftFsyncSeconds = "sterna_raft_fsync_seconds_total", Counter: "Time spent in durable writes of the log";
-    RaftFsyncSecondsMax = "sterna_raft_fsync_seconds_max", Gauge: "The longest durable write since the start";
+    BuildInfo = "sterna_build_info", Gauge: "Always 1; the labels give the version and role of this process";
+    JobState = "sterna_job_state", Gauge: "1 for the job's current phase, 0 for all other phases";
+    JobAuthority = "sterna_job_authority", Gauge: "1 for the active side of a CDC job, to which applications write";
+    JobProgress = "sterna_job_progress_ratio", Gauge: "Fraction of the job's partitions that are committed";
+    Partitions = "sterna_partitions", Gauge: "Number of the job's partitions in each state";
+    PartitionsRedone = "sterna_partitions_redone_total", Counter: "Partitions copied again after a worker loss or failure";
+    RowsCopied = "sterna_table_rows_copied_total", Counter: "Rows committed on the target";
+    BytesCopied = "sterna_table_bytes_copied_total", Counter: "Bytes of column data committed on the target";
+    CdcLagSeconds = "sterna_cdc_lag_seconds", Gauge: "Replication lag: age of the oldest unapplied source change; exported by the leader \
+         only";
+    CdcLagBytes = "sterna_cdc_lag_bytes", Gauge: "Bytes of the source's change log (binlog, WAL) that are not applied yet";
+    CdcRows = "sterna_cdc_rows_total", Counter: "Row changes applied since the current CDC task started, by operation";
+    CdcHeadroomBytes = "sterna_cdc_headroom_bytes", Gauge: "Bytes of change log that the source can still write before it purges unapplied \
+         changes; absent if unlimited";
+    CdcHeadroomSeconds = "sterna_cdc_headroom_seconds", Gauge: "Time until the source purges unapplied changes from its change log; absent if \
+         unlimited";
+    Throttled = "sterna_throttled", Gauge: "1 for each reason that currently throttles the job; exported by the leader only";
+    ThrottledSeconds = "sterna_throttled_seconds_total", Counter: "Time for which the job was throttled under the current leader, by reason";
+    Workers = "sterna_workers", Gauge: "Registered workers by health; the health is unknown if this coordinator is not the \
+         leader";
+    LeaseExpirations = "sterna_lease_expirations_total", Counter: "Workers whose leases expired while this coordinator was the leader";
+    CommandsApplied = "sterna_leader_commands_total", Counter: "Commands that this coordinator proposed as leader and that were applied";
+    CommandsRejected = "sterna_leader_commands_rejected_total", Counter: "Commands that this coordinator proposed as leader and that were rejected as outdated";
+    StorageFull = "sterna_state_dir_full", Gauge: "1 while the state directory has no space left";
+    RaftIsLeader = "sterna_raft_is_leader", Gauge: "1 if this coordinator is the Raft leader";
+    RaftTerm = "sterna_raft_term", Gauge: "Current Raft term";
+    RaftCommitIndex = "sterna_raft_commit_index", Gauge: "Index of the last Raft log entry known to be committed";
+    RaftAppliedIndex = "sterna_raft_applied_index", Gauge: "Index of the last applied Raft log entry";
+    RaftLogEntries = "sterna_raft_log_entries", Gauge: "Number of Raft log entries on disk";
+    RaftLogBytes = "sterna_raft_log_bytes", Gauge: "Size of the Raft log file";
+    RaftSnapshotBytes = "sterna_raft_snapshot_bytes", Gauge: "Size of the latest Raft snapshot";
+    RaftLeaderChanges = "sterna_raft_leader_changes_total", Counter: "Leader changes observed since this process started";
+    RaftFsyncs = "sterna_raft_fsyncs_total", Counter: "Number of durable writes to the Raft log";
+    RaftFsyncSeconds = "sterna_raft_fsync_seconds_total", Counter: "Time spent in durable writes to the Raft log";
+    RaftFsyncSecondsMax = "sterna_raft_fsync_seconds_max", Gauge: "Longest durable write to the Raft log since this process started";
 }
 
 type Labels = Vec<(&'static str, String)>;
@@ -115,7 +119,7 @@ struct Scrape(Arc<Shared>);
 
 impl fmt::Debug for Scrape {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Scrape")
+        f.write_str("StateCollector")
     }
 }
 

@@ -27,7 +27,7 @@ impl Owners {
             return;
         };
         let may_ask = may_ask(connection.local_addr().ok(), theirs).await;
-        let mut known = self.0.lock().expect("never held across a panic");
+        let mut known = self.0.lock().expect("the lock is not poisoned");
         if may_ask {
             known.insert(theirs)
         } else {
@@ -39,7 +39,7 @@ impl Owners {
     pub fn check(&self, request: Request<()>) -> Result<Request<()>, Status> {
         let ends = request.extensions().get::<TcpConnectInfo>();
         let theirs = ends.and_then(TcpConnectInfo::remote_addr);
-        let known = self.0.lock().expect("never held across a panic");
+        let known = self.0.lock().expect("the lock is not poisoned");
         if theirs.is_some_and(|theirs| known.contains(&theirs)) {
             Ok(request)
         } else {
@@ -66,8 +66,8 @@ async fn may_ask(ours: Option<SocketAddr>, theirs: SocketAddr) -> bool {
 }
 
 fn refusal() -> Status {
-    let what = "this migration answers nobody but the user who runs it";
-    let fix = "run the command as that user";
+    let what = "this migration accepts commands only from the operating system user who started it";
+    let fix = "run the command as the user who started the migration";
     let failure = Failure::new(Code::Privileges, what).fix(fix);
     proto::status_of(Grpc::PermissionDenied, &failure)
 }
@@ -110,7 +110,7 @@ mod tests {
         let theirs = TcpStream::connect(listener.local_addr().expect("bound")).expect("connected");
         let (ours, _) = listener.accept().expect("accepted");
         let (at, from) = (v4(ours.local_addr()), v4(ours.peer_addr()));
-        let read = || std::fs::read_to_string(TABLE).expect("Linux has it");
+        let read = || std::fs::read_to_string(TABLE).expect("Linux provides the TCP socket table");
         let us = user(&read(), at, from);
         assert!(us.is_some());
         assert_eq!(user(&read(), from, at), us);
@@ -124,7 +124,7 @@ mod tests {
         assert_eq!(
             (user(&read(), from, at), socket::user(from, at)),
             (None, None),
-            "nobody's is not the administrator's"
+            "a closed socket must not be attributed to root"
         );
     }
 }

@@ -56,7 +56,7 @@ impl Route {
             let answer = if role.leading {
                 here(message.clone()).await
             } else if forwarded {
-                return Err(no_leader("this coordinator doesn't lead"));
+                return Err(no_leader("this coordinator is not the leader"));
             } else {
                 match self.channel(&role) {
                     Ok(channel) => there(channel, forward(message.clone())).await,
@@ -76,7 +76,7 @@ impl Route {
             let mut changes = self.shared.consensus.role();
             let next_try = deadline.min(Instant::now() + RETRY);
             tokio::select! {
-                () = self.shared.stop.cancelled() => return Err(no_leader("it is stopping")),
+                () = self.shared.stop.cancelled() => return Err(no_leader("this coordinator is shutting down")),
                 _ = timeout_at(next_try, changes.changed()) => sleep(RETRY / 10).await,
             }
         }
@@ -85,7 +85,7 @@ impl Route {
     /// A connection to the leader, made when it is first used.
     fn channel(&self, role: &Role) -> Result<Channel, Status> {
         let Some(leader) = &role.leader else {
-            return Err(no_leader("no leader is known here"));
+            return Err(no_leader("this coordinator does not know of a leader"));
         };
         let mut cached = self.leader.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((address, channel)) = &*cached

@@ -143,7 +143,7 @@ fn reply(context: &JobContext) -> Response<v1::FetchJobReply> {
 
 /// "Not I": with the leader's address, if it is known.
 fn not_leading(role: &Role) -> Status {
-    let mut status = Status::failed_precondition("this coordinator doesn't lead");
+    let mut status = Status::failed_precondition("this coordinator is not the leader");
     if let Some(leader) = role.leader.as_ref().filter(|_| !role.leading)
         && let Ok(address) = MetadataValue::try_from(leader.address.as_str())
     {
@@ -183,7 +183,7 @@ impl Ear {
             let (report, obeyed) = match message.map(|message| message.map(read)) {
                 Ok(Some(Ok(read))) => read,
                 Ok(Some(Err(error))) => {
-                    tracing::warn!(%error, "a worker's report can't be read");
+                    tracing::warn!(%error, "cannot decode a worker report");
                     break;
                 }
                 Ok(None) | Err(_) => break,
@@ -216,7 +216,7 @@ fn speak(
         loop {
             let changed = tokio::select! {
                 () = shared.stop.cancelled() => {
-                    return Some((Err(no_leader("this coordinator stops")), None));
+                    return Some((Err(no_leader("this coordinator is shutting down")), None));
                 }
                 changed = wanted.changed() => changed,
             };

@@ -79,12 +79,12 @@ impl Shared {
         let answers = match tokio::time::timeout(ANSWER_DEADLINE, proposal).await {
             Ok(Ok(answers)) => answers,
             Ok(Err(error)) => return Err(refusal(error)),
-            Err(_) => return Err(no_leader("the quorum doesn't answer")),
+            Err(_) => return Err(no_leader("a quorum of coordinators did not respond in time")),
         };
         match answers.into_iter().next() {
             Some(Ok(applied)) => Ok(applied),
             Some(Err(rejected)) => Err(rejection(&rejected)),
-            None => Err(internal("a proposal was applied without an answer")),
+            None => Err(internal("a Raft proposal was applied but returned no result")),
         }
     }
 }
@@ -135,8 +135,8 @@ pub(crate) fn no_such_job(name: &str) -> Status {
 /// A proposal that wasn't taken.
 pub(crate) fn refusal(error: ProposeError) -> Status {
     match error {
-        ProposeError::NotLeader(Some(_)) => no_leader("this coordinator doesn't lead"),
-        ProposeError::NotLeader(None) => no_leader("the quorum doesn't answer"),
+        ProposeError::NotLeader(Some(_)) => no_leader("this coordinator is not the leader"),
+        ProposeError::NotLeader(None) => no_leader("a quorum of coordinators did not respond in time"),
         ProposeError::StorageFull(what) => proto::status_of(
             Grpc::ResourceExhausted,
             &Failure::new(Code::StateDirFull, what),

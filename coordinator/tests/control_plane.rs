@@ -34,7 +34,7 @@ async fn a_job_goes_all_the_way_and_its_transcript_can_be_read() {
             .contains("no worker")
     );
     let again = submit(&mut admin, &spec("shop"), &uid(1)).await;
-    assert_eq!(again.id, submitted.id, "the same request is the same job");
+    assert_eq!(again.id, submitted.id, "a repeated request must return the same job");
 
     let address = coordinator.grpc_address().to_string();
     let _worker = FakeWorker::start(address, Manner::new("w1"));
@@ -78,7 +78,7 @@ async fn a_job_goes_all_the_way_and_its_transcript_can_be_read() {
         "sterna_build_info{",
         "# EOF",
     ] {
-        assert!(metrics.contains(line), "{line} is missing in\n{metrics}");
+        assert!(metrics.contains(line), "{line} is missing from\n{metrics}");
     }
     coordinator.shutdown().await;
 }
@@ -114,7 +114,7 @@ async fn what_a_lost_worker_held_is_done_by_another_under_a_higher_epoch() {
     let lost = all
         .iter()
         .find(|line| line["event"] == "worker_lost")
-        .expect("the loss is in the journal");
+        .expect("the event log records the lost worker");
     assert_eq!(lost["leases"], 4);
     coordinator.shutdown().await;
 }
@@ -135,7 +135,7 @@ async fn a_second_process_of_one_name_waits_for_the_first_to_be_gone() {
     let mut second = FakeWorker::start(address, twin);
     let quiet = std::time::Duration::from_millis(700);
     let none = tokio::time::timeout(quiet, second.wanted.changed()).await;
-    assert!(none.is_err(), "the second one must wait");
+    assert!(none.is_err(), "the second worker must wait");
     drop(first);
     let attached = tokio::time::timeout(DEADLINE, second.wanted.changed()).await;
     attached.expect("in time").expect("attached");
@@ -169,7 +169,7 @@ async fn wrong_requests_get_one_clear_error_each() {
         spec: proto::to_json(&spec("shop")),
         uid: uid(2).to_string(),
     };
-    let refused = admin.submit_job(twice).await.expect_err("the name is used");
+    let refused = admin.submit_job(twice).await.expect_err("the job name is already in use");
     let failure = proto::failure_of(&refused).expect("a failure");
     assert_eq!(failure.code, Code::JobExists);
 
@@ -192,7 +192,7 @@ async fn wrong_requests_get_one_clear_error_each() {
         (Phase::Cancelled, 7)
     );
     let refused = admin.set_intent(intent("run")).await;
-    let failure = proto::failure_of(&refused.expect_err("it is over"));
+    let failure = proto::failure_of(&refused.expect_err("a cancelled job cannot be resumed"));
     assert_eq!(failure.expect("a failure").code, Code::WrongState);
     coordinator.shutdown().await;
 }

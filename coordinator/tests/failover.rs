@@ -110,7 +110,7 @@ async fn a_leader_that_goes_costs_no_copied_partition() {
     let stopping = Instant::now();
     gone.shutdown().await;
     let next = cluster.leader().await;
-    println!("stopped and followed in {:?}", stopping.elapsed());
+    println!("shutdown and failover took {:?}", stopping.elapsed());
     assert_ne!(next, leader);
     let mut anyone = admin(cluster.follower(next)).await;
     let done = wait_status(&mut anyone, "shop", |s| s.phase.is_ended()).await;
@@ -123,7 +123,7 @@ async fn a_leader_that_goes_costs_no_copied_partition() {
     assert_eq!(
         joined.count(),
         1,
-        "the worker stayed the same to the new leader"
+        "the worker must keep its registration under the new leader"
     );
     cluster.stop().await;
 }
@@ -147,7 +147,7 @@ async fn leadership_moves_where_the_operator_wants_it_and_a_lost_quorum_is_said(
         let asked = anyone.transfer_leader(request.clone()).await;
         assert!(
             Instant::now() < deadline,
-            "leadership did not move: {asked:?}"
+            "leadership was not transferred: {asked:?}"
         );
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
@@ -172,6 +172,6 @@ async fn leadership_moves_where_the_operator_wants_it_and_a_lost_quorum_is_said(
     alone
         .list_peers(v1::Empty {})
         .await
-        .expect("what it knows by itself");
+        .expect("listing peers does not need a quorum");
     cluster.stop().await;
 }

@@ -16,9 +16,9 @@ use crate::v1;
 /// A message that doesn't say what it must.
 #[derive(Debug, thiserror::Error)]
 pub enum ConvertError {
-    #[error("the message has no {0}")]
+    #[error("the gRPC message lacks the required field {0}")]
     Missing(&'static str),
-    #[error("the message's {0} can't be read: {1}")]
+    #[error("field {0} of the gRPC message is invalid: {1}")]
     Invalid(&'static str, String),
 }
 
@@ -32,7 +32,7 @@ type Result<T> = std::result::Result<T, ConvertError>;
 
 /// JSON bytes of a core type.
 pub fn to_json<T: Serialize>(value: &T) -> Vec<u8> {
-    serde_json::to_vec(value).expect("core types have string keys and can be written as JSON")
+    serde_json::to_vec(value).expect("protocol types have only string map keys, so they can be serialized as JSON")
 }
 
 /// A core type from JSON bytes.

@@ -26,20 +26,21 @@ pub enum BackupCommand {
 #[derive(Clone, Debug, Args)]
 #[command(mut_args(hide_what_backups_refuse))]
 #[command(mut_arg("target", |arg| arg.value_name("ARCHIVE").help("URL of the archive")))]
-#[command(after_help = "\
-Short for `sterna clone SOURCE ARCHIVE`, with its options: the same command again goes on, Ctrl-C stops \
-it cleanly. Archives:
-  file:///PATH                                          a folder
-  s3://BUCKET/FOLDER                                    credentials from the environment,
-                                                        ~/.aws, or this machine's role
-  s3://BUCKET/FOLDER?endpoint=https://HOST&region=R     another server that speaks like S3
-  gs://BUCKET/FOLDER, az://CONTAINER/FOLDER
+#[command(after_help = "Equivalent to `sterna clone SOURCE ARCHIVE`, and accepts the same options.
+Ctrl-C stops the backup cleanly; run the same command again to resume it.
+
+Archive URLs:
+  file:///PATH                                        local directory
+  s3://BUCKET/FOLDER                                  Amazon S3; credentials come from the
+                                                      environment, ~/.aws or the instance role
+  s3://BUCKET/FOLDER?endpoint=https://HOST&region=R   S3-compatible storage
+  gs://BUCKET/FOLDER, az://CONTAINER/FOLDER           Google Cloud Storage, Azure Blob Storage
 
 Examples:
   sterna backup create mysql://me@db1/shop file:///backups/shop
   sterna backup create postgres://me@db1/shop s3://backups/shop -x '*_tmp'
-  sterna backup create postgres://me@db1/shop s3://backups/shop --keep-log         each Sunday
-  sterna backup create postgres://me@db1/shop s3://backups/shop --since latest     each hour")]
+  sterna backup create postgres://me@db1/shop s3://backups/shop --keep-log       # weekly
+  sterna backup create postgres://me@db1/shop s3://backups/shop --since latest   # hourly")]
 pub struct BackupCreateArgs {
     #[command(flatten)]
     pub clone: CloneArgs,
@@ -56,9 +57,10 @@ pub struct BackupCreateArgs {
 #[command(mut_arg("source", |arg| arg.value_name("ARCHIVE").help("URL of the archive, or of one backup in it")))]
 // What is changed goes behind the others: this one stays the second.
 #[command(mut_arg("target", |arg| arg))]
-#[command(after_help = "\
-Short for `sterna clone ARCHIVE TARGET`, with its options: into the engine that the backup is of, or any \
-other one. Without --backup it is the newest whole backup; of an incremental one, with all that it rests on.
+#[command(after_help = "Equivalent to `sterna clone ARCHIVE TARGET`, and accepts the same options.
+The target can use a different engine than the backup's source. Without
+--backup, restores the newest complete backup. An incremental backup is
+restored together with the backups that it is based on.
 
 Examples:
   sterna restore s3://backups/shop mysql://me@db2/shop
@@ -104,13 +106,13 @@ pub struct BackupArgs {
 }
 
 #[derive(Clone, Debug, Args)]
-#[command(after_help = "\
-Ends with 0 when nothing is damaged, with 6 when the archive holds no backup, else with 12; what is damaged is named, and what can still be \
-restored. Manifests and the sizes of all objects are always looked at.
+#[command(after_help = "Always checks the manifests and the sizes of all files, and reports what is
+damaged and what can still be restored. Exits with status 0 if nothing is
+damaged, 6 if the archive has no backup, and 12 if a backup is damaged.
 
 Examples:
   sterna backup check s3://backups/shop
-  sterna backup check s3://backups/shop --read-data 10%     each time another tenth
+  sterna backup check s3://backups/shop --read-data 10%   # a new sample in each run
   sterna backup check file:///backups/shop 2026-12-18T170000Z-7f3a9c01 --read-data 100%")]
 pub struct BackupCheckArgs {
     /// URL of the archive
@@ -123,16 +125,19 @@ pub struct BackupCheckArgs {
 }
 
 #[derive(Clone, Debug, Args)]
-#[command(after_help = "\
-Each rule keeps the newest backup of each of the latest N hours, days, … that have one; a backup stays if \
-any rule keeps it, or if one that stays is based on it. Times are in UTC. Without a rule no whole backup \
-goes, only what was never finished. The one with the latest changes always stays.
+#[command(after_help = "Each rule keeps the newest backup in each of the last N hours, days, weeks,
+months or years that have a backup (in UTC). A backup is kept if any rule
+keeps it or a kept backup is based on it. The backup with the latest changes
+is always kept. Without a rule, only unfinished backups are removed.
 
-Rules apply separately to each source and table selection, and damaged backups do not count. Before a backup \
-is removed, the file sizes of all backups are checked, and the checksums of the next and the latest backup kept.
+Rules apply separately to each source and table selection, and damaged
+backups do not count. Before removing a backup, the command checks the file
+sizes of all backups, and the checksums of the next and the latest kept
+backup.
 
-An unfinished backup stays while its job may go on: if it was begun from this account or is a job of the \
-cluster named with -C, or if anything of it was written within --unfinished-after.
+An unfinished backup is kept while its job can resume: if the current user
+started it, if it belongs to a job of the cluster given with -C, or if it
+was written to within --unfinished-after.
 
 Examples:
   sterna backup prune s3://backups/shop --dry-run --keep-daily 7 --keep-weekly 4

@@ -5,20 +5,23 @@ use clap::{Args, ValueEnum};
 use super::JobArg;
 
 #[derive(Clone, Debug, Args)]
-#[command(after_help = "\
-For a job that follows its source, of the cluster or of a running `sterna clone --follow` (at the address \
-that it prints). Writers at the source are stopped, the last changes applied and proven, and the target takes \
-writes; what is written there is applied at the source from then on, so that `sterna reverse` leads back.
+#[command(after_help = "Applies to a CDC job on a cluster or in a running `sterna clone --follow`
+(pass the address that it prints to -C). The cutover blocks writes on the
+source, applies and verifies the last changes, and then enables writes on
+the target. Reverse replication then keeps the source up to date, so that
+`sterna reverse` can fail back.
 
-Until its commit point every failure, `abort`, and more than max_write_stop let the writers go on at the \
-source: exit status 13. After it the cutover goes on by itself, whatever dies.
+Before the commit point, a failure, an abort or exceeding max_write_stop
+rolls the cutover back: writes resume on the source and the exit status is
+13. After the commit point, the cutover continues automatically even if
+processes crash.
 
 Examples:
-  sterna cutover -j shop --dry-run        what is in the way, how long writes would stand still
+  sterna cutover -j shop --dry-run      # list blockers and estimate the write downtime
   sterna cutover -j shop --yes --wait
-  sterna cutover status -j shop           who has the authority
+  sterna cutover status -j shop         # show the active side
   sterna cutover abort -j shop
-  sterna complete -j shop                 gives up the way back, and clears up at both ends")]
+  sterna complete -j shop               # end reverse replication and clean up both sides")]
 pub struct CutoverArgs {
     #[command(flatten)]
     pub job: JobArg,
@@ -76,14 +79,14 @@ pub struct CompleteArgs {
 }
 
 #[derive(Clone, Debug, Args)]
-#[command(after_help = "\
-The tables are made as they are at the source now and filled beside the old ones, which stay readable \
-until the new ones take their place. A job that failed because of these tables goes on with that.
+#[command(after_help = "Copies the tables, with their current source definitions, into staging
+tables and then swaps them in. The old tables stay readable until the swap.
+A job that failed because of these tables is resumed. For a running
+`sterna clone --follow`, pass the address that it prints to -C.
 
 Examples:
   sterna reload -j shop -t orders
-  sterna -C 127.0.0.1:7400 reload -j shop -t 'order*'   of a running `sterna clone --follow`,
-                                                        at the address that it prints")]
+  sterna -C 127.0.0.1:7400 reload -j shop -t 'order*'")]
 pub struct ReloadArgs {
     #[command(flatten)]
     pub job: JobArg,

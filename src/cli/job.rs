@@ -106,21 +106,23 @@ pub struct JobArgs {
 }
 
 #[derive(Clone, Debug, Args)]
-#[command(after_help = "\
-URLs:
+#[command(after_help = "URLs:
   sqlite:PATH
-  mysql://USER:PASSWORD@HOST:PORT/DATABASE                        (mariadb:// is the same)
-  postgres://USER:PASSWORD@HOST:PORT/DATABASE?schema=S&sslmode=M  (postgresql:// is the same)
-Without ?schema= it is PostgreSQL's schema public. A password may also come from \
-STERNA_SOURCE_PASSWORD and STERNA_TARGET_PASSWORD, where no process list shows it.
+  mysql://USER:PASSWORD@HOST:PORT/DATABASE                        (or mariadb://)
+  postgres://USER:PASSWORD@HOST:PORT/DATABASE?schema=S&sslmode=M  (or postgresql://)
 
-Where the source's log can be read, what is written to it meanwhile is replayed at the end, so that \
-the copy shows the source at one moment, by name of a position. With --follow it goes on from there: \
-Ctrl-C stops it cleanly, the same command goes on, and with --complete beside it the job ends: what \
-the log holds by then is applied, and the result is proven.
+The default PostgreSQL schema is public. To keep passwords out of the
+process list, set STERNA_SOURCE_PASSWORD and STERNA_TARGET_PASSWORD instead.
 
-The same command again resumes. Ctrl-C stops cleanly; a second one leaves at once, which loses \
-nothing but time. `sterna plan` with the same arguments shows first what will happen.
+If the source's change log (binlog, WAL) is available, changes made during
+the copy are replayed at the end, so the copy is consistent as of the
+reported position. With --follow, replication (CDC) continues from that
+position. To finish such a job, run the same command with --complete, which
+applies the remaining changes and verifies the target.
+
+Ctrl-C stops the job cleanly; a second Ctrl-C exits immediately and loses no
+data. Run the same command again to resume. To preview the migration, run
+`sterna plan` with the same arguments.
 
 Examples:
   sterna clone sqlite:app.db sqlite:copy.db
@@ -162,16 +164,17 @@ pub struct CloneArgs {
 
 /// `sterna follow`: no copy, only changes.
 #[derive(Clone, Debug, Args)]
-#[command(after_help = "\
-The target must hold the rows the source had at that position: copied by other means, or by \
-`sterna clone`, which names the position at its end. Nothing is created or copied; the tables must \
-be there. Where the source's server keeps its log only for those who asked (PostgreSQL's slots), it \
-must have been kept since.
+#[command(after_help = "The target must already contain the tables and rows that the source had at
+the given position. They can be copied with another tool or with
+`sterna clone`, which prints the position when it finishes. This command
+creates no tables and copies no existing rows. The source must have retained
+its change log since that position; on PostgreSQL, this requires a
+replication slot.
 
 Positions:
-  FILE:OFFSET, as in bin.000003:4711                       MySQL, MariaDB
-  SLOT@LSN, as in orders@0/16B3748                         PostgreSQL
-  the number of a change                                   SQLite
+  MySQL, MariaDB   FILE:OFFSET, such as bin.000003:4711
+  PostgreSQL       SLOT@LSN, such as orders@0/16B3748
+  SQLite           the sequence number of a change
 
 Example:
   sterna follow mysql://me@db1/shop mysql://me@db2/shop --from bin.000003:4711")]
@@ -184,17 +187,17 @@ pub struct FollowArgs {
 }
 
 #[derive(Clone, Debug, Args)]
-#[command(after_help = "\
-Takes the arguments of `sterna clone` or the job file of `sterna apply`. Needs no cluster, keeps \
-nothing, changes nothing. Exit status 0: the job can run as planned; 8: it would be refused, and \
-everything in its way is listed.
+#[command(after_help = "Accepts the arguments of `sterna clone` or the job file of `sterna apply`.
+Needs no cluster, stores no state and changes nothing. Exits with status 0
+if the job can run as planned. If the job would be refused, lists all
+blocking problems and exits with status 8.
 
-Each column is
-  exact    every value fits
-  widened  every value fits, the target's type allows more or says less
-  guarded  a value that doesn't fit is found before it is written, and stops the job unless
-           its loss is accepted
-  lossy    the type itself changes values (a cast): refused unless accepted
+Each column's type mapping is one of:
+  exact    every value fits the target type
+  widened  every value fits; the target type is wider or less specific
+  guarded  values are checked before they are written; a value that does not fit stops
+           the job unless its loss is accepted
+  lossy    the cast changes values; the job is refused unless the loss is accepted
 
 Examples:
   sterna plan mysql://me@db1/shop postgres://me@db2/shop
@@ -268,7 +271,7 @@ fn parse_schema(text: &str) -> Result<(String, String), String> {
         Some((from, to)) if !from.is_empty() && !to.is_empty() => {
             Ok((from.to_owned(), to.to_owned()))
         }
-        _ => Err("write FROM=TO, as in sales=sales_copy".to_owned()),
+        _ => Err("expected FROM=TO, such as sales=sales_copy".to_owned()),
     }
 }
 

@@ -6,27 +6,27 @@ use clap::builder::BoolishValueParser;
 use super::JobArg;
 
 #[derive(Clone, Debug, Args)]
-#[command(after_help = "\
-Without keys: everything that is set. A job file and `sterna clone --set` have the same keys:
-  throttle.max_rate.rows=50k/s                        rows a second of the whole job
-  throttle.max_rate.bytes=200MB/s                     bytes a second, at either end
-  throttle.max_load.source.Threads_running=60         above this it slows down
-  throttle.critical_load.source.Threads_running=200   above this it pauses
-  throttle.max_replica_lag=5s                         slows down when one of these is behind:
+#[command(after_help = "Without arguments, shows all current settings. Job files and
+`sterna clone --set` use the same keys:
+  throttle.max_rate.rows=50k/s                        maximum rows per second for the job
+  throttle.max_rate.bytes=200MB/s                     maximum bytes per second on each side
+  throttle.max_load.source.Threads_running=60         slow down above this load
+  throttle.critical_load.source.Threads_running=200   pause at this load
+  throttle.max_replica_lag=5s                         slow down if one of these replicas lags:
   throttle.replicas='[\"mysql://me@replica1/shop\", \"target:standby1\"]'
-  throttle.http=http://oncall.internal/ok-to-copy     pauses unless it answers 2xx
-  throttle.command='test ! -e /run/no-copy'           pauses unless it ends with 0
-  throttle.governor=false                             don't step back for others at the source
+  throttle.http=http://oncall.internal/ok-to-copy     pause unless the URL returns 2xx
+  throttle.command='test ! -e /run/no-copy'           pause unless the command exits with 0
+  throttle.governor=false                             disable automatic throttling
   windows='[{ days = \"mon-fri\", from = \"08:00\", to = \"19:00\", tz = \"UTC\", pause = true }]'
 
-A load is any status variable of MySQL and MariaDB, active_sessions of PostgreSQL, or a query in \
-quotes that gives a number.
+A load metric is any MySQL or MariaDB status variable, active_sessions on
+PostgreSQL, or a quoted query that returns a number.
 
 Examples:
   sterna set -j shop throttle.max_rate.rows=50k/s
   sterna set -j shop throttle.max_rate=?
   sterna set -j shop --unset throttle.max_rate
-  sterna -C 127.0.0.1:7400 set -j shop …   of a running `sterna clone`, at the address it prints")]
+  sterna -C 127.0.0.1:7400 set -j shop …   # use the address that `sterna clone` prints")]
 pub struct SetArgs {
     #[command(flatten)]
     pub job: JobArg,

@@ -9,8 +9,8 @@ use super::job::{JobArgs, ProgressMode};
 use super::parse_duration;
 
 #[derive(Clone, Debug, Args)]
-#[command(after_help = "\
-Ends with 0 when no check failed, with 8 when one did. Nothing is changed at either end.
+#[command(after_help = "Changes nothing on the source or target. Exits with status 0 if no check
+failed, and with 8 otherwise.
 
 Examples:
   sterna check mysql://me@db1/shop postgres://me@db2/shop
@@ -41,14 +41,14 @@ pub struct CheckArgs {
     }
     _ => arg,
 }))]
-#[command(after_help = "\
-Ends with 0 when every row and the schema are equal, with 10 when something differs, with 11 when \
-rows kept changing while they were compared. Nothing is changed at either end.
+#[command(after_help = "Changes nothing on the source or target. Exits with status 0 if all rows and
+the schema match, 10 if there are differences, and 11 if rows kept changing
+during the comparison.
 
 Examples:
   sterna verify mysql://me@db1/shop postgres://me@db2/shop
   sterna verify mysql://me@db1/shop postgres://me@db2/shop -t 'order*' --plan repair.json
-  sterna verify -j shop                   # a job of the cluster, also one that follows")]
+  sterna verify -j shop   # verify a cluster job, even while CDC is running")]
 pub struct VerifyArgs {
     #[command(flatten)]
     pub job: JobArgs,
@@ -84,9 +84,8 @@ pub struct VerifyArgs {
 }
 
 #[derive(Clone, Debug, Args)]
-#[command(after_help = "\
-Reads the source, changes the target alone: in the ranges of the plan, rows are inserted, updated \
-and deleted until both ends are equal, and then compared again.
+#[command(after_help = "Inserts, updates and deletes target rows in the plan's key ranges until they
+match the source, then compares those ranges again. The source is only read.
 
 Examples:
   sterna verify mysql://me@db1/shop postgres://me@db2/shop --plan repair.json
@@ -119,7 +118,7 @@ fn parse_column(text: &str) -> Result<String, String> {
     if text.contains('.') {
         Ok(text.to_owned())
     } else {
-        Err("write TABLE.COLUMN, as in orders.placed or '*.price'".to_owned())
+        Err("expected TABLE.COLUMN, such as orders.placed or '*.price'".to_owned())
     }
 }
 
@@ -130,7 +129,7 @@ pub fn parse_percent(text: &str) -> Result<u32, String> {
         Ok(percent) if percent > 0.0 && percent <= 100.0 => {
             Ok(((percent * 10.0).round() as u32).max(1))
         }
-        _ => Err("give a share between 0.1% and 100%".to_owned()),
+        _ => Err("expected a percentage between 0.1% and 100%".to_owned()),
     }
 }
 
@@ -143,6 +142,6 @@ fn parse_rate(text: &str) -> Result<u64, String> {
     };
     match number.parse::<f64>() {
         Ok(rate) if rate.is_finite() && rate * unit >= 1.0 => Ok((rate * unit) as u64),
-        _ => Err("give rows a second, as in 500, 200k or 1.5M".to_owned()),
+        _ => Err("expected a number of rows per second, such as 500, 200k or 1.5M".to_owned()),
     }
 }

@@ -133,10 +133,10 @@ async fn bring(
     }
     if job.phase == Phase::Completed && as_copied {
         let said = match changed.as_slice() {
-            [] => "unchanged: it has completed".to_owned(),
-            _ => format!("has completed: nothing is left to be done by {names}"),
+            [] => "unchanged: the job has already completed".to_owned(),
+            _ => format!("has already completed: changing {names} has no effect"),
         };
-        let next = format!("to run it once more: sterna apply --again -f FILE   ({name})");
+        let next = format!("to run job {name} again: sterna apply --again -f FILE");
         return Ok(Done {
             answer: json!(job),
             said,
@@ -144,7 +144,7 @@ async fn bring(
         });
     }
     if job.phase == Phase::Completed {
-        let said = format!("submitted again: it had completed, and {names} changed since");
+        let said = format!("submitted again: {names} changed after the job completed");
         return submit(client, spec, &said).await;
     }
     let state = match (job.phase, job.intent) {
@@ -158,7 +158,7 @@ async fn bring(
         };
         return Ok(Done {
             answer: json!(job),
-            said: format!("unchanged: it is {state}"),
+            said: format!("unchanged: the job is {state}"),
             next,
         });
     }
@@ -166,7 +166,7 @@ async fn bring(
     let mut said = format!("changed: {names}");
     if job.phase == Phase::Failed {
         client.set_intent(name, "run").await?;
-        said.push_str("; it goes on");
+        said.push_str("; the job was resumed");
     }
     Ok(Done {
         answer: json!(answer),
@@ -178,8 +178,9 @@ async fn bring(
 fn begin_anew(failure: Failure) -> Failure {
     match failure.code {
         Code::OptionFixed => failure
-            .fix("set these back in the file to go on, or")
-            .fix("`sterna cancel` the job, then apply the file again"),
+            .fix("to continue the job, restore the original values of these options in the job \
+                 file")
+            .fix("to start over, cancel the job with `sterna cancel`, then apply the file again"),
         _ => failure,
     }
 }

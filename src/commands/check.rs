@@ -90,7 +90,7 @@ fn text(checks: &[Check]) -> String {
             check.found
         ));
         if !check.means.is_empty() {
-            text.push_str(&format!("{:10}means  {}\n", "", check.means));
+            text.push_str(&format!("{:10}impact {}\n", "", check.means));
         }
         for fix in &check.fixes {
             text.push_str(&format!("{:10}fix    {fix}\n", ""));
@@ -132,11 +132,11 @@ fn page(checks: &[Check], source: &str, target: &str) -> String {
     let rows: Vec<Vec<Cell>> = checks.iter().map(row).collect();
     let headers = [
         "check",
-        "end",
+        "side",
         "result",
         "found",
-        "what it means",
-        "what mends it",
+        "impact",
+        "fix",
     ];
     let table = html::table("checks", &headers, &rows);
     let ends = format!(

@@ -35,7 +35,7 @@ pub async fn copy(
     signals: Signals,
 ) -> Result<u8> {
     if args.complete && spec.follow != FollowMode::Live {
-        let what = "--complete ends a job that follows: add --follow";
+        let what = "--complete applies only to a CDC job: add --follow";
         return Err(Failure::new(Code::Usage, what));
     }
     let ask = Ask {
@@ -52,15 +52,16 @@ pub async fn copy(
     if args.cancel {
         let ended = run::give_up(ask, global, signals).await?;
         output::line(if ended {
-            "cancelled: rows that were committed stay at the target, the source keeps nothing"
+            "cancelled: committed rows remain on the target, and the job's resources on the \
+             source were released"
         } else {
-            "there is no job of these two databases that could be cancelled"
+            "there is no job to cancel for this source and target"
         })?;
         return Ok(0);
     }
     match run::run(ask, global, signals).await? {
         End::Stopped(stop, held) => {
-            let kept = "what was committed is kept";
+            let kept = "committed rows are kept";
             Ok(run::stopped(stop, kept, held, global))
         }
         End::Done(ended) => {

@@ -30,7 +30,7 @@ pub async fn run(args: CompleteArgs, client: &Client, global: &Global) -> Result
     let quiet = global.quiet || global.output == Output::Json;
     output::note(quiet, &text);
     if !args.yes {
-        consent::agreed("Go on? Type yes:").await?;
+        consent::agreed("Continue? Type yes:").await?;
     }
     let intent = if args.lift { "lift" } else { "complete" };
     let done = intent::run(job, intent, client, global).await?;
@@ -48,9 +48,9 @@ fn what_stays(status: &JobStatus) -> String {
     let tried = { status.cutover.as_ref() }.and_then(|cutover| cutover.tried_again.as_ref());
     let why = tried.map_or(String::new(), |why| format!(" ({})", why.what));
     format!(
-        "the job is being completed already{why}\n\
-         left: the gate of an end that hasn't answered for some ten minutes, perhaps closed to applications; \
-         anything else is tried on"
+        "the job is already being completed{why}\nif a side has been unreachable for about \
+         ten minutes, its write block is left in place and may still block applications; all \
+         other cleanup is retried"
     )
 }
 
@@ -58,13 +58,15 @@ fn what_goes(status: &JobStatus, lift: bool) -> String {
     let authority = status.authority.unwrap_or_default();
     let other = authority.other();
     let gate = if lift {
-        format!("at the {other} too, which takes writes again, and is fed no more")
+        format!("and on the {other}, which accepts writes again but no longer receives changes")
     } else {
-        format!("but not at the {other}: applications can't write there by mistake (--lift)")
+        format!("but not on the {other}, where it prevents accidental writes (use --lift to \
+             remove it)")
     };
     format!(
-        "the {authority} keeps the authority, and there is no way back any more\n\
-         removed: what keeps the {authority}'s log, and Sterna's bookkeeping at both ends\n\
-         removed: the gate at the {authority}, {gate}"
+        "the {authority} remains the active side, and failback will no longer be possible\nto \
+         be removed: any replication slot or capture triggers on the {authority}, and \
+         Sterna's metadata tables on both sides\nto be removed: the write block on the \
+         {authority}, {gate}"
     )
 }

@@ -44,8 +44,8 @@ pub async fn run(
             let telling = |cutover: &CutoverStatus| {
                 if let Some(failure) = &cutover.tried_again {
                     let line = format!(
-                        "tried again: {failure}\nif that server is gone for good: the same command once more, \
-                         after ten minutes, goes on without it"
+                        "retrying: {failure}\nif that server is permanently lost, run the \
+                         same command again after ten minutes to finish the abort without it"
                     );
                     output::note(told, &line);
                     told = true;
@@ -71,7 +71,8 @@ pub async fn lead(
     }
     if !how.yes {
         let question = format!(
-            "Writes at the {} are stopped, and applications are led to the {to}. Go on? Type yes:",
+            "This blocks writes on the {} and switches applications to the {to}. Continue? \
+             Type yes:",
             to.other()
         );
         consent::agreed(&question).await?;
@@ -88,7 +89,7 @@ pub async fn lead(
     let status = tokio::select! {
         status = until_over(job, client, telling(quiet)) => status?,
         stop = signals.stop() => {
-            output::note(global.quiet, &format!("the cutover goes on: sterna cutover status -j {job}"));
+            output::note(global.quiet, &format!("the cutover continues in the background; see: sterna cutover status -j {job}"));
             return Ok(stop.exit());
         }
     };
@@ -100,7 +101,7 @@ pub async fn lead(
         return Err(with_the_rest(failure, job, to, client).await);
     }
     if status.authority.is_some_and(|side| side != to) {
-        let what = format!("meanwhile applications were led back to the {}", to.other());
+        let what = format!("applications were switched back to the {} in the meantime", to.other());
         return Err(Failure::new(Code::CutoverAborted, what));
     }
     show(&status, global)
@@ -134,7 +135,7 @@ fn telling(quiet: bool) -> impl FnMut(&CutoverStatus) {
     move |cutover: &CutoverStatus| {
         if cutover.by_hand != by_hand {
             by_hand.clone_from(&cutover.by_hand);
-            let line = { by_hand.iter() }.map(|what| format!("by hand     {what}"));
+            let line = { by_hand.iter() }.map(|what| format!("manual step {what}"));
             line.for_each(|line| output::note(quiet, &line));
         }
         let warnings = warnings(cutover);
@@ -160,7 +161,7 @@ fn telling(quiet: bool) -> impl FnMut(&CutoverStatus) {
 /// Why, and what can be done about it.
 fn tried_again(failure: &Failure) -> Vec<String> {
     let fixes = failure.fixes.iter().map(|fix| format!("            {fix}"));
-    let why = format!("tried again {failure}");
+    let why = format!("retrying    {failure}");
     [why].into_iter().chain(fixes).collect()
 }
 
@@ -184,7 +185,7 @@ fn warnings(cutover: &CutoverStatus) -> Vec<String> {
 async fn look(job: &str, to: Side, client: &Client, global: &Global) -> Result<u8> {
     let status = looked(job, to, client).await?;
     let Some(cutover) = &status.cutover else {
-        return Err(Failure::new(Code::Internal, "nothing was found out"));
+        return Err(Failure::new(Code::Internal, "the cutover dry run returned no result"));
     };
     if let Some(failure) = &cutover.failure {
         return Err(failure.clone());
@@ -226,10 +227,10 @@ fn findings(status: &JobStatus, cutover: &CutoverStatus) -> String {
     }
     lines.push(match cutover.estimated_stop_ms {
         Some(ms) => format!(
-            "writes would stand still for about {}",
+            "estimated write downtime: {}",
             following::seconds(ms)
         ),
-        None => "how long writes would stand still isn't known: nothing follows now".to_owned(),
+        None => "cannot estimate the write downtime: replication is not running".to_owned(),
     });
     let command = match cutover.to {
         Side::Target => "cutover",
@@ -237,7 +238,7 @@ fn findings(status: &JobStatus, cutover: &CutoverStatus) -> String {
     };
     lines.push(if is_in_the_way(cutover) {
         format!(
-            "the {} keeps the authority: what FAIL names comes first",
+            "the {} remains the active side: fix the checks marked FAIL before switching",
             cutover.authority
         )
     } else {
@@ -284,32 +285,32 @@ pub fn lines(status: &JobStatus) -> Vec<String> {
     let (Some(authority), Some(cutover)) = (status.authority, &status.cutover) else {
         return Vec::new();
     };
-    let mut lines = vec![format!("authority   {authority}: applications write there")];
+    let mut lines = vec![format!("active side {authority}: applications write there")];
     // Who only looked was told what there is.
     let cutover = match &cutover.last {
         Some(last) if cutover.step.is_over() => &**last,
         _ => cutover,
     };
     let step = match cutover.step {
-        Step::Done if cutover.dry_run => "looked at, nothing was changed",
+        Step::Done if cutover.dry_run => "dry run, nothing was changed",
         step => step.title(),
     };
     let mut line = format!(
-        "cutover     {} to the {}: {step}",
+        "cutover     attempt {} to the {}: {step}",
         cutover.round, cutover.to
     );
     if let Some(ms) = cutover.stopped_ms {
-        line.push_str(&format!(", writes stood for {}", following::seconds(ms)));
+        line.push_str(&format!(", write downtime {}", following::seconds(ms)));
     }
     lines.push(line);
     if let Some(what) = &cutover.by_hand {
-        lines.push(format!("by hand     {what}"));
+        lines.push(format!("manual step {what}"));
     }
     if let Some(failure) = &cutover.tried_again {
         lines.extend(tried_again(failure));
     }
     if let Some(failure) = &cutover.failure {
-        lines.push(format!("given up    {failure}"));
+        lines.push(format!("aborted     {failure}"));
     }
     match &cutover.reverse {
         Some(reverse) => match reverse.closed_since_ms {
@@ -317,21 +318,21 @@ pub fn lines(status: &JobStatus) -> Vec<String> {
                 let why =
                     { reverse.failure.as_ref() }.map_or(String::new(), |why| format!(": {why}"));
                 let since = output::moment(since.0);
-                lines.push(format!("way back    closed since {since}{why}"));
+                lines.push(format!("failback    unavailable: reverse replication stopped at {since}{why}"));
             }
             None => {
                 let lag = reverse.lag_ms.map_or("lag unknown".to_owned(), |ms| {
                     format!("lag {}", following::seconds(ms))
                 });
                 lines.push(format!(
-                    "way back    open, the {} is fed, {lag}",
+                    "failback    available: replicating to the {}, {lag}",
                     reverse.feeds
                 ));
             }
         },
         None if status.phase == common::state::Phase::CutOver => {
             let line = format!(
-                "way back    none: no changes go to the {}",
+                "failback    unavailable: changes are not replicated to the {}",
                 authority.other()
             );
             lines.push(line);
@@ -344,7 +345,7 @@ pub fn lines(status: &JobStatus) -> Vec<String> {
 fn text(status: &JobStatus) -> String {
     let mut lines = lines(status);
     if lines.is_empty() {
-        lines.push("authority   source: no cutover was asked for".to_owned());
+        lines.push("active side source: no cutover has been requested".to_owned());
     }
     let job = &status.job;
     if status.phase == common::state::Phase::CutOver {
@@ -356,7 +357,7 @@ fn text(status: &JobStatus) -> String {
         let next = match way_back {
             Some(way) if way.closed_since_ms.is_none() => format!("sterna {back} -j {job}   or   "),
             Some(way) if way.failure.as_ref().is_some_and(Failure::names_a_value) => String::new(),
-            Some(_) => format!("mend that, then sterna resume -j {job}   or   "),
+            Some(_) => format!("fix the error, then sterna resume -j {job}   or   "),
             None => String::new(),
         };
         lines.push(format!("next: {next}sterna complete -j {job}"));

@@ -16,7 +16,7 @@ pub fn run(args: &DocsArgs) -> Result<u8> {
         "cli" => write(&args.dir.join("cli.md"), &cli())?,
         "types" => write(&args.dir.join("types.md"), &type_page::types())?,
         other => {
-            let what = format!("there are no pages {other:?}: errors, cli, types");
+            let what = format!("unknown kind of page {other:?}; expected errors, cli or types");
             return Err(Failure::new(Code::Usage, what));
         }
     }

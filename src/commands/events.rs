@@ -51,7 +51,7 @@ async fn pass(request: &mut EventsRequest, client: &Client, global: &Global) -> 
             return Ok(());
         };
         let event: Value = serde_json::from_slice(&reply.json)
-            .map_err(|error| Failure::new(Code::Internal, format!("event: {error}")))?;
+            .map_err(|error| Failure::new(Code::Internal, format!("cannot decode an event: {error}")))?;
         if let Some(seq) = event["seq"].as_u64() {
             request.after = request.after.max(seq);
         }

@@ -43,7 +43,7 @@ fn list() -> String {
         ]
     });
     format!(
-        "{}\n\nLosses, for --accept CODE:table.column:\n{}",
+        "{}\n\nData loss codes, for --accept CODE:table.column:\n{}",
         output::table(&["CODE", "#EXIT", "TITLE"], errors.collect()),
         output::table(&["CODE", "VALUES", "ONCE ACCEPTED"], losses.collect()),
     )
@@ -72,15 +72,13 @@ fn loss(one: Loss) -> serde_json::Value {
 
 fn loss_page(one: Loss) -> String {
     format!(
-        "# {one}: {values}\n\n\
-         Not every value of this kind can be held by every target. Where the plan says that a column\n\
-         may have one (`sterna plan`), it is looked for before it is written.\n\n\
-         | | |\n|---|---|\n\
-         | not accepted | such a value stops the job (ST4002), which names table, column and value; a \
-         cast that changes values by itself is refused (exit status 8) before anything is changed |\n\
-         | accepted | {accepted} |\n\
-         | accept it for a column | `--accept {one}:TABLE.COLUMN`, or in the job file \
-         `accept = [\"{one}:TABLE.COLUMN\"]`; both names may be patterns |\n",
+        "# {one}: {values}\n\nSome targets cannot store values of this kind. If `sterna plan` \
+         shows that a column may\ncontain one, each value is checked before it is \
+         written.\n\n| | |\n|---|---|\n| not accepted | such a value stops the job with error \
+         ST4002, which names the table, column and value; an inherently lossy cast is refused \
+         (exit status 8) before anything is changed |\n| accepted | {accepted} |\n| how to \
+         accept it | `--accept {one}:TABLE.COLUMN`, or `accept = [\"{one}:TABLE.COLUMN\"]` in \
+         the job file; both names may be patterns |\n",
         values = one.title(),
         accepted = one.accepted(),
     )
@@ -101,9 +99,9 @@ fn find(text: &str) -> Result<Topic> {
     let errors: Vec<&str> = Code::ALL.iter().map(|code| code.as_str()).collect();
     let losses: Vec<&str> = Loss::ALL.iter().map(|one| one.code()).collect();
     let near = nearest(&upper, &errors).or_else(|| nearest(&lower, &losses));
-    let failure = Failure::new(Code::Usage, format!("there is no code {text:?}"));
+    let failure = Failure::new(Code::Usage, format!("unknown error or data loss code {text:?}"));
     Err(match near {
-        Some(near) => failure.fix(format!("did you mean {near}? `sterna explain` lists all")),
+        Some(near) => failure.fix(format!("did you mean {near}? `sterna explain` lists all codes")),
         None => failure.fix("`sterna explain` lists all codes"),
     })
 }

@@ -10,7 +10,7 @@ pub async fn run(job: &str, intent: &str, client: &Client, global: &Global) -> R
     let (done, next) = match intent {
         "pause" => ("paused", format!("next: sterna resume -j {job}")),
         "complete" | "lift" => ("is being completed", format!("next: sterna wait -j {job}")),
-        "run" => ("goes on", format!("next: sterna wait -j {job}")),
+        "run" => ("resumed", format!("next: sterna wait -j {job}")),
         _ => (
             "is being cancelled",
             format!("next: sterna wait -j {job} --for Cancelled"),

@@ -16,9 +16,9 @@ pub async fn run(command: NodeCommand, client: &Client, global: &Global) -> Resu
         NodeCommand::Undrain { worker } => (worker, false),
     };
     let done = if drain {
-        format!("worker/{worker} takes no new work")
+        format!("worker/{worker} is draining and accepts no new work")
     } else {
-        format!("worker/{worker} takes work again")
+        format!("worker/{worker} accepts new work again")
     };
     let request = v1::DrainWorkerRequest { worker, drain };
     let answer: Value = client

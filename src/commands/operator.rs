@@ -46,7 +46,7 @@ async fn raft(command: RaftCommand, client: &Client, global: &Global) -> Result<
                 name: to.unwrap_or_default(),
             };
             let ask = async |mut admin: Admin| admin.transfer_leader(request.clone()).await;
-            (client.call(ask).await?, "leadership handed over".to_owned())
+            (client.call(ask).await?, "leadership transferred".to_owned())
         }
     };
     match global.output {
@@ -88,13 +88,14 @@ fn tolerance(peers: &[Value]) -> String {
     let quorum = (lost.len() + there.len()) / 2 + 1;
     let has_leader = there.iter().any(|peer| peer["state"] == "leader");
     match there.len().checked_sub(quorum) {
-        None => "there is no quorum: nothing is decided until more coordinators answer".to_owned(),
+        None => "there is no quorum: jobs cannot make progress until a majority of coordinators \
+             is reachable".to_owned(),
         _ if !has_leader => {
             "no leader: failure tolerance is unknown until one is elected".to_owned()
         }
         Some(spare) if lost.is_empty() => format!("failure tolerance: {spare}"),
         Some(spare) => format!(
-            "failure tolerance: {spare}, while {} of {} coordinators can't be reached",
+            "failure tolerance: {spare} ({} of {} coordinators unreachable)",
             lost.len(),
             lost.len() + there.len()
         ),
@@ -111,7 +112,7 @@ async fn transactions(client: &Client, global: &Global) -> Result<()> {
     let found = answer["transactions"].as_array().cloned();
     let found = found.unwrap_or_default();
     if found.is_empty() {
-        output::note(global.quiet, "no transaction is prepared and undecided");
+        output::note(global.quiet, "there are no unfinished prepared transactions");
         return Ok(());
     }
     let columns = [

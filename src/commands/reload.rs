@@ -12,7 +12,7 @@ pub async fn run(args: &ReloadArgs, client: &Client, global: &Global) -> Result<
         Output::Json => output::json(&answer)?,
         Output::Table => {
             output::line(&format!(
-                "job/{job} copies {} again",
+                "job/{job} is reloading {}",
                 args.tables.join(", ")
             ))?;
             let next = format!("next: sterna status -j {job}   or   sterna events -j {job} -f");

@@ -17,7 +17,7 @@ use crate::{endpoint, output};
 pub async fn run(args: RepairArgs, global: &Global, signals: Signals) -> Result<u8> {
     let plan = repair_plan::read(&args.plan)?;
     if plan.ranges.is_empty() {
-        output::note(global.quiet, "the plan has no differences: nothing to do");
+        output::note(global.quiet, "the repair plan lists no differences: nothing to do");
         return Ok(0);
     }
     let spec = as_repair(plan, &args);
@@ -35,7 +35,7 @@ pub async fn run(args: RepairArgs, global: &Global, signals: Signals) -> Result<
     };
     match run::run(ask, global, signals).await? {
         End::Stopped(stop, held) => {
-            let kept = "what was repaired is kept";
+            let kept = "repairs made so far are kept";
             Ok(run::stopped(stop, kept, held, global))
         }
         End::Done(ended) => {
@@ -71,8 +71,8 @@ fn secrets(spec: &JobSpec) -> Result<Secrets> {
         };
         let Some(password) = endpoint::password_of(role, &end.url) else {
             let variable = endpoint::password_variable(role);
-            let what = format!("the {role}'s password is not in the plan");
-            let fix = format!("export {variable}=… and run the same command");
+            let what = format!("the {role} password is required, because repair plans do not store passwords");
+            let fix = format!("export {variable}=… and run the same command again");
             return Err(Failure::new(Code::AccessDenied, what).fix(fix));
         };
         endpoint::track_password(&mut secrets, role, &end.url, password);
@@ -81,7 +81,7 @@ fn secrets(spec: &JobSpec) -> Result<Secrets> {
 }
 
 fn finished(status: &JobStatus, args: &RepairArgs, global: &Global) -> Result<u8> {
-    let missing = || Failure::new(Code::Internal, "a repair without a result");
+    let missing = || Failure::new(Code::Internal, "the repair job returned no result");
     let verify = status.verify.as_deref().ok_or_else(missing)?;
     let left = total(verify).differing();
     let exit = match (args.dry_run, left) {
@@ -134,10 +134,10 @@ fn text(status: &JobStatus, verify: &VerifyStatus, dry_run: bool) -> String {
     });
     let headers = ["TABLE", "#INSERTED", "#UPDATED", "#DELETED", "#LEFT"];
     let closing = match (dry_run, total(verify).differing()) {
-        (true, _) => "a dry run: nothing was changed".to_owned(),
+        (true, _) => "dry run: nothing was changed".to_owned(),
         (false, 0) => match crate::report::uncompared(status) {
             Some(left_out) => format!("repaired: the compared columns are equal; {left_out}"),
-            None => "repaired: the rows of the plan are equal at both ends".to_owned(),
+            None => "repaired: source and target now match for all rows in the plan".to_owned(),
         },
         (false, left) => format!("{left} rows still differ"),
     };

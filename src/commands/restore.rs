@@ -16,7 +16,8 @@ pub async fn run(mut args: RestoreArgs, global: &Global, signals: Signals) -> Re
     let until = until(&args)?;
     if asked.is_some() || until.is_some() {
         let Some(url) = &mut args.clone.job.source else {
-            let what = "--backup, --to-time and --to-position stand beside an archive's URL, not beside a job file";
+            let what = "--backup, --to-time and --to-position require an archive URL and cannot be \
+                 used with a job file";
             return Err(Failure::new(Code::Usage, what));
         };
         if let Some(name) = asked {

@@ -15,7 +15,7 @@ use crate::{output, settings};
 /// As often somebody else may change the same job in between.
 const ATTEMPTS: u32 = 4;
 
-const OTHERS: &str = "other options: change the job file, then `sterna apply` it";
+const OTHERS: &str = "to change options other than throttling, edit the job file and run `sterna apply`";
 
 type Settings = BTreeMap<String, String>;
 

@@ -31,8 +31,8 @@ pub async fn run(command: SlotCommand, global: &Global) -> Result<u8> {
 async fn refuse_owned(name: &str, global: &Global) -> Result<()> {
     let uid = name.trim_start_matches("sterna_");
     let refused = |owner: String, give_up: String| {
-        let what = format!("{owner} can go on, and needs {name} for that");
-        let given_up = format!("{give_up}: gives the job up, and drops the slot");
+        let what = format!("{owner} can still be resumed and needs replication slot {name}");
+        let given_up = format!("to cancel the job and drop the replication slot: {give_up}");
         Err(Failure::new(Code::WrongState, what).fix(given_up))
     };
     let of_job = state_dir::of_job(uid);
@@ -44,7 +44,7 @@ async fn refuse_owned(name: &str, global: &Global) -> Result<()> {
         let (from, to) = (endpoint::quote(source), endpoint::quote(target));
         let give_up = format!("sterna clone {from} {to}{option} --cancel");
         let refused = refused(format!("the copy of {source} to {target}"), give_up);
-        let lost = format!("or remove {}, where the job is", dir.display());
+        let lost = format!("or delete the job's state directory {}, after which the job cannot be resumed", dir.display());
         return refused.map_err(|failure| failure.fix(lost));
     }
     if global.cluster == [CLUSTER] {
@@ -77,7 +77,7 @@ async fn list(source: &str, global: &Global) -> Result<()> {
         return output::json(&serde_json::json!({"api_version": API_VERSION, "slots": slots}));
     }
     if found.is_empty() {
-        output::note(global.quiet, "the source keeps nothing for any job");
+        output::note(global.quiet, "the source has no replication slots created by Sterna");
         return Ok(());
     }
     let rows = found.iter().map(|kept| {

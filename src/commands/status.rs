@@ -58,7 +58,7 @@ fn text(status: &JobStatus) -> String {
     }
     lines.extend(limits(status));
     if let Some(who) = &status.waits_for {
-        lines.push(format!("waits for   {who}"));
+        lines.push(format!("waiting for {who}"));
     }
     for loss in crate::report::accepted(status) {
         lines.push(format!("accepted    {loss}"));
@@ -99,7 +99,7 @@ fn copied(status: &JobStatus) -> [String; 2] {
     let counts = status.partitions;
     [
         format!(
-            "partitions  {} of {} committed, {} in flight, {} redone",
+            "partitions  {} of {} committed, {} in flight, {} retried",
             output::count(counts.committed.into()),
             output::count(counts.total.into()),
             counts.in_flight,
@@ -118,10 +118,10 @@ fn copied(status: &JobStatus) -> [String; 2] {
 fn phase(status: &JobStatus) -> String {
     let end = status.ended_at_ms.unwrap_or(status.now_ms);
     let time = Duration::from_millis(end.since(status.submitted_at_ms));
-    let mut text = format!("{}  after {}", status.phase, output::duration(time));
+    let mut text = format!("{}  ({} elapsed)", status.phase, output::duration(time));
     let intent = format!("{:?}", status.intent);
     if intent != "Run" && !status.phase.is_ended() {
-        text.push_str(&format!("  ({} asked for)", intent.to_lowercase()));
+        text.push_str(&format!("  ({} requested)", intent.to_lowercase()));
     }
     if status.verified {
         text.push_str("  verified");
@@ -162,8 +162,8 @@ fn next(status: &JobStatus) -> Option<String> {
         // The whole report, and a plan to repair by.
         Phase::Completed if status.verify.is_some() => Some(format!("sterna verify -j {job}")),
         Phase::Completed => None,
-        Phase::Failed => Some(format!("mend the cause, then: sterna resume -j {job}")),
-        Phase::Cancelled => Some("sterna apply -f FILE starts it anew".to_owned()),
+        Phase::Failed => Some(format!("fix the cause, then: sterna resume -j {job}")),
+        Phase::Cancelled => Some("to start a new job: sterna apply -f FILE".to_owned()),
         _ if status.intent == Intent::Pause => Some(format!("sterna resume -j {job}")),
         Phase::Following => Some(format!(
             "sterna cutover -j {job} --dry-run   or   sterna complete -j {job}"

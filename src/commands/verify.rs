@@ -41,7 +41,7 @@ pub async fn run(args: VerifyArgs, global: &Global, signals: Signals) -> Result<
     };
     match run::run(ask, global, signals).await? {
         End::Stopped(stop, held) => {
-            let kept = "what was compared is kept";
+            let kept = "comparison results so far are kept";
             Ok(run::stopped(stop, kept, held, global))
         }
         End::Done(ended) => {
@@ -86,8 +86,9 @@ fn valid(spec: &JobSpec) -> Result<()> {
     let (from, to) = (spec.source.engine(), spec.target.engine());
     let folds = from.is_none_or(|engine| engine.facts().folds_rows);
     if fast && (from != to || !folds) {
-        let what = "--fast: two servers of one engine fold rows alike, these two don't";
-        let fix = "leave it out: rows are read and folded here";
+        let what = "--fast requires source and target to be servers of the same engine, so that \
+             their checksums are comparable";
+        let fix = "omit --fast; Sterna then reads the rows and computes the checksums itself";
         return Err(Failure::new(Code::Usage, what).fix(fix));
     }
     let problems = spec.problems();
@@ -122,10 +123,10 @@ fn refuse_options_of_a_copy(args: &VerifyArgs) -> Result<()> {
         return Ok(());
     }
     let what = format!(
-        "{}: says how to copy, and verify copies nothing",
+        "{}: copy options cannot be used with `sterna verify`",
         names.join(", ")
     );
-    Err(Failure::new(Code::Usage, what).fix("leave it out"))
+    Err(Failure::new(Code::Usage, what).fix("remove these options"))
 }
 
 /// Writes and prints the reports of a completed job; the exit status.

@@ -70,7 +70,7 @@ async fn reach(job: &str, phase: Phase, timeout: Duration, client: &Client) -> R
         }
         if Instant::now() >= deadline {
             let at = last.map_or("unknown".to_owned(), |status| status.phase.to_string());
-            let what = format!("job {job} is {at}, not {phase}");
+            let what = format!("job {job} has not reached phase {phase}; its phase is {at}");
             return Err(Failure::new(Code::TimedOut, what));
         }
         sleep_until(deadline.min(Instant::now() + POLL)).await;
@@ -90,7 +90,7 @@ fn judge_cutover(status: &JobStatus) -> Option<Option<Result<()>>> {
         (Phase::CutOver, _) => Some(None),
         (Phase::Completed, _) if led => Some(Some(Ok(()))),
         (Phase::Completed, _) => {
-            let what = format!("job {} is Completed without a cutover", status.job);
+            let what = format!("job {} completed without a cutover to the target", status.job);
             Some(Some(Err(Failure::new(Code::WrongState, what))))
         }
         _ => None,
@@ -113,7 +113,7 @@ fn judge(status: &JobStatus, wanted: Phase) -> Option<Result<()>> {
     match (phase, &status.failure) {
         (Phase::Failed, Some(failure)) => Some(Err(failure.clone())),
         _ if phase.is_ended() => {
-            let what = format!("job {} is {phase} and will not be {wanted}", status.job);
+            let what = format!("job {} ended as {phase} and will never reach phase {wanted}", status.job);
             Some(Err(Failure::new(Code::WrongState, what)))
         }
         _ => None,

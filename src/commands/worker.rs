@@ -49,7 +49,7 @@ pub async fn run(args: WorkerArgs, mut signals: Signals) -> Result<u8> {
     }
     let status = tokio::select! {
         status = signals.stop_or_stdin(args.exit_with_stdin) => status,
-        () = worker.finished() => return Err(Failure::new(Code::Internal, "the worker ended")),
+        () = worker.finished() => return Err(Failure::new(Code::Internal, "the worker stopped unexpectedly")),
     };
     worker.drain().await;
     servers.shutdown().await;
@@ -58,7 +58,7 @@ pub async fn run(args: WorkerArgs, mut signals: Signals) -> Result<u8> {
 
 async fn listen(address: &str) -> Result<TcpListener> {
     TcpListener::bind(address).await.map_err(|error| {
-        let what = format!("can't listen on {address}: {error}");
+        let what = format!("cannot listen on {address}: {error}");
         Failure::new(Code::Usage, what)
     })
 }

@@ -30,7 +30,7 @@ pub fn tree(path: &Path, text: &str) -> Result<Node, Vec<FileProblem>> {
         }
         _ => Err(vec![syntax(
             1,
-            &"the file's name must end in .toml, .yaml, .yml or .json",
+            &"the file name must end in .toml, .yaml, .yml or .json",
         )]),
     }
 }
@@ -202,7 +202,7 @@ impl<'de> Visitor<'de> for YamlVisitor {
         while let Some(entry) = map.next_entry()? {
             entries.push(entry);
             if entries.len() > 1_000 {
-                return Err(A::Error::custom("more than 1000 keys in one place"));
+                return Err(A::Error::custom("a mapping has more than 1000 keys"));
             }
         }
         Ok(Yaml::Map(entries))

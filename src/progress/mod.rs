@@ -156,7 +156,7 @@ fn plain_line(status: &JobStatus, meter: &Meter) -> String {
 /// ` · waits for session 4711 of clerk …`
 fn waits(status: &JobStatus, before: &str) -> String {
     let who = status.waits_for.as_ref();
-    who.map_or_else(String::new, |who| format!("{before}waits for {who}"))
+    who.map_or_else(String::new, |who| format!("{before}waiting for {who}"))
 }
 
 /// Rows compared, rate and time left.
@@ -213,7 +213,7 @@ fn facts(status: &JobStatus, meter: &Meter, number: fn(u64) -> String) -> Vec<St
     }
     if status.partitions.redone > 0 {
         parts.push(format!(
-            "{} redone",
+            "{} retried",
             output::count(status.partitions.redone)
         ));
     }

@@ -43,7 +43,7 @@ impl<'a> Proof<'a> {
     /// None = the answering coordinator knows of no comparison.
     pub fn of(status: &'a JobStatus, plan: Option<&'a Path>) -> Result<Proof<'a>> {
         let Some(verify) = &status.verify else {
-            let what = format!("the coordinator tells nothing of what {} found", status.job);
+            let what = format!("the coordinator returned no verification results for job {}", status.job);
             return Err(Failure::new(Code::NotVerified, what));
         };
         Ok(Proof {
@@ -133,7 +133,7 @@ impl<'a> Proof<'a> {
         });
         match self.outcome() {
             Outcome::Equal => format!(
-                "equal: {rows} rows{of} in {} are the same at both ends{limit}",
+                "equal: {rows} rows{of} in {} match on source and target{limit}",
                 plural(tables as u64, "table")
             ),
             Outcome::Rows | Outcome::Schema => {
@@ -157,11 +157,11 @@ impl<'a> Proof<'a> {
                 format!("different: {}", parts.join(", "))
             }
             Outcome::Open if counts.in_flight > 0 => format!(
-                "inconclusive: {} kept changing while they were compared; all other rows{of} are \
+                "inconclusive: {} kept changing during the comparison; all other rows{of} are \
                  equal{limit}",
                 plural(counts.in_flight, "row")
             ),
-            Outcome::Open => "inconclusive: not every range was compared".to_owned(),
+            Outcome::Open => "inconclusive: not every key range was compared".to_owned(),
         }
     }
 
@@ -170,8 +170,8 @@ impl<'a> Proof<'a> {
         let mut steps = Vec::new();
         let outcome = self.outcome();
         if !self.verify.schema.is_empty() {
-            let what = "mend the target's schema as the schema differences say (`sterna plan \
-                        --ddl --target-mode recreate` only prints the statements it calls for)";
+            let what = "fix the listed schema differences on the target (`sterna plan --ddl \
+                 --target-mode recreate` prints the expected DDL without running it)";
             steps.push(what.to_owned());
         }
         match (outcome, self.plan) {
@@ -185,8 +185,8 @@ impl<'a> Proof<'a> {
                 steps.push("sterna repair --plan repair.json".to_owned());
             }
             (Outcome::Open, _) => {
-                let what = "stop the writers, or verify a job that follows with `sterna verify \
-                            -j JOB`; then run the same command again";
+                let what = "stop writes to the databases and run the same command again, or verify a \
+                     running CDC job with `sterna verify -j JOB`";
                 steps.push(what.to_owned());
             }
             (Outcome::Equal | Outcome::Schema, _) => {}

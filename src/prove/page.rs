@@ -8,14 +8,13 @@ use crate::notes;
 use crate::output;
 
 /// What the words mean, on the page itself: it is read by others than who made it.
-const WORDS: &str = "<h2>What the words mean</h2>\n<dl>\n\
-<dt>missing</dt><dd>at the source only</dd>\n\
-<dt>extra</dt><dd>at the target only</dd>\n\
-<dt>different</dt><dd>at both ends under one key, with other values</dd>\n\
-<dt>representation</dt><dd>equal in value and stored in other words, such as JSON with its keys in \
-another order; not counted as different</dd>\n\
-<dt>in flight</dt><dd>it kept changing while it was looked at: neither equal nor different is \
-proven</dd>\n</dl>\n";
+const WORDS: &str = "<h2>Legend</h2>\n<dl>\n<dt>missing</dt><dd>the row exists only on the \
+     source</dd>\n<dt>extra</dt><dd>the row exists only on the \
+     target</dd>\n<dt>different</dt><dd>the key exists on both sides, but column values \
+     differ</dd>\n<dt>representation</dt><dd>the values are equal but stored in different \
+     formats, such as JSON with a different key order; not counted as different</dd>\n<dt>in \
+     flight</dt><dd>the row kept changing during the comparison, so the result is \
+     inconclusive</dd>\n</dl>\n";
 
 /// The whole page.
 pub fn page(proof: &Proof<'_>) -> String {
@@ -37,14 +36,14 @@ pub fn page(proof: &Proof<'_>) -> String {
     body.push_str(&paragraph("soft", &ends));
     body.push_str(&counts(proof));
     let took = format!(
-        "{} in {}; ended at {}",
+        "{} in {}; finished at {}",
         plural(proof.verify.tables.len() as u64, "table"),
         output::duration(proof.took()),
         moment(proof.status.ended_at_ms.unwrap_or(proof.status.now_ms).0),
     );
     body.push_str(&paragraph("soft", &took));
     if proof.verify.sampled {
-        let what = "Only a sample of the ranges was compared: the others may differ.";
+        let what = "Only a sample of the key ranges was compared; the other ranges may differ.";
         body.push_str(&paragraph("warn", what));
     }
     body.push_str(&next(proof));
@@ -65,8 +64,8 @@ fn counts(proof: &Proof<'_>) -> String {
     let schema = proof.verify.schema.len() as u64;
     let of = |label, number: u64, color| (label, output::count(number), class(number, color));
     html::counts(&[
-        of("rows at the source", at_source, ""),
-        of("rows at the target", at_target, ""),
+        of("source rows", at_source, ""),
+        of("target rows", at_target, ""),
         of("missing", counts.missing, "bad"),
         of("extra", counts.extra, "bad"),
         of("different", counts.different, "bad"),
@@ -91,9 +90,9 @@ fn next(proof: &Proof<'_>) -> String {
 fn tables(proof: &Proof<'_>) -> String {
     let headers = [
         "Table",
-        "In the target",
-        "#Rows at the source",
-        "#Rows at the target",
+        "Target table",
+        "#Source rows",
+        "#Target rows",
         "#Ranges",
         "#Missing",
         "#Extra",
@@ -121,7 +120,7 @@ fn tables(proof: &Proof<'_>) -> String {
     let rows: Vec<_> = rows.collect();
     format!(
         "<h2>Tables</h2>\n{}",
-        html::table("Rows compared and found, by table", &headers, &rows)
+        html::table("Rows compared and differences found, by table", &headers, &rows)
     )
 }
 
@@ -132,7 +131,7 @@ fn schema(proof: &Proof<'_>) -> String {
     let rows = proof.verify.schema.iter().map(|one| {
         let side = |value: &Option<String>| match value {
             Some(text) => Cell::Value(Some(text.clone())),
-            None => Cell::Text("not there".to_owned()),
+            None => Cell::Text("absent".to_owned()),
         };
         vec![
             Cell::Text(one.object.clone()),
@@ -144,7 +143,7 @@ fn schema(proof: &Proof<'_>) -> String {
     });
     let headers = ["Object", "Kind", "Name", "Expected", "Found"];
     let rows: Vec<_> = rows.collect();
-    let caption = "What the source's schema calls for, and what the target has";
+    let caption = "Definitions expected from the source schema and found on the target";
     format!("<h2>Schema</h2>\n{}", html::table(caption, &headers, &rows))
 }
 
@@ -164,7 +163,7 @@ fn differences(proof: &Proof<'_>) -> String {
     if proof.verify.untold > 0 {
         let untold = output::count(proof.verify.untold);
         section.push_str(&format!(
-            "<p class=\"soft\">{untold} more were counted and are not listed.</p>\n"
+            "<p class=\"soft\">{untold} more differences were counted but are not listed.</p>\n"
         ));
     }
     section
@@ -187,8 +186,8 @@ fn of_row(table: &str, one: &Difference) -> Vec<Vec<Cell>> {
     };
     if one.columns.is_empty() {
         let (source, target) = match one.class {
-            Class::Missing => ("is there", "is not there"),
-            Class::Extra => ("is not there", "is there"),
+            Class::Missing => ("present", "absent"),
+            Class::Extra => ("absent", "present"),
             _ => ("", ""),
         };
         let text = |words: &str| Cell::Text(words.to_owned());

@@ -33,9 +33,9 @@ pub fn parts(status: &JobStatus) -> Option<Vec<String>> {
     let repaired: u64 = verify.tables.iter().map(repaired).sum();
     if repaired > 0 {
         let what = if verify.dry_run {
-            "rows to mend"
+            "rows to repair"
         } else {
-            "rows mended"
+            "rows repaired"
         };
         parts.push(format!("{} {what}", output::count(repaired)));
     }

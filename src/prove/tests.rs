@@ -185,7 +185,7 @@ fn certain_differences_come_before_what_is_open() {
         representation: 9,
         ..none
     };
-    assert_eq!(of(told).1, 0, "other words are no difference");
+    assert_eq!(of(told).1, 0, "a different representation is not a difference");
     let open = Counts {
         in_flight: 1,
         ..told
@@ -200,7 +200,7 @@ fn certain_differences_come_before_what_is_open() {
     let mut part = verify(none, Vec::new());
     part.tables[0].ranges_done = 3;
     let status_part = status(part);
-    assert_eq!(proof(&status_part).exit(), 11, "not all was compared");
+    assert_eq!(proof(&status_part).exit(), 11, "an incomplete comparison is inconclusive");
 }
 
 #[test]
@@ -211,8 +211,8 @@ fn the_text_tells_tables_schema_rows_and_the_outcome() {
         "1 000 000",
         "999 999",
         "orders_by_day",
-        "is not there",
-        "3 more counted and not listed",
+        "absent",
+        "3 more differences were counted but are not listed",
         "NULL",
         "'NULL'",
         "''",
@@ -223,7 +223,7 @@ fn the_text_tells_tables_schema_rows_and_the_outcome() {
     }
     assert!(
         !text.contains('\u{1b}'),
-        "nothing moves the cursor:\n{text}"
+        "the report must not contain escape sequences:\n{text}"
     );
     let longest = text.lines().map(|line| line.chars().count()).max();
     assert!(longest < Some(260), "{text}");
@@ -237,7 +237,7 @@ fn the_next_step_is_a_line_to_be_run() {
         next.contains(&"sterna repair --plan 'my plan.json'".to_owned()),
         "{next:?}"
     );
-    assert!(next[0].contains("schema"), "the schema first: {next:?}");
+    assert!(next[0].contains("schema"), "the schema fix must come first: {next:?}");
 }
 
 #[test]
@@ -300,7 +300,7 @@ fn the_page_stands_alone_and_no_value_is_markup() {
 #[test]
 fn progress_counts_ranges_and_rows() {
     let mut status = everything();
-    assert_eq!(compared(&status), Some(1_000_000), "it has ended");
+    assert_eq!(compared(&status), Some(1_000_000), "a completed job reports its compared rows");
     status.phase = Phase::Planning;
     assert_eq!(compared(&status), None, "it hasn't begun");
     status.phase = Phase::Verifying;

@@ -28,7 +28,7 @@ pub fn text(proof: &Proof<'_>) -> String {
     let (at_source, at_target) = proof.rows();
     let time = proof.took();
     let mut sum = format!(
-        "{}, {} rows at the source and {} at the target compared in {}",
+        "{}, {} source rows and {} target rows compared in {}",
         plural(proof.verify.tables.len() as u64, "table"),
         output::count(at_source),
         output::count(at_target),
@@ -40,12 +40,13 @@ pub fn text(proof: &Proof<'_>) -> String {
     }
     lines.push(sum);
     if proof.verify.sampled {
-        lines.push("sampled   ranges were left out: they may differ".to_owned());
+        lines.push("sampled   some key ranges were not compared and may differ".to_owned());
     }
     let counts = proof.counts();
     if counts.representation > 0 {
         lines.push(format!(
-            "told only {} in other words at the target: equal in value, not counted as different",
+            "format    {} stored in a different representation on the target: equal in value, \
+             not counted as different",
             plural(counts.representation, "row")
         ));
     }
@@ -119,13 +120,13 @@ fn differences(proof: &Proof<'_>) -> Vec<String> {
     let left = all.saturating_sub(LISTED_MAX) as u64;
     if left > 0 {
         lines.push(format!(
-            "{} more listed by -o json and --html FILE",
+            "{} more differences; use -o json or --html FILE to list them",
             output::count(left)
         ));
     }
     if proof.verify.untold > 0 {
         lines.push(format!(
-            "{} more counted and not listed",
+            "{} more differences were counted but are not listed",
             output::count(proof.verify.untold)
         ));
     }
@@ -145,8 +146,8 @@ fn rows(table: &str, one: &Difference) -> Vec<Vec<String>> {
     };
     if one.columns.is_empty() {
         let (source, target) = match one.class {
-            Class::Missing => ("is there", "is not there"),
-            Class::Extra => ("is not there", "is there"),
+            Class::Missing => ("present", "absent"),
+            Class::Extra => ("absent", "present"),
             _ => ("", ""),
         };
         return vec![row("-", source.to_owned(), target.to_owned())];
@@ -202,7 +203,7 @@ pub fn lines(verify: &VerifyStatus) -> Vec<String> {
     let done = |table: &&common::verify::TableVerdict| table.ranges_done >= table.ranges;
     let whole = verify.tables.iter().filter(done).count();
     let mut lines = vec![format!(
-        "compared    {whole} of {} whole",
+        "compared    {whole} of {}",
         plural(verify.tables.len() as u64, "table"),
     )];
     let found = Class::ALL.map(|class| {
@@ -230,7 +231,7 @@ pub fn lines(verify: &VerifyStatus) -> Vec<String> {
     if i + u + d > 0 {
         let [i, u, d] = [i, u, d].map(output::count);
         lines.push(format!(
-            "mended      {i} inserted, {u} updated, {d} deleted"
+            "repaired    {i} inserted, {u} updated, {d} deleted"
         ));
     }
     lines

@@ -88,10 +88,11 @@ fn decide(before: Option<&JobStatus>, known: Option<&JobSpec>, spec: &JobSpec) -
 
 fn unknown_options(before: &JobStatus) -> Failure {
     let what = format!(
-        "{} -> {} is half done ({}) by a job that wasn't begun with this state directory",
+        "the migration {} -> {} is partly done (phase {}), but its job was not started from \
+         this state directory",
         before.source, before.target, before.phase
     );
-    Failure::new(Code::WrongState, what).fix("add --target-mode recreate to start over")
+    Failure::new(Code::WrongState, what).fix("to start over, add --target-mode recreate, which drops the job's tables on the target")
 }
 
 pub async fn begin(
@@ -115,18 +116,18 @@ pub async fn begin(
     }
     let known = submitted.as_ref().map(|submitted| &submitted.spec);
     let mut next = decide(before.as_ref(), known, spec);
-    tracing::info!(?next, state_dir = %dir.path().display(), "a run begins");
+    tracing::info!(?next, state_dir = %dir.path().display(), "starting the job");
     if let (Next::Amend, Some(submitted)) = (&next, &submitted) {
         next = amend(client, dir, submitted, spec).await?;
     }
     match &next {
         Next::Refuse(failure) => return Err(failure.clone()),
         Next::Continue => {
-            progress.say("going on where an earlier run stopped");
+            progress.say("resuming the job from the previous run");
             return reload(client, ask).await;
         }
         Next::Resume | Next::Amend => {
-            progress.say("going on where an earlier run stopped");
+            progress.say("resuming the job from the previous run");
             let has_failed = { before.as_ref() }.is_some_and(|job| job.phase == Phase::Failed);
             if ask.reload.is_empty() || !has_failed {
                 resume(client, &spec.name).await?;
@@ -134,8 +135,8 @@ pub async fn begin(
             return reload(client, ask).await;
         }
         Next::Replace | Next::Submit if !ask.reload.is_empty() => {
-            let what = "--reload copies tables of a job that has begun again, and there is none of these \
-                        two databases";
+            let what = "--reload requires a job that can be resumed, but there is none for this \
+                 source and target";
             return Err(Failure::new(Code::Usage, what));
         }
         Next::Replace | Next::Submit if spec.is_destructive() && !ask.yes => {
@@ -144,7 +145,7 @@ pub async fn begin(
         Next::Replace | Next::Submit => {}
     }
     if next == Next::Replace {
-        progress.say("ending the earlier run's job: a new one takes its place");
+        progress.say("cancelling the previous run's job and starting a new one");
         cancel(client, before.as_ref().map_or(&spec.name, |job| &job.job)).await?;
     }
     let uid = new_uid();
@@ -181,8 +182,9 @@ async fn amend(
         }
         Err(failure) if failure.code == Code::OptionFixed => Ok(Next::Refuse(
             failure
-                .fix("give these as the first time to go on, or")
-                .fix("add --target-mode recreate to start over"),
+                .fix("to resume, specify these options with the same values as in the first run")
+                .fix("to start over, add --target-mode recreate, which drops the job's tables \
+                     on the target"),
         )),
         Err(failure) => Err(failure),
     }
@@ -225,7 +227,8 @@ pub async fn cancel(client: &Client, name: &str) -> Result<()> {
         }
         sleep(POLL).await;
     }
-    let what = "the earlier run's job could not be ended: its transactions are still there";
+    let what = "timed out cancelling the previous run's job: its transactions on the target are not \
+         resolved yet";
     Err(Failure::new(Code::TimedOut, what))
 }
 

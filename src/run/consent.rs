@@ -28,17 +28,17 @@ pub async fn ask(spec: &JobSpec, secrets: &Secrets) -> Result<()> {
     if is_yes(&answer().await) {
         return Ok(());
     }
-    let what = "their rows stay: the answer wasn't yes";
+    let what = "overwriting the existing target tables was not confirmed; their rows are unchanged";
     let failure = Failure::new(Code::TargetNotEmpty, what);
-    Err(failure.fix("answer yes, or add --yes, to let them go"))
+    Err(failure.fix("to overwrite the tables, answer yes or add --yes"))
 }
 
 fn question(spec: &JobSpec, doomed: &[Doomed]) -> String {
     let goes = match spec.target_mode {
-        TargetMode::Truncate => "These tables are emptied first",
-        _ => "These tables are dropped and made again",
+        TargetMode::Truncate => "These tables will be truncated",
+        _ => "These tables will be dropped and recreated",
     };
-    let mut text = format!("{goes}, at {}:\n", spec.target.url);
+    let mut text = format!("{goes} in {}:\n", spec.target.url);
     let shown = &doomed[..doomed.len().min(TABLES_SHOWN_MAX)];
     let width = shown.iter().map(|table| table.name.chars().count()).max();
     let width = width.unwrap_or(0);
@@ -55,7 +55,7 @@ fn question(spec: &JobSpec, doomed: &[Doomed]) -> String {
         let more = doomed.len() - shown.len();
         text.push_str(&format!("  and {more} more tables\n"));
     }
-    text.push_str("Their rows are lost. Go on? Type yes:");
+    text.push_str("Their rows will be lost. Continue? Type yes:");
     text
 }
 
@@ -65,7 +65,8 @@ pub async fn to_complete(status: &JobStatus) -> Result<()> {
         return Ok(());
     };
     let said = agreed(&question).await;
-    let fix = "answer yes, or add --yes, to let them go; a job with `--dropped keep` keeps them";
+    let fix = "to drop the tables, answer yes or add --yes; to keep them, run the job with \
+         `--dropped keep`";
     said.map_err(|failure| failure.fix(fix))
 }
 
@@ -74,8 +75,8 @@ fn dropped(status: &JobStatus) -> Option<String> {
     let goes: Vec<String> = goes.map(|table| format!("  {}\n", table.target)).collect();
     (!goes.is_empty()).then(|| {
         format!(
-            "The source has dropped these tables, or renamed them. When the job is completed they are dropped at \
-             {}:\n{}Their rows are lost. Go on? Type yes:",
+            "These tables were dropped or renamed on the source. Completing the job will drop \
+             them in {}:\n{}Their rows will be lost. Continue? Type yes:",
             status.target,
             goes.concat()
         )
@@ -91,7 +92,7 @@ pub async fn agreed(question: &str) -> Result<()> {
     if is_yes(&answer().await) {
         Ok(())
     } else {
-        let what = "nobody said yes";
+        let what = "the operation was not confirmed";
         Err(Failure::new(Code::Usage, what))
     }
 }
@@ -131,8 +132,8 @@ mod tests {
             &spec,
             &[table("a", 12_345, false), table("long", 100_000, true)],
         );
-        let expected = "These tables are emptied first, at sqlite:/b:\n  a     12 345 rows\n  long  \
-                        more than 100 000 rows\nTheir rows are lost. Go on? Type yes:";
+        let expected = "These tables will be truncated in sqlite:/b:\n  a     12 345 rows\n  long  more \
+             than 100 000 rows\nTheir rows will be lost. Continue? Type yes:";
         assert_eq!(asked, expected);
         assert!(is_yes("Yes\n") && !is_yes("\n") && !is_yes("no\n"));
     }

@@ -197,7 +197,7 @@ mod tests {
     fn a_service_is_what_its_group_says() {
         let text =
             "[shop2]\nhost=no\n[shop]\n# c\nhost=db1\nport=5433\nhost=db2\n\n[other]\nuser=u";
-        let shop = service(text, "shop").expect("it is there");
+        let shop = service(text, "shop").expect("the service is defined");
         assert_eq!(shop.get("host").map(String::as_str), Some("db1"));
         assert_eq!(shop.len(), 2);
         assert_eq!(service(text, "sho"), None);

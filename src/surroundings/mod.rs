@@ -262,7 +262,7 @@ impl Surroundings {
             .chain(system.map(|folder| folder.join("pg_service.conf")));
         let mut texts = places.filter_map(|place| read_text(&place));
         let found = texts.find_map(|text| files::service(&text, name));
-        found.ok_or_else(|| format!("names the service {name:?}, which no pg_service.conf has"))
+        found.ok_or_else(|| format!("refers to service {name:?}, which is not defined in any pg_service.conf"))
     }
 
     /// What MySQL's and MariaDB's clients go by: the user's own file has the last word.
@@ -301,7 +301,7 @@ impl Surroundings {
         }
         let file = self.variable("PGPASSFILE").map(PathBuf::from);
         let file = file.or_else(|| self.home(".pgpass"))?;
-        let text = guarded(&file, 0o077, "others may read it: chmod 600")?;
+        let text = guarded(&file, 0o077, "it has group or world access; run chmod 600 on it")?;
         // A socket in its usual place is called so. Its folder may stand where a host does, too:
         // `postgres://%2Fvar%2Frun%2Fpostgresql/d`.
         let place = option("host").unwrap_or_else(|| host.to_owned());
@@ -384,7 +384,7 @@ fn postgres_tls(
 
 /// An option file, with those that it includes in their places. The clients read none that everybody may write to.
 fn with_included(file: &Path, depth: u32) -> String {
-    let Some(text) = guarded(file, 0o002, "everybody may write to it") else {
+    let Some(text) = guarded(file, 0o002, "it is world-writable") else {
         return String::new();
     };
     // Each file begins outside of all groups.
@@ -528,7 +528,7 @@ fn own_certificate(
     if let Err(why) = ClientCertificate::of(certificate, key) {
         output::note(
             false,
-            &format!("no certificate is shown to the server: {why}"),
+            &format!("connecting without a client certificate: {why}"),
         );
         return Vec::new();
     }

@@ -128,7 +128,7 @@ async fn moves(from: Kind, targets: &[Kind]) {
         lab.copy(&source, &own, &args).await;
         all_work(&own, &title).await;
     }
-    all_work(&source, "at the source").await;
+    all_work(&source, "on the source").await;
 }
 
 /// What a user who knows the application says of its types.

@@ -73,7 +73,7 @@ pub async fn works(at: &Database, differs: &[&str], title: &str) {
             _ => answer == Answer::Yes,
         };
         match (alike, differs.contains(&name.as_str())) {
-            (true, true) => wrong.push(format!("{name} is listed as different, and isn't")),
+            (true, true) => wrong.push(format!("{name} is listed as an expected difference but had the recorded outcome")),
             (false, false) => wrong.push(format!("{name}: {end}, but {answer:?}: {sql}")),
             _ => {}
         }

@@ -31,7 +31,7 @@ impl Session {
                 let options = sqlx::sqlite::SqliteConnectOptions::new();
                 let options = options.filename(&database.name).foreign_keys(true);
                 let opened = sqlx::SqliteConnection::connect_with(&options).await;
-                Session::Sqlite(opened.expect("the file is there"))
+                Session::Sqlite(opened.expect("the database file should exist"))
             }
         }
     }

@@ -80,7 +80,7 @@ async fn a_chain_is_restored_as_of_any_moment() {
     ];
     target.exec(&copy).await;
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-    let now = now.expect("it is later").as_millis();
+    let now = now.expect("the clock is past the Unix epoch").as_millis();
     let time = Moment(Millis(now as u64)).to_string();
     source.exec(LATER).await;
     back_up(&lab, &source, &archive, &["--since", "latest"]).await;
@@ -131,7 +131,7 @@ fn by_hand(archive: &Database) {
     let Some(python) = duckdb() else {
         return;
     };
-    let backups = std::fs::read_dir(&archive.name).expect("it was made");
+    let backups = std::fs::read_dir(&archive.name).expect("the archive exists");
     let names = backups.flatten().map(|entry| entry.file_name());
     let mut names: Vec<String> = names.map(|name| name.display().to_string()).collect();
     names.sort();
@@ -139,7 +139,7 @@ fn by_hand(archive: &Database) {
     assert_ne!(
         second(&names[0]),
         second(&names[1]),
-        "their order is chance"
+        "backups started in the same second have no defined order"
     );
     let full = &names[0];
     let query = documented("**A chain**").replace("ARCHIVE", &archive.name);

@@ -20,7 +20,7 @@ pub fn files_of(scene: &Scene, backup: &str, table: &str) -> Vec<PathBuf> {
         name.is_some_and(|name| name.starts_with(&format!("{table}-")))
     };
     let folder = { folders.flatten() }.map(|entry| entry.path()).find(own);
-    let files = std::fs::read_dir(folder.expect("the table has a folder")).expect("it is one");
+    let files = std::fs::read_dir(folder.expect("the table has a folder")).expect("the table's folder is readable");
     files.flatten().map(|entry| entry.path()).collect()
 }
 
@@ -31,7 +31,7 @@ async fn a_backup_is_made_listed_and_restored() {
         .sterna(&["backup", "list", &scene.archive])
         .run()
         .await;
-    assert_eq!(empty.code, 8, "there is no such folder yet: {empty}");
+    assert_eq!(empty.code, 8, "the archive folder does not exist yet: {empty}");
     let name = scene.back_up().await;
     let list = ["backup", "list", &scene.archive, "-o", "json"];
     let listed = scene.sterna(&list).ok().await.json();
@@ -72,7 +72,7 @@ async fn damage_is_named_with_what_is_left() {
     // One bit: the size is right.
     let file = files_of(&scene, &name, "orders")
         .pop()
-        .expect("it has rows");
+        .expect("the table has a data file");
     let mut data = std::fs::read(&file).expect("readable");
     let middle = data.len() / 2;
     data[middle] ^= 1;

@@ -20,7 +20,7 @@ async fn only_its_key_restores_it() {
     let folder = scene.dir.path().join("archive");
     assert!(!folder.exists());
     let made = create().env("KEY", KEY).ok().await.json();
-    let backup = folder.join(made["report"]["backup"].as_str().expect("it is named"));
+    let backup = folder.join(made["report"]["backup"].as_str().expect("the report names the backup"));
     let mut folders = vec![backup];
     let mut sealed_files = 0;
     while let Some(folder) = folders.pop() {

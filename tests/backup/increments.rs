@@ -16,7 +16,7 @@ const CHANGES: &[&str] = &[
 
 fn backup(report: &Value) -> String {
     let name = report["report"]["backup"].as_str();
-    name.expect("the backup is named").to_owned()
+    name.expect("the report names the backup").to_owned()
 }
 
 /// Of the backups of two, which is the latest wouldn't say anything.
@@ -61,9 +61,9 @@ async fn a_chain_is_made_kept_and_looked_after() {
 
     // Another chain begins, and the source keeps its log for that alone, also if the older backup is gone.
     let (there, away) = (format!("{}/{full}", archive.name), lab.dir.file("away"));
-    std::fs::rename(&there, &away).expect("it was there");
+    std::fs::rename(&there, &away).expect("the backup is moved away");
     let other = backup(&create(&["--keep-log"]).ok().await.json());
-    std::fs::rename(&away, &there).expect("it is back");
+    std::fs::rename(&away, &there).expect("the backup is moved back");
     let slots = run(&["operator", "slot", "list", &source.url]).ok().await;
     assert_eq!(slots.json()["slots"].as_array().map(Vec::len), Some(1));
     let gone = create(&["--since", &next]).run().await;
@@ -86,7 +86,7 @@ async fn a_chain_is_made_kept_and_looked_after() {
     assert!(stays.clone().all(|one| one["removed"] == false), "{pruned}");
     assert_eq!(stays.count(), 3);
     let manifest = format!("{}/{full}/manifest.json", archive.name);
-    std::fs::remove_file(manifest).expect("it was there");
+    std::fs::remove_file(manifest).expect("the manifest exists");
     let checked = run(&["backup", "check", &archive.url]).run().await;
     assert_eq!(checked.code, 12, "{checked}");
     let says = |what: String| checked.stderr.contains(&what);

@@ -55,7 +55,7 @@ async fn a_backup_whose_beginning_was_removed_is_made_anew_in_the_same_run() {
         let mut first = first.env("STERNA_FAULT", &hold.at_each(point)).spawn();
         first.says("fault point stalls", secs(60)).await;
         first.kill().await;
-        for begun in std::fs::read_dir(scene.dir.file("archive")).expect("it is there") {
+        for begun in std::fs::read_dir(scene.dir.file("archive")).expect("the archive exists") {
             std::fs::remove_dir_all(begun.expect("listed").path()).expect("removed");
         }
         scene.back_up().await;

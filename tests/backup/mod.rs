@@ -95,6 +95,6 @@ impl Scene {
             .ok()
             .await;
         let name = made.json()["report"]["backup"].as_str().map(str::to_owned);
-        name.expect("the backup is named")
+        name.expect("the report names the backup")
     }
 }

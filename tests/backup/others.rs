@@ -35,11 +35,11 @@ const ODD: &[&str] = &[
 /// The block of docs/archive.md that follows a text.
 pub fn documented(after: &str) -> String {
     let page = include_str!("../../docs/archive.md");
-    let (_, rest) = page.split_once(after).expect("the page has it");
+    let (_, rest) = page.split_once(after).expect("the page contains the text");
     let block = rest.split("```").nth(1).expect("a block follows");
     block
         .split_once('\n')
-        .expect("it has a language")
+        .expect("the code block has a language line")
         .1
         .to_owned()
 }
@@ -76,7 +76,7 @@ fn installed() -> Option<PathBuf> {
 #[tokio::test(flavor = "multi_thread")]
 async fn duckdb_reads_an_archive() {
     let Some(python) = duckdb() else {
-        skipped("DuckDB can't be installed by pip, so nobody else has read an archive");
+        skipped("pip cannot install DuckDB, so reading an archive without Sterna was not tested");
         return;
     };
     let scene = Scene::new().await;
@@ -97,7 +97,7 @@ async fn duckdb_reads_an_archive() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_database_is_made_again_by_hand() {
     let Some(python) = duckdb() else {
-        skipped("DuckDB can't be installed by pip, so nobody has restored by hand");
+        skipped("pip cannot install DuckDB, so manual restore was not tested");
         return;
     };
     let lab = Lab::new(&[Kind::Postgres]).await.expect("always there");
@@ -106,20 +106,20 @@ async fn a_database_is_made_again_by_hand() {
     source.exec(ODD).await;
     let archive = archive(&lab, Kind::Postgres);
     lab.clone(&source, &archive, &[]).ok().await;
-    let mut backups = std::fs::read_dir(&archive.name).expect("it was made");
+    let mut backups = std::fs::read_dir(&archive.name).expect("the archive exists");
     let backup = backups
         .next()
-        .expect("there is one")
+        .expect("the archive has a backup")
         .expect("readable")
         .path();
     let folder = |program: &Path| {
         program
             .parent()
-            .expect("it is in one")
+            .expect("the program has a parent directory")
             .display()
             .to_string()
     };
-    let path = std::env::var("PATH").expect("there is one");
+    let path = std::env::var("PATH").expect("PATH is set");
     let path = format!("{}:{}:{path}", folder(&python), bin().display());
     let ran = Command::new("bash")
         .args([

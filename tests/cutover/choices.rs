@@ -41,7 +41,7 @@ async fn a_database_is_made_read_only_and_led_back() {
 /// Asks for a cutover, and does by hand what that asks for.
 async fn stopped_by_hand(scene: &Scene) {
     scene.ask(&["cutover", "--yes"]).await.expect_ok();
-    let asks = scene.until("somebody to be asked", |status| {
+    let asks = scene.until("the prompt to stop writers", |status| {
         let what = status["cutover"]["by_hand"].as_str().unwrap_or_default();
         what.contains("sterna cutover stopped -j shop")
     });
@@ -60,16 +60,16 @@ async fn by_hand() {
     let scene = Scene::follow(dir, &source.url, &target.url, stop, &held).await;
     let last = pair.work(source, FIRST).await;
     let refused = scene.ask(&["cutover", "stopped"]).await;
-    assert_ne!(refused.code, 0, "nobody has asked: {refused}");
+    assert_ne!(refused.code, 0, "no cutover is waiting for confirmation: {refused}");
     stopped_by_hand(&scene).await;
     let settles = |status: &serde_json::Value| status["cutover"]["step"] == "settling";
-    scene.until("everything to be carried over", settles).await;
+    scene.until("the settling step", settles).await;
     // One was forgotten.
     let late = "INSERT INTO word VALUES ('late', 0)";
     source.exec(&[late]).await;
     hold.let_go();
     let undone = |status: &serde_json::Value| status["cutover"]["step"] == "undone";
-    let status = scene.until("it to be noticed", undone).await;
+    let status = scene.until("the late write to abort the cutover", undone).await;
     let why = status["cutover"]["failure"].to_string();
     assert!(
         why.contains("wrote to word") && why.contains("go on"),
@@ -137,7 +137,7 @@ async fn by_hook() {
     refuses(0);
     scene.lead("reverse").await;
     pair.work(source, last).await;
-    let called = std::fs::read_to_string(&calls).expect("it was called");
+    let called = std::fs::read_to_string(&calls).expect("the hook was called");
     let mut called: Vec<&str> = called.lines().collect();
     called.dedup();
     // In vain, and undone; then until applications are led back.

@@ -22,7 +22,7 @@ fn hold_hook() -> String {
 async fn refused_for_all(scene: &Scene, pair: &Pair) {
     let mut stranger = Holder::of(&pair.target).await;
     for sql in ["BEGIN", "INSERT INTO t1 VALUES (1, 1)"] {
-        stranger.run(sql).await.expect("there is no gate yet");
+        stranger.run(sql).await.expect("writes are not blocked yet");
     }
     let refused = scene.ask(&["cutover", "--yes"]).await;
     stranger.let_go().await;
@@ -57,7 +57,7 @@ async fn late() {
     ];
     source.exec(&came).await;
     let is_known = |status: &serde_json::Value| status["notes"].to_string().contains("t0");
-    scene.until("the table to be missed", is_known).await;
+    scene.until("the dropped table to be reported", is_known).await;
     let last = pair.work(source, FIRST).await;
     // The keys are missed, and that is in no cutover's way.
     let compared = scene.ask(&["verify"]).await;

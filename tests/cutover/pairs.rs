@@ -82,7 +82,7 @@ impl Pair {
     }
 
     pub fn target_server(&mut self) -> &mut Server {
-        self.servers[1].as_mut().expect("asked only of servers")
+        self.servers[1].as_mut().expect("the target engine has a server")
     }
 
     /// An application's work at one side. Returns the last number that a customer got, whose row is gone:
@@ -107,7 +107,7 @@ impl Pair {
             format!("UPDATE word SET word = 'old {newest}' WHERE word = 'new {newest}'"),
         ]);
         for sql in &all {
-            session.run(sql).await.expect("an application may write");
+            session.run(sql).await.expect("the active side accepts writes");
         }
         session.let_go().await;
         let gone = format!("SELECT COUNT(*) FROM bill WHERE customer = {newest}");
@@ -117,7 +117,7 @@ impl Pair {
 
     /// Waits until each side has what was written at the other.
     pub async fn until_same(&self) {
-        until("both sides to hold the same", secs(30), || async {
+        until("source and target to be equal", secs(30), || async {
             // Tables of ours come and go while the job is there.
             let found = values::differences(&self.source, &self.target, &["sterna*"]);
             let found = Box::pin(found).await;
@@ -302,7 +302,7 @@ async fn closed() {
     let infinity = "UPDATE bill SET at = 'infinity' WHERE id = 2";
     target.exec(&[infinity]).await;
     for _ in 0..2 {
-        let status = scene.until("the way back to be closed", |status| {
+        let status = scene.until("reverse replication to stop", |status| {
             !status["cutover"]["reverse"]["closed_since_ms"].is_null()
         });
         let status = status.await;

@@ -48,7 +48,7 @@ impl Scene {
         let mut running = clone.spawn();
         running.says("meanwhile, elsewhere", secs(60)).await;
         let said = running.err();
-        let (_, after) = said.split_once("sterna -C ").expect("it says where");
+        let (_, after) = said.split_once("sterna -C ").expect("the output contains the coordinator address");
         let address = after.split(' ').next().expect("an address").to_owned();
         let scene = Scene {
             dir,

@@ -40,22 +40,22 @@ async fn led(scene: &Scene, verb: &str, applications: [&Application; 2], is_firs
         let step = status["cutover"]["step"].as_str().unwrap_or_default();
         !["checking", "defining", "arming"].contains(&step)
     };
-    scene.until("both sides to be guarded", guarded).await;
+    scene.until("write blocks to be installed on both sides", guarded).await;
     let does = if is_first { Does::Tries } else { Does::Writes };
     new.set(does).await;
     let is_over = |status: &Value| {
         let step = &status["cutover"]["step"];
         step == "done" || step == "undone"
     };
-    let status = scene.until("the end of it", is_over).await;
+    let status = scene.until("the cutover attempt to end", is_over).await;
     assert_eq!(status["cutover"]["step"], "done", "{status:#}");
     new.set(Does::Writes).await;
     new.until_told(true).await;
     let last = old.written_since(began, false).last().map(|one| one.ending);
     let first = new.written_since(began, true)[0].allowed;
-    let stood = first - last.expect("it wrote till then");
+    let stood = first - last.expect("the old side accepted a write");
     println!(
-        "{verb}: writes stood still for {stood:?}, {}",
+        "{verb}: write downtime {stood:?}, {}",
         status["cutover"]["took"]
     );
     assert!(stood < LONGEST, "{verb}: {stood:?}");
@@ -63,7 +63,7 @@ async fn led(scene: &Scene, verb: &str, applications: [&Application; 2], is_firs
 
 async fn measured(engine: Engine) {
     let Ok(count) = std::env::var("STERNA_CUTOVER_TABLES") else {
-        skipped("STERNA_CUTOVER_TABLES isn't set, no cutover of many tables was measured");
+        skipped("STERNA_CUTOVER_TABLES is not set, so write downtime was not measured");
         return;
     };
     let count: u64 = count.parse().expect("a number of tables");

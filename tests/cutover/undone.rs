@@ -82,7 +82,7 @@ async fn with_triggers() {
     scene.lead("cutover").await;
     let mut session = Holder::of(target).await;
     let written = session.run("INSERT INTO word VALUES ('last', 1)").await;
-    written.expect("it is the authority");
+    written.expect("the target is the active side");
     session.let_go().await;
     let last = "SELECT CAST(n AS char) FROM word WHERE word = 'last'";
     assert_eq!(texts(target, last).await, ["11"]);

@@ -9,7 +9,7 @@ use super::scene::{Archive, Engine};
 /// One cell; `fault` is one of `processes::ALL`.
 async fn struck(end: Archive, engine: Engine, phase: Phase, fault: &str) {
     let known = processes::ALL.iter().find(|process| process.name == fault);
-    let process = known.expect("a fault of processes");
+    let process = known.expect("a known process fault");
     let nth = if phase.is_copying() { 2 } else { 1 };
     let report = Box::pin(process.run((engine, Some(end)), phase, nth)).await;
     println!(

@@ -168,7 +168,7 @@ struct Row {
 fn number(name: &str) -> Option<u64> {
     let text = std::env::var(name).ok()?;
     let parsed = text.parse();
-    Some(parsed.unwrap_or_else(|_| panic!("{name}={text} is no number")))
+    Some(parsed.unwrap_or_else(|_| panic!("{name}={text} is not a number")))
 }
 
 fn is_chosen(variable: &str, name: &str) -> bool {
@@ -256,7 +256,7 @@ async fn note(running: &mut JoinSet<Ended>, rows: &mut BTreeMap<String, Row>) {
     let Some(ended) = running.join_next().await else {
         return;
     };
-    let (cell, ended, took) = ended.expect("a cell's panic is its outcome");
+    let (cell, ended, took) = ended.expect("a panic in a cell is caught as its outcome");
     let row = rows.entry(cell.name()).or_default();
     row.runs += 1;
     let said = match ended {

@@ -91,11 +91,11 @@ async fn round(scene: &mut Scene, verb: &str, plan: Vec<Planned>, hold_fails: bo
     let last = at_old.iter().map(|one| one.ending).max();
     let first = at_new.iter().map(|one| one.allowed).min();
     if is_done {
-        assert!(last < first || first.is_none(), "both sides took writes")
+        assert!(last < first || first.is_none(), "both sides accepted writes")
     } else {
         assert!(
             at_new.is_empty() || !scene.guarded,
-            "the new side took writes"
+            "the new side accepted writes"
         )
     }
     scene.applications[authority].set(Does::Writes).await;
@@ -162,7 +162,7 @@ async fn cut_over(engine: Engine, whole: bool) {
 async fn one_side_takes_writes_whatever_dies() {
     let asked = std::env::var("STERNA_CRASH").unwrap_or_default();
     if !["all", "each", "cutover"].contains(&asked.as_str()) {
-        skipped("STERNA_CRASH doesn't ask for it, nothing died in a cutover");
+        skipped("STERNA_CRASH does not select cutover faults, so none was injected");
         return;
     }
     let whole = asked == "all";

@@ -33,7 +33,7 @@ const PAUSE: Duration = Duration::from_millis(700);
 /// How many times each failover is measured.
 fn runs() -> Option<usize> {
     let Ok(text) = std::env::var("STERNA_FAILOVER_RUNS") else {
-        skipped("STERNA_FAILOVER_RUNS isn't set, no failover was measured");
+        skipped("STERNA_FAILOVER_RUNS is not set, so failover was not measured");
         return None;
     };
     Some(text.parse().expect("a number of runs"))
@@ -91,7 +91,7 @@ impl Bench {
         let status = reached.await;
         assert_eq!(
             status["phase"], "Copying",
-            "too late to break anything: {status}"
+            "copying finished before the fault could be injected: {status}"
         );
         Job { name, database }
     }
@@ -137,7 +137,7 @@ async fn commits_go_on_after_the_leader_s_death() {
     for run in 0..runs {
         let job = bench.steady(format!("leader-{run}")).await;
         let leader = bench.cluster.leader().await;
-        let index = bench.cluster.index_of(&leader).expect("one of ours");
+        let index = bench.cluster.index_of(&leader).expect("the leader is a known coordinator");
         let process = bench.cluster.coordinators[index].process.take();
         let mut process = process.expect("it runs");
         process.kill().await;
@@ -153,12 +153,12 @@ async fn commits_go_on_after_the_leader_s_death() {
         bench.finish(&job).await;
         bench.cluster.start_coordinator(index);
         let follows = |peer: &Value| peer["state"] == "leader" || peer["state"] == "follower";
-        let what = "the old leader to follow";
+        let what = "the old leader to rejoin";
         let all = |peers: &[Value]| peers.iter().all(follows);
         bench.cluster.until_peers(what, all).await;
     }
     summary("leader killed, next partition committed", took.clone());
-    let worst = took.into_iter().max().expect("at least one");
+    let worst = took.into_iter().max().expect("at least one measurement");
     assert!(worst < LEADER_MAX, "{worst:?}");
 }
 
@@ -177,7 +177,7 @@ async fn a_dead_worker_s_partitions_run_elsewhere() {
         bench.cluster.until_workers(3).await;
     }
     summary("worker killed, last of its partitions begun", took.clone());
-    let worst = took.into_iter().max().expect("at least one");
+    let worst = took.into_iter().max().expect("at least one measurement");
     let lease = Duration::from_millis(Limits::default().lease_ms);
     assert!(worst < lease + WORKER_GRACE, "{worst:?}");
 }
@@ -185,7 +185,7 @@ async fn a_dead_worker_s_partitions_run_elsewhere() {
 /// From `killed` until every partition that w2 held was begun under a higher epoch.
 async fn elsewhere(bench: &Bench, job: &Job, killed: u64) -> Duration {
     let dead = worker_id(&bench.cluster, "w2", killed).await;
-    let held = until("the log of the time before", secs(30), || async {
+    let held = until("the events before the kill", secs(30), || async {
         let events = events_of(&bench.cluster, &job.name).await?;
         Some(held_by(&events, &dead, killed))
     })
@@ -193,7 +193,7 @@ async fn elsewhere(bench: &Bench, job: &Job, killed: u64) -> Duration {
     assert!(!held.is_empty(), "w2 held nothing when it was killed");
     let mut conn = bench.server.connect("").await;
     let conn = tokio::sync::Mutex::new(&mut conn);
-    let begun = until("its partitions to begin elsewhere", secs(60), || async {
+    let begun = until("the partitions of w2 to start on other workers", secs(60), || async {
         let rows: Vec<(String, u64)> = { conn.lock().await }
             .query("SELECT unit, epoch FROM sterna.fence")
             .await

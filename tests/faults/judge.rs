@@ -20,7 +20,7 @@ pub fn status(status: &Value) {
     let counts = &status["partitions"];
     assert!(
         counts["total"].as_u64() >= Some(15),
-        "too few to disturb: {counts}"
+        "too few partitions for a fault test: {counts}"
     );
     assert_eq!(counts["committed"], counts["total"], "{counts}");
     assert_eq!(counts["in_flight"], 0, "{counts}");
@@ -35,7 +35,7 @@ pub fn events(status: &Value, events: &[Value]) {
     let mut decided: BTreeMap<(u64, u64), String> = BTreeMap::new();
     let mut last_seq = 0;
     for event in events {
-        let seq = event["seq"].as_u64().expect("every event has one");
+        let seq = event["seq"].as_u64().expect("every event has a sequence number");
         assert!(seq > last_seq, "events out of order: {event}");
         last_seq = seq;
         let (partition, epoch) = (event["partition"].as_u64(), event["epoch"].as_u64());
@@ -82,7 +82,7 @@ pub async fn same_everywhere(cluster: &Cluster, job: &str) {
     let running = cluster.coordinators.iter().filter(|c| c.process.is_some());
     let running: Vec<&str> = running.map(|c| c.address.as_str()).collect();
     until(
-        "the coordinators to agree on what happened",
+        "the coordinators to report the same events",
         secs(30),
         || async {
             let mut answers = Vec::new();

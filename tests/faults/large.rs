@@ -86,7 +86,7 @@ impl Run {
             .await;
         assert_eq!(
             status["phase"], "Copying",
-            "too late to break anything: {status}"
+            "copying finished before the fault could be injected: {status}"
         );
         status
     }
@@ -130,15 +130,15 @@ async fn the_leader_is_killed() {
     let events = run.cluster.events("big").await;
     let mut commits = { events.iter() }.filter(|event| event["event"] == "committed");
     let next = commits.find(|event| at_ms(event) >= led);
-    let next = Duration::from_millis(at_ms(next.expect("much was left to be done")) - led);
+    let next = Duration::from_millis(at_ms(next.expect("a partition is committed after the failover")) - led);
     assert!(next < FAILOVER_MAX, "the next commit took {next:?}");
     // Workers keep working through a leader change; nothing needs to be copied again.
     assert_little_redone(&run, &status, 12).await;
     // The dead one comes back and follows.
-    let index = run.cluster.index_of(&old).expect("one of ours");
+    let index = run.cluster.index_of(&old).expect("the leader is a known coordinator");
     run.cluster.start_coordinator(index);
     run.cluster
-        .until_peers("the old leader to follow", |peers| {
+        .until_peers("the old leader to rejoin", |peers| {
             peers
                 .iter()
                 .all(|peer| peer["state"] == "leader" || peer["state"] == "follower")
@@ -154,7 +154,7 @@ async fn a_worker_is_killed() {
     let killed = now_ms();
     let status = run.completed().await;
     let lost = |event: &Value| event["event"] == "worker_lost" && event["name"] == "w2";
-    until("the loss to be in the events", secs(30), || async {
+    until("the worker_lost event", secs(30), || async {
         let events = events_of_all(&run.cluster).await;
         events.iter().any(lost).then_some(())
     })
@@ -170,7 +170,7 @@ async fn a_worker_is_killed() {
             let is_new = event["event"] == "assigned" || event["event"] == "committed";
             is_new && event["partition"] == partition && at_ms(event) >= killed
         };
-        let next = events.iter().find(goes_on).expect("all are committed");
+        let next = events.iter().find(goes_on).expect("every partition is committed");
         let took = Duration::from_millis(at_ms(next) - killed);
         assert!(took < FAILOVER_MAX, "partition {partition}: {took:?}");
     }
@@ -217,7 +217,7 @@ async fn a_worker_freezes_for_twice_its_lease_and_wakes() {
     assert_little_redone(&run, &status, 0).await;
     assert!(
         run.cluster.worker("w3").is_running(),
-        "it comes back as a new worker"
+        "w3 must rejoin as a new worker"
     );
 }
 

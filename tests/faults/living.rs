@@ -94,7 +94,7 @@ pub async fn follower_killed_thrice(living: &mut Living) -> End {
 
 /// Another worker than `old` follows now.
 async fn follows_again(living: &Living, old: &str) {
-    until("another worker to follow", secs(60), || async {
+    until("another worker to run the CDC task", secs(60), || async {
         (living.follower().await != old).then_some(())
     })
     .await;
@@ -137,11 +137,11 @@ pub async fn paused_and_resumed(living: &mut Living) -> End {
 }
 
 fn target(living: &Living) -> &Proxy {
-    living.to_target.as_ref().expect("asked for with proxies")
+    living.to_target.as_ref().expect("the fixture has proxies")
 }
 
 fn source(living: &Living) -> &Proxy {
-    living.to_source.as_ref().expect("asked for with proxies")
+    living.to_source.as_ref().expect("the fixture has proxies")
 }
 
 pub async fn target_cut(living: &mut Living) -> End {
@@ -164,12 +164,12 @@ pub async fn source_cut(living: &mut Living) -> End {
 async fn trapped(living: &Living, trap: Trap) {
     let proxy = target(living);
     proxy.trap(b"COMMIT", trap);
-    until("the first trap to spring", secs(60), || async {
+    until("the first proxy trap to trigger", secs(60), || async {
         (proxy.sprung() >= 1).then_some(())
     })
     .await;
     proxy.trap(b"COMMIT", trap);
-    until("the second trap to spring", secs(90), || async {
+    until("the second proxy trap to trigger", secs(90), || async {
         (proxy.sprung() >= 2).then_some(())
     })
     .await;
@@ -189,7 +189,7 @@ pub async fn commit_unanswered(living: &mut Living) -> End {
 pub async fn commit_silent(living: &mut Living) -> End {
     let proxy = target(living);
     proxy.trap(b"COMMIT", Trap::Silence);
-    until("the trap to spring", secs(60), || async {
+    until("the proxy trap to trigger", secs(60), || async {
         (proxy.sprung() >= 1).then_some(())
     })
     .await;
@@ -238,7 +238,7 @@ pub async fn both_killed(living: &mut Living) -> End {
 
 /// The job may wait for space or stop by name; with space it goes on, after `resume` if it stopped.
 pub async fn target_full(living: &mut Living) -> End {
-    let disk = living.disk.as_ref().expect("asked for with a disk");
+    let disk = living.disk.as_ref().expect("the fixture has a size-limited disk");
     disk.leave(LEFT);
     living.workload().big().await;
     pass(LONG).await;
@@ -249,7 +249,7 @@ pub async fn target_full(living: &mut Living) -> End {
         living.target_server().run().await;
     }
     let settled = |status: &Value| status["phase"] == "Failed" || status["phase"] == "Following";
-    let status = living.status_when("it to stop or go on", settled).await;
+    let status = living.status_when("the job to fail or continue", settled).await;
     if status["phase"] == "Failed" {
         assert!(status["failure"]["code"].is_string(), "{status:#}");
         living.resume().await;

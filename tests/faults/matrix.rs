@@ -84,7 +84,7 @@ pub fn said_by(error: tokio::task::JoinError) -> String {
 fn said(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().cloned();
     let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
-    text.unwrap_or_else(|| "a panic without words".to_owned())
+    text.unwrap_or_else(|| "a panic without a message".to_owned())
 }
 
 /// Numbers that look like chance, the same for the same seed.
@@ -114,7 +114,7 @@ impl Asked {
             let text = std::env::var(name).ok()?;
             Some(
                 text.parse()
-                    .unwrap_or_else(|_| panic!("{name}={text} is no number")),
+                    .unwrap_or_else(|_| panic!("{name}={text} is not a number")),
             )
         };
         let crash = std::env::var("STERNA_CRASH").unwrap_or_default();
@@ -228,7 +228,7 @@ async fn matrix() {
             (_, true) => representative(asked.seed),
             _ => usual(asked.seed),
         };
-        assert!(!cells.is_empty(), "no cell has all these names");
+        assert!(!cells.is_empty(), "no cell matches the filters");
         println!(
             "round {round}: {} cells, seed {}",
             cells.len(),
@@ -266,7 +266,7 @@ async fn note(running: &mut JoinSet<(Cell, Outcome, Duration)>, tally: &mut Tall
     let Some(ended) = running.join_next().await else {
         return;
     };
-    let (cell, outcome, took) = ended.expect("a cell's panic is its outcome");
+    let (cell, outcome, took) = ended.expect("a panic in a cell is caught as its outcome");
     println!(
         "{} {} {}: {outcome} ({:.1} s)",
         cell.ends(),

@@ -59,7 +59,7 @@ pub async fn log_purged(living: &mut Living) -> End {
     let newest = first_text(&living.source, logs).await;
     // A dump session that the server still believes in keeps its file.
     let purge = format!("PURGE BINARY LOGS TO '{newest}'");
-    until("the old logs to go", secs(60), || async {
+    until("the old binlog files to be purged", secs(60), || async {
         living.source.exec(&[purge.as_str()]).await;
         let left = first_text(&living.source, "SHOW BINARY LOGS").await;
         (left == newest).then_some(())
@@ -84,7 +84,7 @@ pub async fn slot_dropped(living: &mut Living) -> End {
     living.cluster.sterna(&["pause", "-j", JOB]).ok().await;
     let slots = "SELECT slot_name::text FROM pg_replication_slots \
                  WHERE database = current_database() AND NOT active";
-    let slot = until("the slot to be free", secs(60), || async {
+    let slot = until("the replication slot to become inactive", secs(60), || async {
         texts(&living.source, slots).await.into_iter().next()
     })
     .await;

@@ -85,7 +85,7 @@ async fn a_worker_stands_at_the_point() {
         .coordinators(1)
         .start()
         .await
-        .expect("SQLite is never off");
+        .expect("SQLite is always available");
     let worker = scene.reached().await;
     assert!(["w1", "w2"].contains(&worker.as_str()), "{worker}");
     scene.mark_strike();

@@ -16,11 +16,11 @@ const LONG: Duration = Duration::from_secs(4);
 const SLOW: Duration = Duration::from_millis(300);
 
 fn to_target(scene: &Scene) -> &Proxy {
-    scene.to_target.as_ref().expect("asked for with proxies")
+    scene.to_target.as_ref().expect("the fixture has proxies")
 }
 
 fn to_source(scene: &Scene) -> &Proxy {
-    scene.to_source.as_ref().expect("asked for with proxies")
+    scene.to_source.as_ref().expect("the fixture has proxies")
 }
 
 pub async fn target_cut(scene: &mut Scene) {
@@ -108,7 +108,7 @@ fn commit(engine: Engine) -> (Option<&'static [u8]>, &'static [u8]) {
 }
 
 async fn sprung(proxy: &Proxy, times: u64) {
-    until("the traps to spring", secs(60), || async {
+    until("the proxy traps to trigger", secs(60), || async {
         (proxy.sprung() >= times).then_some(())
     })
     .await;
@@ -155,13 +155,13 @@ pub async fn commit_silent(scene: &mut Scene) {
 }
 
 fn lan(scene: &Scene) -> &Lan {
-    scene.props.lan.as_ref().expect("asked for with a network")
+    scene.props.lan.as_ref().expect("the fixture has a virtual network")
 }
 
 /// The leader's place among the coordinators, and the others'.
 async fn places(scene: &Scene) -> (usize, Vec<usize>) {
     let name = scene.cluster.leader().await;
-    let leader = scene.cluster.index_of(&name).expect("one of ours");
+    let leader = scene.cluster.index_of(&name).expect("the leader is a known coordinator");
     let all = 0..scene.cluster.coordinators.len();
     (leader, all.filter(|i| *i != leader).collect())
 }

@@ -256,7 +256,7 @@ async fn hit_on(engine: Engine) {
     for cell in cells {
         let run = tokio::spawn(async move { Box::pin(staging::hit(cell)).await });
         let line = match run.await {
-            Ok(None) => format!("{cell}: SKIPPED, the engine is off"),
+            Ok(None) => format!("{cell}: SKIPPED, the engine is disabled"),
             Ok(Some(outcome)) => format!("{cell}: {outcome}"),
             Err(_) => {
                 failed.push(cell.to_string());

@@ -76,7 +76,7 @@ impl Server {
         });
         match engine {
             Engine::Mariadb => Some(Server::Mariadb(server::Server::start(&[]).await)),
-            _ => blocking.await.expect("servers start or panic"),
+            _ => blocking.await.expect("the server starts"),
         }
     }
 
@@ -261,7 +261,7 @@ pub async fn content(database: &Database) -> String {
             let bytes = std::fs::read(&database.name).expect("the source's file");
             // Its pages are whole numbers of these.
             let words = bytes.chunks(8).map(|word| {
-                let word = word.try_into().expect("a page is long");
+                let word = word.try_into().expect("the file size is a multiple of 8");
                 u64::from_le_bytes(word)
             });
             let sum = words.fold(0u64, |sum, word| {

@@ -120,7 +120,7 @@ async fn worker_frozen(scene: &mut Scene, at: &str) {
 async fn worker_drained(scene: &mut Scene, at: &str) {
     scene.cluster.worker(at).signal("TERM");
     let worker = std::sync::Mutex::new(scene.cluster.worker(at));
-    until("the drained worker to end", secs(60), || async {
+    until("the drained worker to exit", secs(60), || async {
         let gone = !worker.lock().expect("one task").is_running();
         gone.then_some(())
     })
@@ -140,7 +140,7 @@ async fn leader_killed(scene: &mut Scene, _: &str) {
 /// Frozen until another leads, then awake and of the opinion that it leads.
 async fn leader_frozen(scene: &mut Scene, _: &str) {
     let old = scene.cluster.leader().await;
-    let frozen = scene.cluster.index_of(&old).expect("one of ours");
+    let frozen = scene.cluster.index_of(&old).expect("the leader is a known coordinator");
     signal(scene, frozen, "STOP");
     let cluster = &scene.cluster;
     let old = old.as_str();
@@ -174,7 +174,7 @@ async fn follower(scene: &Scene) -> usize {
     let leader = scene.cluster.leader().await;
     let others = scene.cluster.coordinators.iter();
     let mut others = others.enumerate().filter(|(_, c)| c.name != leader);
-    others.next().expect("three of them").0
+    others.next().expect("the cluster has a follower").0
 }
 
 async fn follower_killed(scene: &mut Scene, _: &str) {
@@ -203,7 +203,7 @@ async fn coordinator_replaced(scene: &mut Scene, _: &str) {
     let name = scene.cluster.coordinators[index].name.clone();
     kill_coordinator(scene, index).await;
     let data = scene.cluster.dir.file(&name);
-    std::fs::remove_dir_all(data).expect("its data are there");
+    std::fs::remove_dir_all(data).expect("the state directory exists");
     let address = scene.cluster.add_coordinator().await;
     let cluster = &scene.cluster;
     for change in [

@@ -79,7 +79,7 @@ impl Props {
                 Server::Postgres(postgres::Server::start_in(place, &held))
             }
             Engine::Sqlite => return false,
-            Engine::Mysql9 => panic!("MySQL 9 has a place of its own; don't ask for its disk"),
+            Engine::Mysql9 => panic!("MySQL 9 uses its own data directory and cannot run on a size-limited disk"),
         };
         lent.servers.target = Some(target);
         true

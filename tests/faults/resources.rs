@@ -23,7 +23,7 @@ async fn phase(scene: &Scene) -> Option<Value> {
 /// Until the job has stopped, but no longer than `time`.
 async fn stops_within(scene: &Scene, time: Duration) {
     let started = std::time::Instant::now();
-    until("the job or the time to end", time + secs(30), || async {
+    until("the job to fail or the time to pass", time + secs(30), || async {
         let status = phase(scene).await;
         let stopped = status.is_some_and(|status| status["phase"] == "Failed");
         (stopped || started.elapsed() > time).then_some(())
@@ -35,10 +35,10 @@ async fn stops_within(scene: &Scene, time: Duration) {
 /// affair: refuse, wait without a word (MariaDB), or end (PostgreSQL, when its log is full).
 pub async fn target_full(scene: &mut Scene) {
     let disk = scene.props.target_disk.as_ref();
-    disk.expect("asked for with a disk").leave(64 << 10);
+    disk.expect("the fixture has a size-limited disk").leave(64 << 10);
     stops_within(scene, secs(20)).await;
     let disk = scene.props.target_disk.as_ref();
-    disk.expect("asked for with a disk").free();
+    disk.expect("the fixture has a size-limited disk").free();
     if let Some(server) = scene.servers.target.as_mut()
         && Holder::try_of(&scene.target).await.is_none()
     {
@@ -63,7 +63,7 @@ fn fill(disk: &Disk) {
 /// The leader's disk is full: another one leads, or the leader says so and goes on later.
 pub async fn leader_full(scene: &mut Scene) {
     let leader = scene.cluster.leader().await;
-    let index = scene.cluster.index_of(&leader).expect("one of ours");
+    let index = scene.cluster.index_of(&leader).expect("the leader is a known coordinator");
     fill(&scene.props.state_disks[index]);
     pass(LONG).await;
     scene.props.state_disks[index].free();
@@ -102,7 +102,7 @@ pub async fn no_connections_left(scene: &mut Scene) {
             Some(holder) => taken.push(holder),
             None => pass(Duration::from_millis(20)).await,
         }
-        assert!(taken.len() < 400, "the server knows no bound");
+        assert!(taken.len() < 400, "the server does not limit connections");
     }
     println!("   {} connections taken", taken.len());
     for holder in taken {

@@ -77,7 +77,7 @@ async fn at_target(scene: &Scene, at: At, statements: &[&str]) -> Struck {
         return struck;
     }
     for statement in statements {
-        until("the rogue to get through", secs(60), || async {
+        until("the external write to succeed", secs(60), || async {
             let mut rogue = Holder::of(&scene.target).await;
             let done = rogue.run(statement).await;
             rogue.let_go().await;
@@ -99,7 +99,7 @@ async fn with_the_file(scene: &Scene, at: At, statements: &[&str]) -> (usize, St
         .expect("a number");
     let deadline = Instant::now() + secs(300);
     while rogue.run("BEGIN EXCLUSIVE").await.is_err() {
-        assert!(Instant::now() < deadline, "the rogue never had its turn");
+        assert!(Instant::now() < deadline, "the external session never acquired the lock");
         pause(Duration::from_millis(1)).await;
     }
     let mut done = 0;
@@ -107,7 +107,7 @@ async fn with_the_file(scene: &Scene, at: At, statements: &[&str]) -> (usize, St
         done += usize::from(rogue.run(statement).await.is_ok());
     }
     let struck = when(scene, at).await;
-    rogue.run("COMMIT").await.expect("the file is its own");
+    rogue.run("COMMIT").await.expect("the session holds the exclusive lock");
     rogue.let_go().await;
     (done, struck)
 }

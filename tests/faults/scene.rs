@@ -324,7 +324,7 @@ impl Scene {
 
     /// Waits until a worker stands at the phase's point; its name.
     pub async fn reached(&self) -> String {
-        let points = self.phase.expect("the scene holds a phase").points();
+        let points = self.phase.expect("the fixture pauses in a phase").points();
         let marks: Vec<String> = points.iter().map(ToString::to_string).collect();
         let marks: Vec<&str> = marks.iter().map(String::as_str).collect();
         self.reached_one_of(&marks, &[]).await
@@ -351,7 +351,7 @@ impl Scene {
     /// Waits until another process than `first` stands at the point; None = the job completed
     /// without.
     pub async fn reached_again(&self, first: &str) -> Option<String> {
-        let points = self.phase.expect("the scene holds a phase").points();
+        let points = self.phase.expect("the fixture pauses in a phase").points();
         until("another worker at the point", DONE, || async {
             let others = self.cluster.workers.iter().filter(|w| w.name != first);
             let stands = |said: String| {

@@ -7,12 +7,12 @@ use super::scene::Scene;
 
 fn target(scene: &mut Scene) -> &mut Server {
     let target = scene.servers.target.as_mut();
-    target.expect("asked only of engines with a server")
+    target.expect("the engine has a server")
 }
 
 fn source(scene: &mut Scene) -> &mut Server {
     let source = scene.servers.source.as_mut();
-    source.expect("asked only of engines with a server")
+    source.expect("the engine has a server")
 }
 
 /// Shorter than a unit's attempts last, some twenty seconds.

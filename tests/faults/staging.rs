@@ -83,7 +83,7 @@ pub async fn hit(cell: Cell) -> Option<Outcome> {
     if scene.cluster.coordinators.len() > 1 {
         let settled = |peer: &Value| peer["state"] == "leader" || peer["state"] == "follower";
         let all = |peers: &[Value]| peers.iter().all(settled);
-        scene.cluster.until_peers("all to follow", all).await;
+        scene.cluster.until_peers("all coordinators to rejoin", all).await;
     }
     let report = Box::pin(scene.finish()).await;
     Some(Outcome { process, report })
@@ -133,7 +133,7 @@ async fn struck(scene: &mut Scene, cell: Cell, worker: &str, other: &str) {
     scene.mark_strike();
     match cell.action {
         Action::Exit => {
-            let what = format!("{worker} to end at {}", cell.fault);
+            let what = format!("{worker} to exit at {}", cell.fault);
             let process = std::sync::Mutex::new(scene.cluster.worker(worker));
             until(&what, secs(20), || {
                 let mut process = process.lock().expect("one task");
@@ -238,16 +238,16 @@ async fn by_wiped(cell: Cell) -> Option<(Scene, String)> {
         start_worker(&mut scene, name, "");
     }
     let under_way = |status: &Value| status["partitions"]["committed"].as_u64() >= Some(8);
-    let reached = { &scene.cluster }.until_status(&scene.job, "a log to cut", secs(60), under_way);
+    let reached = { &scene.cluster }.until_status(&scene.job, "enough Raft log entries for compaction", secs(60), under_way);
     reached.await;
     let leader = scene.cluster.leader().await;
     let others = 0..scene.cluster.coordinators.len();
     let index = { others.into_iter() }
         .find(|i| scene.cluster.coordinators[*i].name != leader)
-        .expect("three of them");
+        .expect("the cluster has a follower");
     kill_coordinator(&mut scene, index).await;
     let data = { &scene.cluster.dir }.file(&scene.cluster.coordinators[index].name);
-    std::fs::remove_dir_all(&data).expect("it had a directory");
+    std::fs::remove_dir_all(&data).expect("the state directory exists");
     let armed = armed(cell);
     scene
         .cluster
@@ -318,7 +318,7 @@ async fn see_through(scene: &mut Scene, job: &str) {
         {
             return;
         }
-        assert!(started.elapsed() < DONE, "the job doesn't end: {status:?}");
+        assert!(started.elapsed() < DONE, "the job did not end in time: {status:?}");
         pause(LOOK_EVERY).await;
     }
 }

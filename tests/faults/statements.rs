@@ -37,14 +37,14 @@ pub async fn table_locked(scene: &mut Scene) {
         holder
             .run(statement)
             .await
-            .expect("the lock is had in the end");
+            .expect("the lock is eventually granted");
     }
     pass(HELD).await;
     let end = match scene.engine {
         Engine::Mariadb | Engine::Mysql9 => "UNLOCK TABLES",
         _ => "ROLLBACK",
     };
-    holder.run(end).await.expect("it is let go");
+    holder.run(end).await.expect("the lock is released");
     holder.let_go().await;
 }
 
@@ -92,7 +92,7 @@ async fn uncommitted(scene: &Scene) -> Vec<&'static str> {
 
 /// A table that holds uncommitted rows at two looks in a row: the held transaction's.
 async fn held_table(scene: &Scene) -> &'static str {
-    until("what is loaded and not committed", secs(60), || async {
+    until("a table with uncommitted rows", secs(60), || async {
         let before = uncommitted(scene).await;
         pass(Duration::from_millis(500)).await;
         let now = uncommitted(scene).await;

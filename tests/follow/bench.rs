@@ -30,7 +30,7 @@ fn count(name: &str, default: u64) -> u64 {
 fn is_wanted() -> bool {
     let wanted = std::env::var_os("STERNA_BENCH").is_some();
     if !wanted {
-        skipped("STERNA_BENCH isn't set, nothing was measured");
+        skipped("STERNA_BENCH is not set, so nothing was measured");
     }
     wanted
 }
@@ -63,7 +63,7 @@ async fn by_sterna(engine: Engine) -> Option<(Duration, Living)> {
     );
     let started = Instant::now();
     living.resume().await;
-    until("the target to have it all", DEADLINE, || async {
+    until("the target to catch up", DEADLINE, || async {
         (load.seen_at(&living.target).await? == transactions()).then_some(())
     })
     .await;

@@ -78,7 +78,7 @@ async fn stopped_and_gone_on_with_sqlite() {
 #[tokio::test(flavor = "multi_thread")]
 async fn from_a_position() {
     let set = Set::new(Engine::Mariadb, Engine::Mariadb);
-    let living = set.stage().await.expect("MariaDB is never off");
+    let living = set.stage().await.expect("MariaDB is always available");
     let workload = Workload::start(&living.source, Options::new(5)).await;
     workload.until_more(40).await;
     let copy = command(&living, "clone", "copy").args(&["-o", "json"]);

@@ -48,7 +48,7 @@ async fn stopped(from: Engine, to: Engine) {
     living.live_on(60).await;
     let status = living.until_stopped("ST2015").await;
     let told = status["failure"].to_string();
-    assert!(told.contains("wl_dup"), "the table isn't named: {told}");
+    assert!(told.contains("wl_dup"), "the error does not name the table: {told}");
     living.target.exec(&[drop]).await;
     living.resume().await;
     living.live_on(60).await;
@@ -62,7 +62,7 @@ async fn stopped(from: Engine, to: Engine) {
 /// A foreign key that came is made, also if what it refers to is unique only since then.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_not_carried_is_told() {
-    let lab = Lab::new(&[Kind::Mariadb]).await.expect("it is never off");
+    let lab = Lab::new(&[Kind::Mariadb]).await.expect("MariaDB is always available");
     let source = lab.database(Kind::Mariadb, "told").await;
     let target = lab.database(Kind::Mariadb, "told_copy").await;
     let tables = [
@@ -102,7 +102,7 @@ async fn what_is_not_carried_is_told() {
 /// for one, is no mistake.
 #[tokio::test(flavor = "multi_thread")]
 async fn tables_that_leave_the_job_go_when_it_is_completed() {
-    let lab = Lab::new(&[Kind::Postgres]).await.expect("it is never off");
+    let lab = Lab::new(&[Kind::Postgres]).await.expect("PostgreSQL is always available");
     let source = lab.database(Kind::Postgres, "leave").await;
     let target = lab.database(Kind::Postgres, "leave_copy").await;
     let tables = [
@@ -196,7 +196,7 @@ async fn renamed(lab: &Lab, kind: Kind) {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_a_renamed_table_has_keeps_its_names() {
     let lab = Lab::new(&[Kind::Mariadb, Kind::Postgres]).await;
-    let lab = lab.expect("they are never off");
+    let lab = lab.expect("both engines are always available");
     tokio::join!(
         renamed(&lab, Kind::Mariadb),
         renamed(&lab, Kind::Postgres),
@@ -207,7 +207,7 @@ async fn what_a_renamed_table_has_keeps_its_names() {
 /// A table of SQLite that isn't copied again keeps its foreign keys: what it refers to stays, or it would take no row any more.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_a_table_of_sqlite_refers_to_stays() {
-    let lab = Lab::new(&[Kind::Postgres]).await.expect("it is never off");
+    let lab = Lab::new(&[Kind::Postgres]).await.expect("PostgreSQL is always available");
     let source = lab.database(Kind::Postgres, "refer").await;
     let target = lab.database(Kind::Sqlite, "refer_copy").await;
     let tables = [

@@ -387,7 +387,7 @@ async fn a_table_that_is_dropped_while_the_catalogue_is_read_is_not_there() {
     let job = lab.clone(&source, &target, &[]).spawn();
     let waits = "SELECT count(*) > 0 FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'";
     let is_waiting = || async { source.says(waits).await.ok().filter(|waits| *waits) };
-    until("the job waits for the lock", secs(60), is_waiting).await;
+    until("the job to block on the lock", secs(60), is_waiting).await;
     other.run("COMMIT").await.expect("it may");
     job.finish(secs(150)).await.expect_ok();
     values::assert_same(&source, &target, &[]).await;

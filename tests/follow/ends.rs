@@ -72,7 +72,7 @@ pub async fn on_disk(engine: Engine, disk: &Disk) -> Option<Server> {
             Some(Server::Mariadb(server))
         }
         Engine::Sqlite => None,
-        Engine::Mysql9 => panic!("MySQL 9 has a place of its own; don't ask for its disk"),
+        Engine::Mysql9 => panic!("MySQL 9 uses its own data directory and cannot run on a size-limited disk"),
         _ => Some(Server::Postgres(postgres::Server::start_in(place, &[]))),
     }
 }

@@ -27,19 +27,19 @@ async fn locked(engine: Engine) {
     let fence = books(&living.target, "fence");
     let lock = format!("SELECT n FROM {fence} FOR UPDATE");
     for statement in ["BEGIN", lock.as_str()] {
-        holder.run(statement).await.expect("the lock is had");
+        holder.run(statement).await.expect("the lock is granted");
     }
     let named = |status: &Value| {
         let who = status["waits_for"].as_str().unwrap_or_default();
         who.contains("session ")
     };
     let told = |status: &Value| named(status) && lags(status, 3_000);
-    let status = living.until("a word of it", told).await;
+    let status = living.until("the blocking session in the status", told).await;
     assert_eq!(status["follow"]["in_sync"], false, "{status:#}");
-    holder.run("ROLLBACK").await.expect("it is let go");
+    holder.run("ROLLBACK").await.expect("the lock is released");
     holder.let_go().await;
     living.settle().await;
-    living.until("an end of it", |status| !named(status)).await;
+    living.until("the end of the lock wait", |status| !named(status)).await;
     living.complete().await;
 }
 
@@ -48,7 +48,7 @@ async fn locked(engine: Engine) {
 async fn a_target_that_is_read_only_for_a_while_is_waited_for() {
     let engine = Engine::PostgresPrepared;
     let living = Set::new(engine, engine).caught_up().await;
-    let mut living = living.expect("it is never off");
+    let mut living = living.expect("PostgreSQL is always available");
     let database = living.target.name.clone();
     let alter = |how: &str| format!("ALTER DATABASE \"{database}\" {how}");
     let ends = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = \
@@ -59,7 +59,7 @@ async fn a_target_that_is_read_only_for_a_while_is_waited_for() {
         let why = status["limited_by"].as_str().unwrap_or_default();
         why.contains("read-only") && lags(status, 1_000)
     };
-    living.until("a word of it", refused).await;
+    living.until("the read-only error in the status", refused).await;
     let mend = alter("RESET default_transaction_read_only");
     living
         .target
@@ -102,20 +102,20 @@ async fn who_locks_an_sqlite_file_is_named() {
 
     let mut writer = Holder::of(&source).await;
     for statement in ["BEGIN", "INSERT INTO t VALUES (1)"] {
-        writer.run(statement).await.expect("the lock is had");
+        writer.run(statement).await.expect("the lock is granted");
     }
     let mut follows = lab.follow(&source, &target, &[]).spawn();
     follows.says(&locked(&source.name), soon()).await;
-    writer.run("COMMIT").await.expect("it is let go");
+    writer.run("COMMIT").await.expect("the lock is released");
     follows.says("in sync", soon()).await;
 
     let mut reader = Holder::of(&target).await;
     for statement in ["BEGIN", "SELECT count(*) FROM t"] {
-        reader.run(statement).await.expect("the lock is had");
+        reader.run(statement).await.expect("the lock is granted");
     }
     source.exec(&["INSERT INTO t VALUES (2)"]).await;
     follows.says(&locked(&target.name), soon()).await;
-    reader.run("COMMIT").await.expect("it is let go");
+    reader.run("COMMIT").await.expect("the lock is released");
     follows.kill().await;
     lab.follow(&source, &target, &["--complete"]).ok().await;
     assert_eq!(target.says("SELECT count(*) = 2 FROM t").await, Ok(true));
@@ -155,5 +155,5 @@ async fn a_copy_takes_the_place_of_a_table_that_is_being_vacuumed() {
     let vacuums = "SELECT count(*) > 0 FROM pg_stat_progress_vacuum WHERE relid = 't'::regclass";
     is_so("autovacuum", vacuums).await;
     let _job = lab.follow(&source, &target, &["--reload", "t"]).spawn();
-    is_so("the new copy", "SELECT count(*) = 1 FROM t").await;
+    is_so("the reloaded table", "SELECT count(*) = 1 FROM t").await;
 }

@@ -66,7 +66,7 @@ async fn the_workload_keeps_its_invariants_on_sqlite() {
 async fn the_audit_sees_what_is_broken() {
     let lab = Lab::new(&[Kind::Sqlite])
         .await
-        .expect("SQLite is never off");
+        .expect("SQLite is always available");
     let database = lab.database(Kind::Sqlite, "broken").await;
     fill(&database, Options::new(1)).await;
     let numbers = "INSERT INTO wl_seq VALUES (0, 1), (0, 2), (0, 3)";
@@ -93,8 +93,8 @@ async fn the_audit_sees_what_is_broken() {
         other.url = format!("sqlite:{copy}");
         other.name = copy;
         other.exec(&[sql]).await;
-        let mut seen = Link::open(&other).await.expect("the copy is there");
-        let looked = look(&mut seen).await.expect("the tables are there");
+        let mut seen = Link::open(&other).await.expect("the copied file opens");
+        let looked = look(&mut seen).await.expect("the tables exist");
         let found = looked.violations.iter().any(|said| said.starts_with(what));
         assert!(found, "{sql}: {:?}", looked.violations);
         seen.close().await;

@@ -21,7 +21,7 @@ async fn one_of_sqlite_that_is_large_enough_to_be_cut() {
         .await;
     let small = ["--partition-size", "16KiB"];
     let mut job = lab.follow(&source, &target, &small).spawn();
-    until("the copy to be followed", soon(), || {
+    until("the Following phase", soon(), || {
         let is_over = job.err().contains("Following") || !job.is_running();
         let source = &source;
         async move {

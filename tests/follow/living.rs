@@ -285,11 +285,11 @@ impl Living {
                 }
                 last = status;
                 let ended = ENDS.iter().any(|end| last["phase"] == *end);
-                assert!(!ended, "no {what}, the job ended: {last:#}");
+                assert!(!ended, "the job ended while waiting for {what}: {last:#}");
             }
             crate::harness::wait::pause(Duration::from_millis(100)).await;
         }
-        panic!("waited {DONE:?} in vain for {what}: {last:#}");
+        panic!("timed out after {DONE:?} waiting for {what}: {last:#}");
     }
 
     /// The same for a job that may have stopped.
@@ -316,7 +316,7 @@ impl Living {
 
     /// The worker that has the follow task now.
     pub async fn follower(&self) -> String {
-        wait::until("a worker that follows", secs(60), || async {
+        wait::until("a worker to run the CDC task", secs(60), || async {
             let events = self.cluster.events(JOB).await;
             let given =
                 |event: &&Value| event["event"] == "task_assigned" && event["kind"] == "follow";

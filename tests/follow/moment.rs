@@ -45,7 +45,7 @@ async fn of_a_living_source(from: Engine, to: Engine) {
     let report = finished.json();
     assert!(
         report["report"]["position"].is_string(),
-        "of which moment? {report:#}"
+        "the report has no position: {report:#}"
     );
     println!(
         "moment {} to {}: {seen}",
@@ -107,7 +107,7 @@ async fn of_a_source_that_falls_asleep(from: Engine, to: Engine) {
     let hold = Hold::new();
     let clone = clone.env("STERNA_FAULT", &(hold.at("worker-before-prepare") + "@3"));
     let clone = clone.named("asleep").spawn();
-    until("the clone to stand still", secs(60), || async {
+    until("the clone to pause at the fault point", secs(60), || async {
         clone.err().contains("fault point").then_some(())
     })
     .await;

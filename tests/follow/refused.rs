@@ -30,7 +30,7 @@ async fn refuses(living: &Living, word: &str) -> Finished {
         "{word} isn't named: {refused}"
     );
     let made = values::tables(&living.target, values::View::Exact).await;
-    assert!(made.is_empty(), "tables were made: {made:?}");
+    assert!(made.is_empty(), "tables were created: {made:?}");
     refused
 }
 
@@ -48,10 +48,10 @@ async fn a_keyless_table_of_postgres_without_whole_old_rows() {
     let engine = Engine::PostgresPrepared;
     let set = Set::new(engine, engine);
     let set = set.before(|_| vec!["ALTER TABLE wl_dup REPLICA IDENTITY DEFAULT"]);
-    let living = set.stage().await.expect("PostgreSQL is never off");
+    let living = set.stage().await.expect("PostgreSQL is always available");
     let refused = refuses(&living, "wl_dup").await;
     let help = "REPLICA IDENTITY FULL";
-    assert!(refused.stderr.contains(help), "no way out: {refused}");
+    assert!(refused.stderr.contains(help), "the error has no remedy: {refused}");
     is_copied_with_a_note(&living, "wl_dup").await;
     living.discard().await;
 }
@@ -59,7 +59,7 @@ async fn a_keyless_table_of_postgres_without_whole_old_rows() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_binary_log_without_whole_rows() {
     let set = Set::new(Engine::Mariadb, Engine::Mariadb);
-    let mut living = set.stage().await.expect("MariaDB is never off");
+    let mut living = set.stage().await.expect("MariaDB is always available");
     living.spoil();
     let minimal = "SET GLOBAL binlog_row_image = MINIMAL";
     living.source_server().exec(&[minimal]).await;
@@ -71,7 +71,7 @@ async fn a_binary_log_without_whole_rows() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_binary_log_of_statements() {
     let set = Set::new(Engine::Mariadb, Engine::Mariadb);
-    let mut living = set.stage().await.expect("MariaDB is never off");
+    let mut living = set.stage().await.expect("MariaDB is always available");
     living.spoil();
     let statements = "SET GLOBAL binlog_format = STATEMENT";
     living.source_server().exec(&[statements]).await;
@@ -92,7 +92,7 @@ async fn a_cascade_of_postgres_is_followed() {
             "INSERT INTO child SELECT g, 1 + g % 20 FROM generate_series(1, 200) g",
         ]
     });
-    let mut living = set.caught_up().await.expect("PostgreSQL is never off");
+    let mut living = set.caught_up().await.expect("PostgreSQL is always available");
     for sql in [
         "DELETE FROM parent WHERE id = 3",
         "UPDATE parent SET id = 100 WHERE id = 4",

@@ -27,7 +27,7 @@ impl Living {
 
     /// The same for the last of so many commands.
     async fn until_reloaded_again(&self, times: usize) {
-        wait::until("tables to be copied again", DONE, || async {
+        wait::until("the tables to be reloaded", DONE, || async {
             let events = self.cluster.events(JOB).await;
             let failed = events.iter().find(|event| event["event"] == "not_reloaded");
             assert!(failed.is_none(), "{failed:#?}");
@@ -57,7 +57,7 @@ async fn alone(from: Engine, to: Engine) {
 #[tokio::test(flavor = "multi_thread")]
 async fn alone_from_sqlite() {
     let set = Set::new(Engine::Sqlite, Engine::Sqlite);
-    let mut living = set.start().await.expect("SQLite is never off");
+    let mut living = set.start().await.expect("SQLite is always available");
     living.until_following().await;
     living.reload(&["bulk", "acct"]).await;
     living.until_reloaded().await;
@@ -108,7 +108,7 @@ async fn after_a_value_was_mended() {
             "INSERT INTO post VALUES (1, '2020-01-01')",
         ]
     });
-    let living: Living = set.caught_up_quietly().await.expect("both are there");
+    let living: Living = set.caught_up_quietly().await.expect("both engines are always available");
     let zero = "SET STATEMENT sql_mode = '' FOR INSERT INTO post VALUES (2, '0000-00-00')";
     living.source.exec(&[zero]).await;
     living.until_stopped("ST4002").await;
@@ -136,7 +136,7 @@ async fn partitions_of_postgres() {
             "INSERT INTO bill VALUES (1, 1, 2019)",
         ]
     });
-    let living = set.caught_up_quietly().await.expect("it is never off");
+    let living = set.caught_up_quietly().await.expect("PostgreSQL is always available");
     living.reload(&["visit_old"]).await;
     living.until_reloaded_again(1).await;
     let more = [
@@ -388,7 +388,7 @@ async fn a_child_outlives_its_parent() {
                 "INSERT INTO child VALUES (1, 1, NULL)",
             ]
         });
-    let living = set.caught_up_quietly().await.expect("SQLite is never off");
+    let living = set.caught_up_quietly().await.expect("SQLite is always available");
     living.source.exec(&["DROP TABLE parent"]).await;
     living.reload(&["child"]).await;
     living.until_reloaded().await;

@@ -13,14 +13,14 @@ use crate::harness::wait::{secs, until};
 async fn an_idle_slot_does_not_hold_the_log() {
     let engine = Engine::PostgresPrepared;
     let set = Set::new(engine, engine);
-    let living = set.caught_up_quietly().await.expect("it is never off");
+    let living = set.caught_up_quietly().await.expect("PostgreSQL is always available");
     let server = living.source_server.as_ref().expect("a server");
     let elsewhere = "CREATE TABLE IF NOT EXISTS elsewhere AS \
                      SELECT g, repeat('x', 500) FROM generate_series(1, 20000) g";
     server.exec(&[elsewhere]).await;
     let held = "SELECT (pg_wal_lsn_diff(pg_current_wal_lsn(), confirmed_flush_lsn) < 1000000)::text \
                 FROM pg_replication_slots WHERE database = current_database()";
-    until("the slot to move on", secs(90), || async {
+    until("the replication slot to advance", secs(90), || async {
         (texts(&living.source, held).await == ["true"]).then_some(())
     })
     .await;
@@ -33,7 +33,7 @@ async fn an_idle_slot_does_not_hold_the_log() {
 async fn the_slot_of_a_paused_job_stays() {
     let engine = Engine::PostgresPrepared;
     let set = Set::new(engine, engine);
-    let living = set.caught_up_quietly().await.expect("it is never off");
+    let living = set.caught_up_quietly().await.expect("PostgreSQL is always available");
     living.cluster.sterna(&["pause", "-j", JOB]).ok().await;
     let own =
         "SELECT slot_name::text FROM pg_replication_slots WHERE database = current_database()";

@@ -41,7 +41,7 @@ fn writer(living: &Living) -> tokio::task::JoinHandle<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_copy_of_one_moment_has_every_row() {
     let living = Set::new(ENGINE, ENGINE).before(pages).stage().await;
-    let living = living.expect("PostgreSQL is never off");
+    let living = living.expect("PostgreSQL is always available");
     let writer = writer(&living);
     let dir = &living.cluster.dir;
     let ends = [living.source.url.as_str(), living.target.url.as_str()];
@@ -51,18 +51,18 @@ async fn a_copy_of_one_moment_has_every_row() {
     clone.ok().await;
     let there = texts(&living.target, "SELECT count(*)::text FROM page").await;
     assert_eq!(there, [ROWS.to_string()]);
-    writer.await.expect("it writes to its end");
+    writer.await.expect("the writer finishes");
     living.discard().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn following_goes_on_and_ends_equal() {
     let set = Set::new(ENGINE, ENGINE).before(pages);
-    let mut living = set.stage().await.expect("PostgreSQL is never off");
+    let mut living = set.stage().await.expect("PostgreSQL is always available");
     let writer = writer(&living);
     living.apply("stop").await.expect_ok();
     living.until_caught_up().await;
-    writer.await.expect("it writes to its end");
+    writer.await.expect("the writer finishes");
     living.source.exec(&[EXCHANGE]).await;
     living.complete().await;
 }
@@ -94,7 +94,7 @@ async fn assert_made(target: &Database) {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_made_of_them_is_right_in_a_copy() {
     let set = Set::new(ENGINE, Engine::Mariadb).before(notes);
-    let living = set.stage().await.expect("neither is ever off");
+    let living = set.stage().await.expect("both engines are always available");
     let source = living.source.clone();
     let writer = tokio::spawn(async move { source.exec(&[RENAMED]).await });
     let dir = &living.cluster.dir;
@@ -104,14 +104,14 @@ async fn what_is_made_of_them_is_right_in_a_copy() {
         .args(&["--partition-size", "1MiB"]);
     clone.ok().await;
     assert_made(&living.target).await;
-    writer.await.expect("it writes to its end");
+    writer.await.expect("the writer finishes");
     living.discard().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_made_of_them_is_right_while_they_are_followed() {
     let set = Set::new(ENGINE, Engine::Mariadb).before(notes);
-    let mut living = set.stage().await.expect("neither is ever off");
+    let mut living = set.stage().await.expect("both engines are always available");
     living.apply("stop").await.expect_ok();
     living.until_caught_up().await;
     living.source.exec(&[RENAMED]).await;

@@ -191,6 +191,6 @@ fn with_account(text: &str, side: Side, profile: Profile) -> Option<String> {
         let decoded = url::form_urlencoded::parse(path.as_bytes()).next();
         mysql::provision(port, &decoded?.0, account);
     }
-    println!("harness::accounts: Sterna connects to {text} as {name} (see use_superuser)");
+    println!("test accounts: Sterna connects to {text} as {name} (see use_superuser)");
     Some(text.replacen(&format!("//{user}@"), &format!("//{name}@"), 1))
 }

@@ -140,7 +140,7 @@ impl Cluster {
         self.coordinators.push(new);
         self.coordinators[index].process = Some(process);
         let http = &self.coordinators[index].http;
-        until("it to listen", secs(20), || http_get(http, "/healthz")).await;
+        until("the new coordinator to listen", secs(20), || http_get(http, "/healthz")).await;
         self.coordinators[index].address.clone()
     }
 
@@ -214,7 +214,7 @@ impl Cluster {
     /// `kill -9` of the leader; how long it took until list-peers named another one.
     pub async fn kill_leader(&mut self) -> (String, Duration) {
         let old = self.leader().await;
-        let index = self.index_of(&old).expect("the leader is one of ours");
+        let index = self.index_of(&old).expect("the leader belongs to this cluster");
         let mut process = self.coordinators[index].process.take().expect("it runs");
         let killed = Instant::now();
         process.kill().await;

@@ -23,7 +23,7 @@ pub struct Disk {
 impl Disk {
     /// A roomy one at `path`, which is made if it isn't there; None = this machine doesn't allow it.
     pub fn mount(path: &Path) -> Option<Disk> {
-        std::fs::create_dir_all(path).expect("a directory can be made");
+        std::fs::create_dir_all(path).expect("the mount point can be created");
         let size = format!("size={ROOMY_MIB}m,mode=0755");
         let mounted = Command::new("mount")
             .args(["-t", "tmpfs", "-o", &size, "sterna-test"])
@@ -32,7 +32,7 @@ impl Disk {
             .expect("mount runs");
         if !mounted.status.success() {
             let said = String::from_utf8_lossy(&mounted.stderr);
-            skipped(&format!("no test of a full disk here, mount said: {said}"));
+            skipped(&format!("disk-full tests need a tmpfs, but mount failed: {said}"));
             return None;
         }
         let watchdog = Command::new("sh")
@@ -79,12 +79,12 @@ impl Disk {
                 return;
             }
         }
-        panic!("{} can't be made small", self.path.display());
+        panic!("cannot shrink {}", self.path.display());
     }
 
     /// There is space again.
     pub fn free(&self) {
-        assert!(self.resize(ROOMY_MIB << 20), "it can always grow");
+        assert!(self.resize(ROOMY_MIB << 20), "cannot grow the tmpfs");
     }
 
     fn resize(&self, bytes: u64) -> bool {

@@ -42,7 +42,7 @@ pub async fn assert_same(source: &Database, target: &Database, allowed: &[Allowe
         "{count} objects differ:\n{}",
         found.join("\n")
     );
-    assert!(!left.is_empty(), "an empty dump proves nothing");
+    assert!(!left.is_empty(), "the source schema dump is empty");
 }
 
 fn lines_that_differ(a: &str, b: &str) -> String {

@@ -92,7 +92,7 @@ async fn lend_mysql9() -> Option<LentMysql9> {
     let server = match idle {
         Some(server) => server,
         None => {
-            { tokio::task::spawn_blocking(Mysql9::start).await }.expect("it starts or panics")?
+            { tokio::task::spawn_blocking(Mysql9::start).await }.expect("MySQL 9 starts")?
         }
     };
     let lent = LentMysql9(Some(server));
@@ -143,19 +143,19 @@ impl Lab {
                 (path.clone(), format!("sqlite:{path}"))
             }
             Kind::Mariadb => {
-                let server = self.mariadb.as_ref().expect("asked for at the start");
+                let server = self.mariadb.as_ref().expect("the test environment was created with MariaDB");
                 let url = server.create(&name).await;
                 (name, url)
             }
             Kind::Mysql9 => {
-                let server = self.mysql9.as_ref().expect("asked for at the start");
+                let server = self.mysql9.as_ref().expect("the test environment was created with MySQL 9");
                 let create = format!("CREATE DATABASE `{name}`");
                 mysql_exec(&server.url(""), &[create]).await;
                 let url = server.url(&name);
                 (name, url)
             }
             Kind::Postgres => {
-                let server = self.postgres.expect("asked for at the start");
+                let server = self.postgres.expect("the test environment was created with PostgreSQL");
                 server.create(&name);
                 let url = server.url(&name);
                 (name, url)
@@ -206,9 +206,9 @@ impl Lab {
     pub async fn no_leftovers(&self, database: &Database) {
         match database.kind {
             Kind::Sqlite => leftovers::none_in_sqlite(&database.name).await,
-            Kind::Mariadb => leftovers::none_on(self.mariadb.as_ref().expect("it is there")).await,
+            Kind::Mariadb => leftovers::none_on(self.mariadb.as_ref().expect("the test environment was created with MariaDB")).await,
             Kind::Mysql9 => {
-                leftovers::none_at(&self.mysql9.as_ref().expect("it is there").url("")).await;
+                leftovers::none_at(&self.mysql9.as_ref().expect("the test environment was created with MySQL 9").url("")).await;
             }
             Kind::Postgres => leftovers::none_in_postgres(database).await,
         }
@@ -288,7 +288,7 @@ impl Database {
         let url = self.url.split('?').next().unwrap_or_default();
         match sqlx::PgConnection::connect(url).await {
             Ok(conn) => conn,
-            Err(error) => panic!("the test's PostgreSQL refused a connection: {error}"),
+            Err(error) => panic!("cannot connect to the test PostgreSQL server: {error}"),
         }
     }
 
@@ -320,7 +320,7 @@ pub async fn mysql(url: &str) -> mysql_async::Conn {
         .max_allowed_packet(Some(256 << 20));
     let mut conn = match mysql_async::Conn::new(opts).await {
         Ok(conn) => conn,
-        Err(error) => panic!("the test's server refused a connection to {url}: {error}"),
+        Err(error) => panic!("cannot connect to the test server at {url}: {error}"),
     };
     let session = "SET sql_mode = 'NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES,STRICT_ALL_TABLES', \
                    time_zone = '+00:00', group_concat_max_len = 1000000";

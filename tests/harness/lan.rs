@@ -64,7 +64,7 @@ impl Lan {
             Ok(()) => Some(lan),
             Err(said) => {
                 skipped(&format!(
-                    "no test of one-way partitions here, ip said: {said}"
+                    "one-way partition tests need network namespaces, but ip failed: {said}"
                 ));
                 None
             }
@@ -108,13 +108,13 @@ impl Lan {
         self.neighbour("replace", from, to, &lost);
         self.cut
             .lock()
-            .expect("no panic meanwhile")
+            .expect("the mutex is not poisoned")
             .push((from, to));
     }
 
     /// Everybody hears everybody again.
     pub fn heal(&self) {
-        let cut = std::mem::take(&mut *self.cut.lock().expect("no panic meanwhile"));
+        let cut = std::mem::take(&mut *self.cut.lock().expect("the mutex is not poisoned"));
         for (from, to) in cut {
             self.neighbour("del", from, to, "");
         }

@@ -13,7 +13,7 @@ pub async fn none_on(server: &Server) {
     assert_eq!(
         prepared(server).await,
         Vec::<String>::new(),
-        "prepared transactions are left"
+        "prepared transactions remain"
     );
     let databases = server.databases().await;
     assert!(
@@ -30,9 +30,9 @@ pub async fn none_on(server: &Server) {
         .await
         .expect("a list");
     let _ = conn.disconnect().await;
-    assert!(tables.is_empty(), "tables of ours are left: {tables:?}");
+    assert!(tables.is_empty(), "Sterna tables remain: {tables:?}");
     // The server notices a closed connection a moment later than the client closed it.
-    until("our sessions to be gone", secs(10), || async {
+    until("Sterna's sessions to end", secs(10), || async {
         sessions(server).await.is_empty().then_some(())
     })
     .await;
@@ -42,7 +42,7 @@ pub async fn none_on(server: &Server) {
 pub async fn none_at(url: &str) {
     let mut conn = mysql(url).await;
     let prepared: Vec<mysql_async::Row> = conn.query("XA RECOVER").await.expect("a list");
-    assert!(prepared.is_empty(), "prepared transactions are left");
+    assert!(prepared.is_empty(), "prepared transactions remain");
     let tables: Vec<String> = conn
         .query(
             "SELECT CONCAT(schema_name, '.') FROM information_schema.schemata \
@@ -56,12 +56,12 @@ pub async fn none_at(url: &str) {
         "SELECT trigger_name FROM information_schema.triggers WHERE trigger_name LIKE '%sterna%'";
     let triggers: Vec<String> = conn.query(named).await.expect("a list");
     let _ = conn.disconnect().await;
-    assert!(tables.is_empty(), "tables of ours are left: {tables:?}");
+    assert!(tables.is_empty(), "Sterna tables remain: {tables:?}");
     assert!(
         triggers.is_empty(),
-        "triggers of ours are left: {triggers:?}"
+        "Sterna triggers remain: {triggers:?}"
     );
-    until("our sessions to be gone", secs(10), || async {
+    until("Sterna's sessions to end", secs(10), || async {
         let mut conn = mysql(url).await;
         let sessions: Vec<u64> = conn
             .query(
@@ -96,7 +96,7 @@ pub async fn none_in_postgres(database: &Database) {
     let _ = conn.close().await;
     let sessions = "SELECT pid FROM pg_stat_activity WHERE datname = current_database() \
                     AND pid <> pg_backend_pid() AND backend_type IN ('client backend', 'walsender')";
-    until("our sessions to be gone", secs(10), || async {
+    until("Sterna's sessions to end", secs(10), || async {
         let mut conn = database.pg().await;
         let left: Vec<i32> = sqlx::query_scalar(sessions)
             .fetch_all(&mut conn)
@@ -140,7 +140,7 @@ pub async fn none_named_in_sqlite(path: &str) {
             .fetch_all(&mut conn)
             .await
             .expect("a list");
-    assert!(names.is_empty(), "tables of ours are left: {names:?}");
+    assert!(names.is_empty(), "Sterna objects remain: {names:?}");
 }
 
 /// The same of a target, and no journal lies beside it.

@@ -80,8 +80,9 @@ impl Mysql9 {
             let mut why = String::new();
             let mut stderr = watchdog.stderr.take().expect("piped");
             let _ = stderr.read_to_string(&mut why);
-            eprintln!("MySQL 9 can't be started by {script}: {why}");
-            panic!("no MySQL 9: set STERNA_TEST_MYSQL9=off to skip what needs it");
+            eprintln!("{script} failed to start MySQL 9: {why}");
+            panic!("MySQL 9 is unavailable: set STERNA_TEST_MYSQL9=off to skip the tests that \
+                 need it");
         }
         Some(Mysql9 {
             port,

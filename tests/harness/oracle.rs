@@ -144,11 +144,11 @@ async fn mysql_rows(url: &str, table: &str, columns: &[Col]) -> Vec<DumpRow> {
     let query = format!("SELECT {} FROM {}", list.join(", "), ticked(table));
     let mut conn = mysql_async::Conn::from_url(url)
         .await
-        .expect("the judge connects");
+        .expect("the oracle can connect");
     conn.query_drop("SET time_zone = '+00:00'")
         .await
         .expect("utc");
-    let rows: Vec<mysql_async::Row> = conn.query(&query).await.expect("the judge reads");
+    let rows: Vec<mysql_async::Row> = conn.query(&query).await.expect("the oracle's query succeeds");
     let _ = conn.disconnect().await;
     rows.into_iter()
         .map(|row| {
@@ -183,7 +183,7 @@ async fn sqlite_rows(path: &str, table: &str, columns: &[Col]) -> Vec<DumpRow> {
     let rows = sqlx::query(sqlx::AssertSqlSafe(query))
         .fetch_all(&mut conn)
         .await
-        .expect("the judge reads");
+        .expect("the oracle's query succeeds");
     let _ = conn.close().await;
     rows.iter().map(|row| sqlite_row(row, columns)).collect()
 }
@@ -224,7 +224,7 @@ pub async fn sqlite(path: &str) -> sqlx::SqliteConnection {
         .read_only(true);
     sqlx::SqliteConnection::connect_with(&options)
         .await
-        .unwrap_or_else(|error| panic!("the judge can't open {path}: {error}"))
+        .unwrap_or_else(|error| panic!("the oracle cannot open {path}: {error}"))
 }
 
 /// Upper-case hex, as the servers write it.
@@ -245,13 +245,13 @@ pub async fn assert_large_equal(source: &str, target: &str, table: &str, key: &s
         assert_eq!(
             Some(sums),
             right.get(range),
-            "{table}: keys of range {range}"
+            "{table}: key range {range} differs"
         );
     }
     assert_eq!(
         left.len(),
         right.len(),
-        "{table}: keys that the source lacks"
+        "{table}: the target has key ranges that the source lacks"
     );
 }
 
@@ -267,13 +267,13 @@ async fn sums(url: &str, table: &str, columns: &[Col]) -> Option<(u64, String)> 
     );
     let mut conn = mysql_async::Conn::from_url(url)
         .await
-        .expect("the judge connects");
+        .expect("the oracle can connect");
     conn.query_drop("SET time_zone = '+00:00'")
         .await
         .expect("utc");
-    let sums = conn.query_first(query).await.expect("the judge reads");
+    let sums = conn.query_first(query).await.expect("the oracle's query succeeds");
     let _ = conn.disconnect().await;
-    let (rows, unhashed, sum): (u64, u64, String) = sums.expect("a row of sums");
+    let (rows, unhashed, sum): (u64, u64, String) = sums.expect("an aggregate query returns one row");
     (unhashed == 0).then_some((rows, sum))
 }
 
@@ -299,8 +299,8 @@ async fn ranges(
     );
     let mut conn = mysql_async::Conn::from_url(url)
         .await
-        .expect("the judge connects");
-    let rows: Vec<(i64, u64, String, String)> = conn.query(query).await.expect("the judge reads");
+        .expect("the oracle can connect");
+    let rows: Vec<(i64, u64, String, String)> = conn.query(query).await.expect("the oracle's query succeeds");
     let _ = conn.disconnect().await;
     rows.into_iter()
         .map(|(range, count, crc, xor)| (range, (count, crc, xor)))

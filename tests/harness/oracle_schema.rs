@@ -180,7 +180,7 @@ impl Table {
 async fn read_mysql(url: &str) -> Schema {
     let mut conn = mysql_async::Conn::from_url(url)
         .await
-        .expect("the judge connects");
+        .expect("the oracle can connect");
     let mut schema = Schema::default();
     let columns: Vec<(String, String, String, String, String)> = conn
         .query(

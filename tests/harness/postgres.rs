@@ -211,7 +211,7 @@ impl Server {
         let mut file = std::fs::OpenOptions::new()
             .append(true)
             .open(dir.join("data/postgresql.conf"))
-            .expect("it is there");
+            .expect("postgresql.conf exists");
         file.write_all(lines.as_bytes()).expect("written");
         let server = Server {
             port,
@@ -324,7 +324,7 @@ impl Server {
         let writer = std::thread::spawn(move || input.write_all(&script));
         let output = psql.wait_with_output().expect("psql ends");
         // psql that stops at an error closes its input early.
-        let _ = writer.join().expect("the thread only writes");
+        let _ = writer.join().expect("the writer thread does not panic");
         if output.status.success() {
             Ok(String::from_utf8_lossy(&output.stdout)
                 .trim_end_matches('\n')
@@ -346,7 +346,7 @@ impl Drop for Server {
 /// `pg_createsubscriber` does: by that number servers are told apart.
 fn make_other(dir: &Path) {
     let path = dir.join("data/global/pg_control");
-    let mut control = std::fs::read(&path).expect("initdb wrote it");
+    let mut control = std::fs::read(&path).expect("initdb created pg_control");
     let sum = |bytes: &[u8]| crc32c(bytes).to_ne_bytes();
     // How much stands before its checksum differs between versions.
     let mut places = (8..512usize).step_by(4);

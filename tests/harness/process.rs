@@ -157,7 +157,7 @@ impl Sterna {
 
 impl Running {
     pub fn pid(&self) -> u32 {
-        self.child.id().expect("asked before it was waited for")
+        self.child.id().expect("the process has not been reaped")
     }
 
     pub fn out(&self) -> String {
@@ -184,7 +184,7 @@ impl Running {
 
     /// `kill -9`, and gone when this returns.
     pub async fn kill(&mut self) {
-        self.child.kill().await.expect("it could be killed");
+        self.child.kill().await.expect("the process can be killed");
     }
 
     /// Waits until stdout or stderr holds `text`.
@@ -198,7 +198,7 @@ impl Running {
         .await;
         assert!(
             found,
-            "{} ended without saying {text:?}:\n{}{}",
+            "{} exited without printing {text:?}:\n{}{}",
             self.name,
             self.out(),
             self.err()
@@ -219,7 +219,7 @@ impl Running {
             );
         };
         Finished {
-            code: code_of(status.expect("it can be waited for")),
+            code: code_of(status.expect("the exit status is available")),
             stdout: self.out(),
             stderr: self.err(),
         }
@@ -301,7 +301,7 @@ impl Drop for Dir {
         if let Some(dir) = self.0.take()
             && std::thread::panicking()
         {
-            eprintln!("kept for a look: {}", dir.keep().display());
+            eprintln!("test directory kept for inspection: {}", dir.keep().display());
         }
     }
 }

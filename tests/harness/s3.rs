@@ -34,7 +34,7 @@ impl S3 {
             skipped("STERNA_TEST_S3=off, nothing was tested on S3");
             return None;
         }
-        std::fs::create_dir_all(root.join("test")).expect("a folder is made");
+        std::fs::create_dir_all(root.join("test")).expect("the bucket directory can be created");
         let port = free_port();
         let mut server = Command::new("bash")
             .args([script(), "serve"])
@@ -49,7 +49,8 @@ impl S3 {
         let read = BufReader::new(stdout).read_line(&mut said);
         assert!(
             read.is_ok() && said.starts_with("ready"),
-            "no S3 server: run tests/servers/s3 install, or set STERNA_TEST_S3=off to skip what needs it"
+            "the S3 server is unavailable: run tests/servers/s3 install, or set \
+             STERNA_TEST_S3=off to skip the tests that need it"
         );
         Some(S3 {
             port,

@@ -162,7 +162,7 @@ impl Server {
     pub fn kill(&mut self) {
         if let Some(mut process) = self.process.take() {
             process.kill().expect("it runs");
-            process.wait().expect("it can be waited for");
+            process.wait().expect("the exit status is available");
         }
     }
 
@@ -198,7 +198,7 @@ impl Server {
     pub async fn connect(&self, database: &str) -> mysql_async::Conn {
         match self.try_connect(database).await {
             Some(conn) => conn,
-            None => panic!("the test's MariaDB refused a connection to {database:?}"),
+            None => panic!("cannot connect to database {database:?} on the test MariaDB server"),
         }
     }
 
@@ -306,7 +306,7 @@ pub fn is_root() -> bool {
 fn hand_to_mysql(dir: &Path) {
     if is_root() {
         let chown = Command::new("chown").arg("mysql").arg(dir).status();
-        assert!(chown.expect("chown").success(), "there is no user mysql");
+        assert!(chown.expect("chown").success(), "the system user mysql does not exist");
     }
 }
 

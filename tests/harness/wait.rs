@@ -24,12 +24,12 @@ where
         }
         assert!(
             started.elapsed() < deadline,
-            "waited {deadline:?} in vain for: {what}"
+            "timed out after {deadline:?} waiting for {what}"
         );
         let waited = started.elapsed();
         let mut steps = POLL.into_iter();
         let step = steps.find(|(after, _)| waited >= Duration::from_millis(*after));
-        let (_, again) = step.expect("the last one is from the start on");
+        let (_, again) = step.expect("the last interval applies from 0 ms");
         tokio::time::sleep(Duration::from_millis(again)).await;
     }
 }

@@ -104,14 +104,14 @@ pub struct Tally {
 impl Workload {
     /// Starts the sessions on a database that [`fill`] has filled.
     pub async fn start(database: &Database, options: Options) -> Workload {
-        let mut link = Link::open(database).await.expect("the source answers");
+        let mut link = Link::open(database).await.expect("the source accepts connections");
         let most = "SELECT coalesce(max(id), 0) FROM bulk";
-        let most = link.numbers(most).await.expect("bulk is there")[0][0];
+        let most = link.numbers(most).await.expect("table bulk exists")[0][0];
         let mut before = vec![0; options.sessions as usize];
         for (no, before) in (0..).zip(&mut before) {
-            *before = acknowledged(&mut link, no).await.expect("wl_seq is there");
+            *before = acknowledged(&mut link, no).await.expect("table wl_seq exists");
             let known = format!("SELECT count(*) FROM wl_counter WHERE s={no}");
-            if link.numbers(&known).await.expect("it is there")[0][0] == 0 {
+            if link.numbers(&known).await.expect("table wl_counter exists")[0][0] == 0 {
                 let insert = format!("INSERT INTO wl_counter VALUES ({no}, 0)");
                 link.run(&insert).await.expect("a counter");
             }
@@ -157,10 +157,10 @@ impl Workload {
     pub async fn big(&self) {
         let mut link = Link::open(&self.database)
             .await
-            .expect("the source answers");
+            .expect("the source accepts connections");
         let begin = ops::begin(self.database.kind);
         let most = "SELECT coalesce(max(id), 0) FROM bulk";
-        let first = link.numbers(most).await.expect("bulk is there")[0][0] + 900_000_000;
+        let first = link.numbers(most).await.expect("table bulk exists")[0][0] + 900_000_000;
         let rows = i64::from(self.options.big_rows);
         link.run(begin).await.expect("a transaction");
         for chunk in 0..(rows + 4_999) / 5_000 {
@@ -170,12 +170,12 @@ impl Workload {
             let insert = format!("INSERT INTO bulk(id,k,u) VALUES {}", values.join(","));
             link.run(&insert)
                 .await
-                .expect("rows of the big transaction");
+                .expect("the large insert succeeds");
         }
         let last = first + rows;
         let update = format!("UPDATE bulk SET k=3 WHERE id>={first} AND id<{last}");
-        link.run(&update).await.expect("the big update");
-        link.run("COMMIT").await.expect("the big commit");
+        link.run(&update).await.expect("the large update succeeds");
+        link.run("COMMIT").await.expect("the large transaction commits");
         link.close().await;
     }
 
@@ -183,7 +183,7 @@ impl Workload {
     pub async fn add_columns(&self) {
         let mut link = Link::open(&self.database)
             .await
-            .expect("the source answers");
+            .expect("the source accepts connections");
         for sql in [
             "ALTER TABLE wl_dup ADD COLUMN c int DEFAULT 7",
             "ALTER TABLE bulk ADD COLUMN mid_ddl int DEFAULT 1",
@@ -228,7 +228,7 @@ pub async fn until_arrived(database: &Database, acknowledged: &[u64], deadline: 
         }
         crate::harness::wait::pause(Duration::from_millis(50)).await;
     }
-    panic!("waited {deadline:?} in vain for {what}: {last:?} are there");
+    panic!("timed out after {deadline:?} waiting for {what}: found {last:?}");
 }
 
 async fn arrived(database: &Database, sessions: usize) -> Option<Vec<u64>> {
@@ -251,7 +251,7 @@ async fn acknowledged(link: &mut Link, no: u32) -> Result<u64, String> {
 async fn session(database: Database, mut ops: Ops, options: Options, shared: Arc<Shared>) -> Tally {
     let mut tally = Tally::default();
     let own = &shared.acknowledged[ops.session as usize];
-    let mut link = Link::open(&database).await.expect("the source answers");
+    let mut link = Link::open(&database).await.expect("the source accepts connections");
     while !shared.stop.load(Ordering::SeqCst) {
         let seq = own.load(Ordering::SeqCst) + 1;
         match transaction(&mut link, &mut ops, seq).await {
@@ -314,7 +314,7 @@ async fn again(database: &Database) -> Link {
             return link;
         }
         let waited = started.elapsed();
-        assert!(waited < AWAY, "the source is away for {waited:?}");
+        assert!(waited < AWAY, "the source has been unreachable for {waited:?}");
         crate::harness::wait::pause(Duration::from_millis(200)).await;
     }
 }

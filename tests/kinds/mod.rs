@@ -99,7 +99,7 @@ fn complete(found: impl IntoIterator<Item = String>, objects: &[Object], rest: &
         .collect();
     assert!(
         missing.is_empty(),
-        "nothing says what becomes of {}",
+        "the object lists do not cover these catalogs: {}",
         missing.join(", ")
     );
 }
@@ -108,8 +108,8 @@ fn complete(found: impl IntoIterator<Item = String>, objects: &[Object], rest: &
 fn the_page_of_objects_is_up_to_date() {
     const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/objects.md");
     const BEGIN: &str = "<!-- written by tests/kinds/mod.rs -->\n";
-    let page = std::fs::read_to_string(PAGE).expect("it is there");
-    let (before, _) = page.split_once(BEGIN).expect("a place for the tables");
+    let page = std::fs::read_to_string(PAGE).expect("the page should exist");
+    let (before, _) = page.split_once(BEGIN).expect("the page should contain the marker for generated tables");
     let mut wanted = format!("{before}{BEGIN}");
     for (title, objects) in [
         ("PostgreSQL", postgres::OBJECTS),

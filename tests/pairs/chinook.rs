@@ -372,7 +372,7 @@ fn rows(table: &str) -> Vec<Vec<Value>> {
             let region = if i % 4 == 0 { Value::Null } else { int(i) };
             vec![code, region, Value::Plain(format!("{}.5", i % 100))]
         }),
-        other => panic!("{other} has no rows"),
+        other => panic!("no rows are defined for table {other}"),
     }
 }
 

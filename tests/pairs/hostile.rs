@@ -14,12 +14,12 @@ use Kind::{Mariadb, Mysql9, Postgres, Sqlite};
 type LeftOut = (&'static str, &'static str);
 
 const FROM_MYSQL: &[LeftOut] = &[
-    ("casetable", "SQLite takes it for CaseTable"),
-    ("CaseTable", "SQLite takes it for casetable"),
+    ("casetable", "collides with CaseTable in SQLite"),
+    ("CaseTable", "collides with casetable in SQLite"),
 ];
 const MYSQL_TO_SQLITE: &[LeftOut] = &[("pk_ubig", "keys above 2^63")];
 /// Where the server hands it out: MySQL 9 does, MariaDB 10.11.14 too, 10.11.19 doesn't.
-const NEGATIVE_ZERO: LeftOut = ("t_num", "-0, of which SQLite drops the sign");
+const NEGATIVE_ZERO: LeftOut = ("t_num", "-0, whose sign SQLite drops");
 /// In PostgreSQL, further ones.
 const MYSQL_TO_POSTGRES: &[LeftOut] = &[
     ("t_time", "zero and impossible dates"),
@@ -28,10 +28,10 @@ const MYSQL_TO_POSTGRES: &[LeftOut] = &[
     ("defaults", "a zero date"),
     ("t_str", "a NUL byte in text"),
     ("pk_bin", "a NUL byte in a key"),
-    ("t_enumset", "a value that isn't in its enumeration"),
+    ("t_enumset", "an invalid ENUM value"),
     (
         "pk_enum",
-        "a value that isn't in its enumeration, in the key",
+        "an invalid ENUM value in the key",
     ),
     (
         "t234567890123456789012345678901234567890123456789012345678901234",
@@ -67,8 +67,8 @@ const FROM_POSTGRES: &[LeftOut] = &[
     ("pk_ts", "infinite instants in the key"),
     ("keyless", "NaN"),
     ("zero_cols", "no column"),
-    ("CaseTable", "SQLite takes it for casetable"),
-    ("casetable", "SQLite takes it for CaseTable"),
+    ("CaseTable", "collides with casetable in SQLite"),
+    ("casetable", "collides with CaseTable in SQLite"),
     (
         "we\"ird 't' `x`; DROP TABLE t_num; --",
         "columns that differ by case only",

@@ -83,7 +83,7 @@ impl Scene {
         println!("{name}: {done} of {total} tasks are done");
         assert_eq!(
             status["phase"], "Verifying",
-            "it should have been half way: {status:#}"
+            "verification must still be running: {status:#}"
         );
         (running, name)
     }
@@ -129,7 +129,7 @@ fn assert_done_once(events: &[Json]) -> BTreeMap<u64, usize> {
         let task = event["task"].as_u64().expect("a number");
         match event["event"].as_str() {
             Some("task_assigned") => {
-                assert!(!done.contains(&task), "done, and given again: {event}");
+                assert!(!done.contains(&task), "a finished range was reassigned: {event}");
                 *given.entry(task).or_default() += 1;
             }
             Some("task_done") => assert!(done.insert(task), "done twice: {event}"),
@@ -137,7 +137,7 @@ fn assert_done_once(events: &[Json]) -> BTreeMap<u64, usize> {
         }
     }
     assert!(done.len() > 20, "few ranges: {done:?}");
-    assert_eq!(done.len(), given.len(), "all are done");
+    assert_eq!(done.len(), given.len(), "every assigned range is finished");
     given
 }
 
@@ -157,7 +157,7 @@ async fn a_verifying_worker_is_killed() {
     let given = assert_done_once(&events);
     let again = given.values().filter(|times| **times > 1).count();
     println!("{again} of {} ranges were given again", given.len());
-    assert!(again > 0, "the worker died idle");
+    assert!(again > 0, "the killed worker had no range in progress");
     scene.end().await;
 }
 
@@ -223,7 +223,7 @@ async fn kill_9_and_the_same_command_again() {
     })
     .await;
     running.kill().await;
-    assert!(done < ROWS, "it should have been half way");
+    assert!(done < ROWS, "verification finished before the kill");
     let before = rows_read(&server).await;
     let again = command(RATE, "second", "none").run().await;
     let read = rows_read(&server).await - before;

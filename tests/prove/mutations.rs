@@ -106,7 +106,7 @@ async fn found(from: Kind, to: Kind) {
     if folds_alike(from, to) {
         let fast = scene.assert_equal(FAST).await;
         let digest = |report: &Json| table(report, "many")["digest_source"].clone();
-        assert_ne!(digest(&fast), digest(&report), "nothing was folded there");
+        assert_ne!(digest(&fast), digest(&report), "--fast did not use server-side checksums");
     }
     let mut wrongs = together(&scene, &faults).await;
     if std::env::var("STERNA_PROVE").is_ok_and(|text| text == "alone") {
@@ -137,7 +137,7 @@ fn table<'a>(report: &'a Json, name: &str) -> &'a Json {
         let full = table["table"].as_str().unwrap_or_default();
         full.rsplit('.').next() == Some(name)
     };
-    tables.iter().find(of).expect("it was compared")
+    tables.iter().find(of).expect("the table is in the report")
 }
 
 async fn together(scene: &Scene, faults: &[Fault]) -> Vec<String> {
@@ -213,7 +213,7 @@ async fn every_row(scene: &Scene) -> Vec<String> {
 
 /// The keys at which a range of the plan begins.
 fn borders(plan: &str) -> BTreeSet<u32> {
-    let text = std::fs::read_to_string(plan).expect("verify wrote it");
+    let text = std::fs::read_to_string(plan).expect("verify wrote the plan");
     let plan: Json = serde_json::from_str(&text).expect("JSON");
     let list = |value: &Json| value.as_array().cloned().unwrap_or_default();
     let ranges = list(&plan["ranges"])

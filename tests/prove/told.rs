@@ -183,7 +183,7 @@ pub fn wrongs(report: &Json, expected: &[Found]) -> Vec<String> {
     }
     wrongs.extend(
         told.iter()
-            .map(|one| format!("told and not planted: {one}")),
+            .map(|one| format!("reported but not expected: {one}")),
     );
     for class in ["missing", "extra", "different", "in_flight"] {
         let of_class = expected.iter().filter(|found| found.class == class);

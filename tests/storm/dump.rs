@@ -199,7 +199,7 @@ async fn dump(database: &Database) -> String {
             command
         }
     };
-    let output = command.output().await.expect("the engine's own tool runs");
+    let output = command.output().await.expect("the engine's dump tool should run");
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{command:?}: {said}");
     String::from_utf8_lossy(&output.stdout).into_owned()

@@ -68,7 +68,7 @@ fn number(name: &str) -> Option<u64> {
     let text = std::env::var(name).ok()?;
     match text.parse() {
         Ok(number) => Some(number),
-        Err(_) => panic!("{name}={text} is no number"),
+        Err(_) => panic!("{name}={text} is not a number"),
     }
 }
 
@@ -142,7 +142,7 @@ async fn all(
         while running.len() >= jobs()
             && let Some(result) = running.join_next().await
         {
-            let (name, script, verdict): (String, Script, _) = result.expect("no run panics");
+            let (name, script, verdict): (String, Script, _) = result.expect("a run should not panic");
             ended(&name, &script, verdict);
         }
         running.spawn(async move {
@@ -151,7 +151,7 @@ async fn all(
         });
     }
     while let Some(result) = running.join_next().await {
-        let (name, script, verdict) = result.expect("no run panics");
+        let (name, script, verdict) = result.expect("a run should not panic");
         ended(&name, &script, verdict);
     }
 }
@@ -193,7 +193,7 @@ async fn storm() {
     let ended = |_: &str, script: &Script, verdict| tally.add(script, verdict);
     Box::pin(all(scripts, ended)).await;
     tally.print();
-    println!("what went wrong is kept in {}", kept().display());
+    println!("failed runs are saved in {}", kept().display());
     // Told whatever becomes of a test's output.
     let took = started.elapsed().as_secs();
     let _ = writeln!(
@@ -228,7 +228,7 @@ async fn again(script: Script) {
             println!("{when:?} {session} {what}: {}", step.sql);
         }
     }
-    panic!("it went wrong; its folder is in {}", kept().display());
+    panic!("the run failed; its files are saved in {}", kept().display());
 }
 
 async fn shorter(script: Script, wrong: &Verdict, name: &str) -> Script {

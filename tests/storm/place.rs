@@ -25,7 +25,7 @@ pub async fn end(database: &Database) -> Option<Place> {
     let mut conn = mysql(&database.url).await;
     // The one spelling that all versions know.
     let files = conn.query("SHOW BINARY LOGS").await;
-    let mut files: Vec<mysql_async::Row> = files.expect("it keeps a log");
+    let mut files: Vec<mysql_async::Row> = files.expect("binary logging should be enabled");
     let _ = conn.disconnect().await;
     let told = files.pop()?;
     let (file, at): (Option<String>, Option<u64>) = (told.get(0), told.get(1));

@@ -51,7 +51,7 @@ impl Player {
         };
         let mut link = Link::open(&self.database)
             .await
-            .expect("the source answers");
+            .expect("the source should accept connections");
         link.run(settings).await.expect("a session");
         Session::Other(link)
     }

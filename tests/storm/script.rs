@@ -114,7 +114,7 @@ pub fn name(kind: Kind) -> &'static str {
 
 fn kind(text: &str) -> Kind {
     let found = KINDS.into_iter().find(|kind| name(*kind) == text);
-    found.unwrap_or_else(|| panic!("there is no engine {text:?}"))
+    found.unwrap_or_else(|| panic!("unknown engine {text:?}"))
 }
 
 impl Script {
@@ -156,7 +156,7 @@ impl Script {
         let text = text.unwrap_or_else(|error| panic!("{}: {error}", path.display()));
         let mut lines = text.lines().filter(|line| !line.is_empty());
         let head = lines.next().unwrap_or_default();
-        let head: Head = serde_json::from_str(head).expect("the first line names the run");
+        let head: Head = serde_json::from_str(head).expect("the first line should be the script header");
         let steps = lines.map(|line| match serde_json::from_str(line) {
             Ok(step) => step,
             Err(error) => panic!("{error}: {line}"),

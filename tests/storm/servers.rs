@@ -90,7 +90,7 @@ impl Servers {
             _ => mysql9::Mysql9::with(&[&[small, &id], settings].concat()).map(Server::Mysql9),
         };
         let started = tokio::task::spawn_blocking(start).await;
-        started.expect("it starts or panics")
+        started.expect("the server should start")
     }
 
     /// Takes the run's database away, and keeps the server for another run if that went well.
@@ -174,7 +174,7 @@ async fn remove_postgres(database: &Database) -> bool {
     );
     let count = format!("SELECT count(*) {slots}");
     // A sender that was just left holds its slot for a moment.
-    until("the slots to be gone", secs(20), || async {
+    until("the replication slots to be dropped", secs(20), || async {
         let mut conn = server.pg().await;
         let drop = sqlx::AssertSqlSafe(drop_slots.clone());
         let _ = sqlx::raw_sql(drop).execute(&mut conn).await;

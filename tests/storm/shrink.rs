@@ -74,7 +74,7 @@ impl Reducer {
             // What stands before it can't go; its place is taken by what came behind it.
             Some(first) => {
                 self.at += first;
-                self.script = tried.into_iter().nth(first).expect("one of them");
+                self.script = tried.into_iter().nth(first).expect("the index should refer to a candidate");
             }
             None => self.at += tried.len(),
         }

@@ -190,7 +190,7 @@ fn circle(mut imports: Imports) -> Vec<String> {
     }
     let told = imports.into_iter().map(|(name, others)| {
         let others: Vec<String> = others.into_iter().collect();
-        format!("{name} is in a circle with {}", others.join(", "))
+        format!("{name} is in an import cycle with {}", others.join(", "))
     });
     told.collect()
 }

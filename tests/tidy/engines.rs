@@ -54,7 +54,7 @@ fn knows_an_engine(line: &str) -> Option<&'static str> {
     let natives = ["native_type", "native_ddl", "native_options"];
     let is_native = natives.iter().any(|native| line.contains(native));
     let compares = is_native && looks.iter().any(|look| line.contains(look));
-    compares.then_some("compares an engine's own words")
+    compares.then_some("compares native type names or DDL")
 }
 
 /// In a text, which [`code_lines`] leaves out.
@@ -71,7 +71,7 @@ fn says_a_word_of_one(line: &str) -> Option<&'static str> {
     ];
     let code = line.split("//").next().unwrap_or_default();
     let says = words.iter().any(|word| code.contains(word));
-    says.then_some("looks for an engine's own words")
+    says.then_some("uses an engine-specific keyword")
 }
 
 #[test]

@@ -73,7 +73,7 @@ impl Attending {
 async fn attend(source: Box<dyn Connector>, job: JobUid) {
     let Ok(log) = source.followable() else { return };
     while let Err(error) = log.attend(&job).await {
-        tracing::debug!(%job, %error, "the source isn't attended");
+        tracing::debug!(%job, %error, "lost the source session that marks the job as active; reconnecting");
         sleep(AGAIN).await;
     }
 }

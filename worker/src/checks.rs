@@ -246,15 +246,15 @@ async fn checks_of(
         }
         Err(error) if is_out_of_reach(error) => return vec![failed("reachable", of, error)],
         Err(error) => {
-            checks.push(Check::passed("reachable", of, "it answers"));
+            checks.push(Check::passed("reachable", of, "the server accepts connections"));
             checks.push(failed("readable", of, error));
         }
     }
     let own = connector.check(request).await;
     if own.is_empty() {
-        let found = "nothing but that it answers was looked at";
+        let found = "only connectivity was checked";
         let check = Check::warning("looked-at", of, Code::NotBuilt, found);
-        checks.push(check.means("settings and rights of this engine aren't checked yet"));
+        checks.push(check.means("checks of settings and privileges are not implemented for this engine"));
     }
     checks.extend(own);
     checks
@@ -270,7 +270,7 @@ fn failed(name: &str, end: End, error: &Error) -> Check {
     let failure = &error.failure;
     let check = Check::failed(name, end, failure.code, failure.what.clone());
     let check = check.means(format!(
-        "{}: a job would stop at once",
+        "{}: a job would fail immediately",
         failure.code.title()
     ));
     if failure.fixes.is_empty() {
@@ -305,20 +305,22 @@ async fn target_empty(
         .collect();
     let found = listed(&there);
     match (there.is_empty(), spec.target_mode) {
-        (true, _) => Check::passed(NAME, End::Target, "none of the job's tables is there"),
+        (true, _) => Check::passed(NAME, End::Target, "none of the job's tables exists on the target"),
         (false, TargetMode::RequireEmpty) => {
             let check = Check::failed(NAME, End::Target, Code::TargetNotEmpty, found);
-            let check = check.means("tables of these names are there: nothing would be copied");
+            let check = check.means("these tables already exist on the target, so the job would fail without \
+                 copying any rows");
             check.fix(
-                "-- name an empty database, or choose --target-mode append, truncate or recreate",
+                "-- use an empty target database, or pass --target-mode append, truncate or \
+                 recreate",
             )
         }
         (false, mode) => {
             let check = Check::warning(NAME, End::Target, Code::TargetNotEmpty, found);
             check.means(match mode {
-                TargetMode::Append => "rows are added to what is there",
-                TargetMode::Truncate => "these tables are emptied first",
-                _ => "these tables are dropped and made again",
+                TargetMode::Append => "rows will be appended to these existing tables",
+                TargetMode::Truncate => "these tables will be truncated before the copy",
+                _ => "these tables will be dropped and recreated",
             })
         }
     }
@@ -363,8 +365,9 @@ pub fn notes(checks: &[Check]) -> Vec<String> {
     let left = checks.iter().filter(left).map(|check| {
         let (found, fixes) = (&check.found, check.fixes.join("; "));
         format!(
-            "kept at the source for a job that has stopped, or for incremental backups: {found}. Only if neither \
-             is to go on from there: {fixes}"
+            "the source retains changes for a stopped job or for incremental backups: \
+             {found}. Clean up only if that job will not be resumed and no further \
+             incremental backup is needed: {fixes}"
         )
     });
     let hidden = checks.iter().filter_map(visibility_note);
@@ -381,7 +384,7 @@ fn note(checks: &[Check]) -> Option<String> {
     match names.as_slice() {
         [] => None,
         names => Some(format!(
-            "checks that warn: {}; `sterna check` says what of",
+            "preflight checks with warnings: {}; run `sterna check` for details",
             names.join(", ")
         )),
     }

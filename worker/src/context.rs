@@ -58,7 +58,7 @@ impl Contexts {
     ) -> Result<Arc<JobContext>> {
         let deadline = Instant::now() + Duration::from_millis(limits::CONTEXT_DEADLINE_MS);
         let late = |_| {
-            let what = format!("no coordinator handed out {job}'s description in time");
+            let what = format!("timed out fetching job {job} from the coordinator");
             Error::transient(Code::NoLeader, what)
         };
         if let Some(known) = self.known(job, uid, (revision, planned)) {
@@ -101,7 +101,7 @@ impl Contexts {
         let late = |_| {
             Error::transient(
                 Code::NoLeader,
-                format!("no coordinator described {job} in time"),
+                format!("timed out fetching job {job} from the coordinator"),
             )
         };
         let committed = timeout(deadline, fetching)
@@ -174,11 +174,11 @@ impl Contexts {
                     }
                 }
                 Ok(Err(status)) if status.code() == tonic::Code::NotFound => {
-                    let what = format!("the leader does not know {job}");
+                    let what = format!("job {job} does not exist on the leader");
                     return Err(Error::transient(Code::NoSuchJob, what));
                 }
-                Ok(Err(status)) => tracing::debug!(%job, %status, "context not fetched"),
-                Err(_) => tracing::debug!(%job, "context not fetched in time"),
+                Ok(Err(status)) => tracing::debug!(%job, %status, "cannot fetch the job context; retrying"),
+                Err(_) => tracing::debug!(%job, "timed out fetching the job context; retrying"),
             }
             sleep(PAUSE).await;
         }
@@ -231,8 +231,8 @@ mod tests {
         let ended = began + KEPT * 2;
         contexts.keep_at(ended, &BTreeSet::from([job]));
         contexts.keep_at(ended + KEPT / 2, &BTreeSet::new());
-        assert!(is_known(), "dropped between two units");
+        assert!(is_known(), "the context was evicted between two work units");
         contexts.keep_at(ended + KEPT, &BTreeSet::new());
-        assert!(!is_known(), "kept for ever");
+        assert!(!is_known(), "the idle context was not evicted");
     }
 }

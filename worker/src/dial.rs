@@ -179,7 +179,7 @@ async fn attend(address: String, report: v1::Report) -> Result<Box<Link>, Missed
         Ok::<_, Missed>((channel, reports, directives))
     };
     let Ok(opened) = timeout(deadline, opening).await else {
-        return Err(missed(None, "no answer in time"));
+        return Err(missed(None, "the connection timed out"));
     };
     let (channel, reports, directives) = opened?;
     Ok(Box::new(Link {
@@ -249,7 +249,7 @@ mod tests {
         assert_eq!(
             round.candidates,
             ["a:1", "b:2"],
-            "a hint that is silent leads back to all"
+            "after an unreachable hint, all coordinators must be tried"
         );
         assert!(round.wait > Duration::ZERO);
     }
@@ -282,7 +282,7 @@ mod tests {
         assert_eq!(
             alone.first().candidates,
             ["a:1"],
-            "the only one can't be left out"
+            "the only coordinator must not be skipped"
         );
     }
 

@@ -32,7 +32,7 @@ pub async fn point(fault: Fault) -> Result<()> {
     match armory.hit(fault) {
         None => Ok(()),
         Some(Action::Exit) => {
-            tracing::warn!(%fault, "fault point ends the process");
+            tracing::warn!(%fault, "fault point aborts the process");
             // As by kill -9: no destructor, no flush.
             std::process::abort();
         }
@@ -49,8 +49,8 @@ pub async fn point(fault: Fault) -> Result<()> {
             Ok(())
         }
         Some(Action::LoseAnswer) => {
-            tracing::warn!(%fault, "fault point loses the answer");
-            let what = format!("the answer was lost at the fault point {fault}");
+            tracing::warn!(%fault, "fault point simulates a lost response");
+            let what = format!("fault point {fault} simulated a lost response");
             Err(Error::transient(Code::Internal, what))
         }
     }

@@ -110,7 +110,7 @@ impl Pulse {
             tracing::warn!(
                 seq,
                 newest = self.seq,
-                "a report that was never sent was heard"
+                "the leader acknowledged a report that was never sent"
             );
             return;
         }
@@ -179,11 +179,12 @@ impl Current {
         let is_ours = waited.is_ok_and(|found| found.is_ok());
         // In this order: the word is said before the proof is.
         if at.word.borrow().stop.is_some() || at.word.has_changed().is_err() {
-            let what = "the unit was taken away";
+            let what = "this worker's lease on the work unit was revoked";
             return Err(Error::transient(Code::Internal, what));
         }
         if !is_ours {
-            let what = "no leader confirmed in time that this unit is still this worker's";
+            let what = "timed out waiting for the leader to confirm this worker's lease on the work \
+                 unit";
             return Err(Error::transient(Code::NoLeader, what));
         }
         Ok(())
@@ -247,7 +248,7 @@ mod tests {
     #[test]
     fn what_counts_is_when_a_report_was_sent_not_when_its_echo_came() {
         let mut bench = bench();
-        assert!(!bench.holds(0), "nobody said so yet");
+        assert!(!bench.holds(0), "no report was acknowledged yet");
         let first = bench.report(100);
         let second = bench.report(350);
         bench.heard(first);
@@ -293,7 +294,7 @@ mod tests {
         let end = last * 5;
         bench.heard(1);
         bench.heard(last + 1);
-        assert!(!bench.holds(0), "forgotten, or never sent: proves nothing");
+        assert!(!bench.holds(0), "an evicted or unsent report must not extend validity");
         bench.heard(last);
         assert!(bench.holds(end + KEEP_MS - 30));
         assert!(!bench.holds(end + KEEP_MS));
@@ -303,7 +304,7 @@ mod tests {
     async fn a_unit_waits_for_an_echo_and_sees_that_it_was_taken_away() {
         let mut bench = bench();
         let seq = bench.pulse.next(Moment::now());
-        let error = bench.current.still_ours().await.expect_err("not said yet");
+        let error = bench.current.still_ours().await.expect_err("no report was acknowledged yet");
         assert_eq!(error.failure.code, Code::NoLeader);
         let mut current = bench.current.clone();
         if let Some(watched) = &mut current.0 {
@@ -314,7 +315,7 @@ mod tests {
             bench.heard(seq);
         };
         let (found, ()) = futures::future::join(current.still_ours(), echo).await;
-        found.expect("confirmed while it waited");
+        found.expect("the lease was confirmed during the wait");
         let stop = Some(Stop::Away);
         bench.word.send_replace(Word {
             stop,

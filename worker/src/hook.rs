@@ -86,19 +86,19 @@ fn failed(class: ErrorClass, what: String) -> Error {
 fn late(hook: &Hook, call: &HookCall) -> Error {
     let (title, seconds) = (title(&hook.run, call), hook.timeout_ms as f64 / 1_000.0);
     let what = match hook.run {
-        HookRun::Exec(_) => format!("{title} didn't end within {seconds} s and was killed"),
-        HookRun::Http(_) => format!("{title} didn't answer within {seconds} s"),
+        HookRun::Exec(_) => format!("{title} did not exit within {seconds} s and was killed"),
+        HookRun::Http(_) => format!("{title} did not respond within {seconds} s"),
     };
     failed(ErrorClass::Transient, what)
 }
 
 fn not_here(words: &[String], call: &HookCall) -> Error {
     let title = title(&HookRun::Exec(words.to_vec()), call);
-    let what = format!("{title} is a program, and this worker runs none that a job names");
+    let what = format!("{title} is a program, but this worker is not allowed to run programs");
     let mut error = failed(ErrorClass::Permanent, what);
     error.failure.fixes = vec![
-        "name a server in the job file: http = \"http://…\"".to_owned(),
-        "or start the workers with --allow-commands, and have the program on each".to_owned(),
+        "use an HTTP hook in the job file: http = \"http://…\"".to_owned(),
+        "or install the program on every worker and start the workers with --allow-commands".to_owned(),
     ];
     error
 }
@@ -150,10 +150,10 @@ async fn exec(words: &[String], call: &HookCall) -> Result<()> {
             ErrorKind::NotFound | ErrorKind::PermissionDenied => ErrorClass::Permanent,
             _ => ErrorClass::Transient,
         };
-        failed(class, format!("{title} can't be started: {error}"))
+        failed(class, format!("cannot start {title}: {error}"))
     };
     let (program, arguments) = words.split_first().ok_or_else(|| {
-        let what = format!("{title} names no program");
+        let what = format!("{title} has an empty command");
         failed(ErrorClass::Permanent, what)
     })?;
     // A file, not a pipe: what the program leaves running may keep it open.
@@ -181,16 +181,16 @@ async fn exec(words: &[String], call: &HookCall) -> Result<()> {
 
 fn refused(title: &str, status: ExitStatus, said: &str) -> Error {
     let (class, how) = match (status.code(), status.signal()) {
-        (Some(NOT_NOW), _) => (ErrorClass::Transient, "asks to be tried again".to_owned()),
-        (Some(code), _) => (ErrorClass::Permanent, format!("ended with status {code}")),
+        (Some(NOT_NOW), _) => (ErrorClass::Transient, "requested a retry (exit status 75)".to_owned()),
+        (Some(code), _) => (ErrorClass::Permanent, format!("exited with status {code}")),
         (None, Some(signal)) => {
-            let how = format!("was ended by signal {signal}");
+            let how = format!("was terminated by signal {signal}");
             (ErrorClass::Permanent, how)
         }
-        (None, None) => (ErrorClass::Permanent, "ended without a status".to_owned()),
+        (None, None) => (ErrorClass::Permanent, "terminated without an exit status".to_owned()),
     };
     let said = match said {
-        "" => ", and said nothing".to_owned(),
+        "" => " and printed no output".to_owned(),
         said => format!(": {said}"),
     };
     failed(class, format!("{title} {how}{said}"))
@@ -230,7 +230,7 @@ async fn post(url: &str, call: &HookCall) -> Result<()> {
             why = format!("{why}: {error}");
             inner = std::error::Error::source(error);
         }
-        failed(class, format!("{title} can't be asked: {why}"))
+        failed(class, format!("the HTTP request to {title} failed: {why}"))
     };
     // Others in the process may have said which already: it is the same.
     let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
@@ -252,7 +252,7 @@ async fn post(url: &str, call: &HookCall) -> Result<()> {
     };
     let said = answer.text().await.unwrap_or_default();
     let said: String = one_line(&said).chars().take(SAID_BYTES as usize).collect();
-    Err(failed(class, format!("{title} answered {status}: {said}")))
+    Err(failed(class, format!("{title} returned HTTP status {status}: {said}")))
 }
 
 #[cfg(test)]

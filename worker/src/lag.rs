@@ -145,7 +145,7 @@ mod tests {
     fn quiet() -> Lag {
         let mut lag = Lag::default();
         lag.applied(&mark(50, 7), 900);
-        assert_eq!(lag.ms(950), None, "an old mark says nothing");
+        assert_eq!(lag.ms(950), None, "the initial checkpoint must not determine the lag");
         lag.ended(LogOrder(0, 50), 1_000);
         assert_eq!(lag.ms(1_100), Some(0));
         lag
@@ -169,7 +169,7 @@ mod tests {
     fn what_is_logged_and_not_read_makes_it_late() {
         let mut lag = quiet();
         lag.ended(LogOrder(0, 9_000), 6_000);
-        assert_eq!(lag.ms(7_000), Some(0), "it may be on its way");
+        assert_eq!(lag.ms(7_000), Some(0), "recent changes may still be in transit");
         lag.moved(LogOrder(0, 100));
         lag.ended(LogOrder(0, 9_000), 11_000);
         assert_eq!(lag.ms(61_000), Some(60_000));

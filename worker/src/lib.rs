@@ -110,13 +110,13 @@ impl WorkerConfig {
 /// Why a worker can't start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    #[error("no coordinator was named")]
+    #[error("no coordinator address was specified")]
     NoCoordinator,
-    #[error("{address:?} is no coordinator's address: use HOST:PORT")]
+    #[error("invalid coordinator address {address:?}: use HOST:PORT")]
     BadAddress { address: String },
     #[error("a worker needs at least one slot")]
     NoSlots,
-    #[error("STERNA_FAULT can't be read: {reason}")]
+    #[error("invalid value in STERNA_FAULT: {reason}")]
     BadFault { reason: String },
 }
 
@@ -272,7 +272,7 @@ impl WorkerHandle {
         if let Some(session) = self.session.lock().await.take()
             && session.await.is_err()
         {
-            tracing::error!(worker = self.name, "the worker's session broke down");
+            tracing::error!(worker = self.name, "the worker's main loop panicked or was cancelled");
         }
     }
 

@@ -43,24 +43,24 @@ impl Metrics {
         let self_stops = Counter::default();
         registry.register(
             "rows",
-            "Rows read, written, and left out by a filter",
+            "Rows read, written, or excluded by a filter",
             Family::clone(&rows),
         );
-        registry.register("cell_bytes", "Bytes of their cells", Family::clone(&bytes));
-        let help = "Units that ended, by kind and outcome";
+        registry.register("cell_bytes", "Bytes of column values read or written", Family::clone(&bytes));
+        let help = "Finished work units, by kind and outcome";
         registry.register("units", help, Family::clone(&units));
         registry.register(
             "units_running",
-            "Units that run now",
+            "Work units currently running",
             Gauge::clone(&running),
         );
-        let help = "Times this worker attached to a leader";
+        let help = "Connections that this worker established to a leader";
         registry.register("sessions", help, Counter::clone(&sessions));
-        let help = "Directives of an older term, ignored";
+        let help = "Directives ignored because they came from a leader of an older Raft term";
         registry.register("stale_directives", help, Counter::clone(&stale));
-        let help = "Times all work was stopped because no leader was heard";
+        let help = "Times this worker stopped all work units after losing contact with the leader";
         registry.register("self_stops", help, Counter::clone(&self_stops));
-        let help = "Resident memory of the process, bytes";
+        let help = "Resident memory of the process in bytes";
         registry.register("resident_memory_bytes", help, memory.clone());
         Metrics {
             registry,

@@ -427,7 +427,7 @@ mod tests {
         unit.patience = Duration::from_millis(30);
         let passing = unit.pass(&fresh, Duration::ZERO, &End::ALL, (1, 1));
         tokio::select! {
-            () = passing => panic!("nothing is allowed"),
+            () = passing => panic!("a paused work unit must not proceed"),
             () = unit.given_back() => {}
         }
         assert_eq!(paces.held(&fresh).len(), 1);

@@ -69,7 +69,8 @@ impl ServerPins {
         for (end, pin) in [("source", &self.source), ("target", &self.target)] {
             if pin.as_ref().is_some_and(InstancePin::is_unidentified) {
                 catalog.notes.push(format!(
-                    "the {end} account may not read the server's start time: a failover or a load-balanced address is not detected"
+                    "the {end} account lacks the privilege to read the server's start time: a \
+                     failover or a load-balanced address will not be detected"
                 ));
             }
         }

@@ -33,7 +33,7 @@ static THREADS: LazyLock<Runtime> = LazyLock::new(|| {
         .thread_name("unit")
         .enable_all()
         .build();
-    threads.expect("the system gives threads")
+    threads.expect("cannot start the threads for work units")
 });
 
 /// Runs one unit; `task::run` outside tests.
@@ -128,7 +128,7 @@ impl Runner {
         let known: BTreeMap<Lease, ()> = known.map(|(lease, _)| (*lease, ())).collect();
         let steps = reconcile(&known, &wanted);
         if steps.start.len() + steps.stop.len() > 0 {
-            tracing::debug!(%steps, "directives");
+            tracing::debug!(%steps, "applying directives");
         }
         self.shared.snapshots.keep_only(&wanted);
         let mut news = false;
@@ -152,7 +152,7 @@ impl Runner {
         let (sender, word) = watch::channel(Word::default());
         let over = self.history.is_over(&directive.uid, lease);
         if over && directive.order != Order::Commit {
-            tracing::info!(%lease, "directives want a lease that was taken away before");
+            tracing::info!(%lease, "ignoring a directive for a lease that was already revoked");
         }
         let refused = (self.closed || over) && directive.order != Order::Commit;
         let unit = Unit {
@@ -166,7 +166,7 @@ impl Runner {
             refused,
         };
         if !refused {
-            tracing::debug!(%lease, work = ?unit.kind, "begins");
+            tracing::debug!(%lease, work = ?unit.kind, "work unit started");
             self.shared.metrics.unit_started();
             let overdue = overdue(word.clone());
             let work = (self.run)(UnitInput {
@@ -180,7 +180,8 @@ impl Runner {
                 tokio::select! {
                     biased;
                     ended = work => ended,
-                    () = overdue => broken("the unit did not stop in time, its connections were cut"),
+                    () = overdue => broken("the work unit did not stop in time, so its database connections were \
+                         closed"),
                 }
             };
             let task = self.tasks.spawn_on(task, THREADS.handle());
@@ -247,7 +248,7 @@ impl Runner {
     fn ended(&mut self, ended: Result<(Id, Ended), JoinError>) {
         let (id, ended) = match ended {
             Ok(ended) => ended,
-            Err(error) => (error.id(), broken("the unit's task broke down")),
+            Err(error) => (error.id(), broken("the work unit panicked or was cancelled")),
         };
         let Some(lease) = self.leases.remove(&id) else {
             return;
@@ -259,10 +260,10 @@ impl Runner {
             Ended::Said(outcome) => Some(outcome),
             Ended::Left => None,
         };
-        tracing::debug!(%lease, work = ?unit.kind, "ended");
+        tracing::debug!(%lease, work = ?unit.kind, "work unit finished");
         self.shared.metrics.unit_ended(unit.kind, outcome.as_ref());
         if let Some(Outcome::Failed { class, failure }) = &outcome {
-            tracing::warn!(%lease, ?class, %failure, "a unit failed");
+            tracing::warn!(%lease, ?class, %failure, "work unit failed");
         }
         if !unit.wanted {
             self.units.remove(&lease);

@@ -55,19 +55,19 @@ impl Secrets {
             SecretRef::Session(name) => match self.session.get(name) {
                 Some(lookup) => Ok(lookup()),
                 None => Err(missing(format!(
-                    "the password of the {name} was given to another process: run the same \
-                     `sterna clone` command again"
+                    "the {name} password is known only to the process that started the job: \
+                     run the same `sterna clone` command again"
                 ))),
             },
             SecretRef::Env(name) => match std::env::var(name) {
                 Ok(password) => Ok(password.into()),
                 Err(_) => Err(missing(format!(
-                    "the worker has no environment variable {name}"
+                    "environment variable {name} is not set on the worker"
                 ))),
             },
             SecretRef::File(path) => match std::fs::read_to_string(path) {
                 Ok(text) => Ok(text.trim_end_matches(['\r', '\n']).into()),
-                Err(error) => Err(missing(format!("the worker can't read {path}: {error}"))),
+                Err(error) => Err(missing(format!("the worker cannot read the secret file {path}: {error}"))),
             },
         }
     }

@@ -96,7 +96,7 @@ impl Session {
         let mut round = self.dialer.first();
         while let Some(link) = self.find_leader(round).await {
             let address = link.address.clone();
-            tracing::info!(address, "attending");
+            tracing::info!(address, "connected to the leader");
             let parting = self.attend(link).await;
             self.parts.leader.send_replace(None);
             round = match parting {
@@ -128,7 +128,8 @@ impl Session {
                     Err(missed) => {
                         if !told && since.elapsed() >= TOLD_AFTER {
                             let why = missed.why.join("; ");
-                            tracing::warn!(why, "no coordinator takes this worker in; it keeps asking");
+                            tracing::warn!(why, "cannot connect to a leader at any coordinator address; \
+                                 retrying");
                             told = true;
                         }
                         let round = self.dialer.failed(missed.leader);
@@ -187,7 +188,8 @@ impl Session {
             let name = &self.parts.hello.name;
             tracing::warn!(
                 name,
-                "the coordinator gives this worker nothing to do: is another one of its name at work?"
+                "the coordinator sends no directives to this worker; check whether another \
+                 worker uses the same name"
             );
             self.ignored = true;
         }
@@ -200,7 +202,8 @@ impl Session {
         let (directives, orders) = match read {
             Ok(read) => read,
             Err(error) => {
-                tracing::error!(%error, "directives that can't be read: is this worker too old?");
+                tracing::error!(%error, "cannot decode the leader's directives; this worker's version may be too \
+                     old");
                 return Some(false);
             }
         };
@@ -277,7 +280,7 @@ impl Session {
         {
             self.stopped_alone = true;
             if !self.parts.runner.is_idle() {
-                tracing::warn!(?patience, "no leader was heard: every unit is stopped");
+                tracing::warn!(?patience, "lost contact with the leader; stopping all work units");
                 self.parts.shared.metrics.self_stopped();
                 self.parts.runner.stop_all(Stop::Away);
             }
@@ -318,7 +321,7 @@ impl Session {
         let packed = v1::Report::pack(report, |job| {
             let uid = jobs
                 .get(&job)
-                .expect("an ack's job has a unit here")
+                .expect("every acknowledgement belongs to a tracked work unit")
                 .clone();
             let resource = contexts.resource(job, &uid);
             (uid, resource)

@@ -32,11 +32,11 @@ fn stub(input: UnitInput) -> BoxFuture<'static, Ended> {
         match (input.directive.order, lease.unit) {
             (Order::Prepare { .. }, _) => {
                 let sent = input.prepared.send((lease, Loaded::default())).await;
-                sent.expect("the runner listens");
+                sent.expect("the runner is receiving");
                 let told = word
                     .wait_for(|word| word.commit || word.stop.is_some())
                     .await;
-                let told = *told.expect("the runner lives");
+                let told = *told.expect("the runner is still running");
                 match told.stop {
                     _ if told.commit => Ended::Said(Outcome::Committed(lease.epoch)),
                     Some(Stop::Away) => Ended::Left,
@@ -45,7 +45,7 @@ fn stub(input: UnitInput) -> BoxFuture<'static, Ended> {
             }
             (Order::Commit, _) => Ended::Said(Outcome::Committed(lease.epoch)),
             (_, Unit::Task(INSTANT)) => Ended::Said(Outcome::Task(TaskResult::Done)),
-            (_, Unit::Task(PANICKY)) => panic!("as the test wants"),
+            (_, Unit::Task(PANICKY)) => panic!("deliberate panic for the test"),
             (Order::Run { .. }, _) => {
                 stopped(&mut word).await;
                 Ended::Said(Outcome::Released)
@@ -227,7 +227,7 @@ async fn without_a_leader_work_stops_by_itself_and_is_accounted_for_later() {
     assert_eq!(
         left,
         Outcome::Prepared(Loaded::default()),
-        "it stays prepared in the target"
+        "the transaction must stay prepared on the target"
     );
     assert_eq!(worker.figures().running, 0, "no lease is run twice");
     leader.want(vec![commit]);
@@ -238,7 +238,7 @@ async fn without_a_leader_work_stops_by_itself_and_is_accounted_for_later() {
             .any(|ack| ack.outcome == Outcome::Committed(Epoch(3)))
     };
     leader
-        .report("the commit of what was left", committed)
+        .report("the commit of the prepared transaction", committed)
         .await;
     worker.stop().await;
 }
@@ -267,7 +267,7 @@ async fn a_drain_finishes_what_was_given_and_stopping_gives_everything_back() {
         leader.want(vec![run, wanted]);
         let both = [running, late];
         leader
-            .report("both are begun", |report| report.running == both)
+            .report("both units to start", |report| report.running == both)
             .await;
         // In one report: the worker may be gone before there is another.
         let released = |report: &common::directive::Report| {
@@ -277,7 +277,7 @@ async fn a_drain_finishes_what_was_given_and_stopping_gives_everything_back() {
             })
         };
         let stopped = async {
-            leader.report("both are given back", released).await;
+            leader.report("both units to be released", released).await;
             leader.want(Vec::new());
         };
         futures::future::join(worker.stop(), stopped).await;
@@ -343,7 +343,7 @@ async fn a_lease_that_was_taken_away_is_not_begun_again() {
     // An older set, sent again.
     leader.want(vec![run.clone()]);
     assert_eq!(leader.ack(lease).await, Outcome::Released);
-    assert_eq!(worker.figures().running, 0, "it was begun again");
+    assert_eq!(worker.figures().running, 0, "the revoked lease was restarted");
     // The next epoch is another lease.
     let mut next = run.clone();
     next.lease.epoch = next.lease.epoch.next();

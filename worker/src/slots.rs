@@ -24,13 +24,14 @@ pub async fn drop(source: &Endpoint, secrets: &Secrets, name: &str) -> Result<()
     };
     let kept = source.followable()?.kept().await?;
     let Some(found) = kept.iter().find(|kept| kept.name == name) else {
-        let what = format!("there is no slot of Sterna called {name}");
+        let what = format!("the source has no Sterna replication slot named {name}");
         return Err(refused(what, "sterna operator slot list URL"));
     };
     if found.in_use {
         let what =
-            format!("the job that {name} was made for is at work, and can't go on without it");
-        return Err(refused(what, "complete or cancel the job: that removes it"));
+            format!("replication slot {name} is in use by a running job, which cannot continue \
+                 without it");
+        return Err(refused(what, "complete or cancel the job, which also drops its replication slot"));
     }
     source.followable()?.release(&found.job).await
 }

@@ -48,7 +48,7 @@ impl Snapshots {
             .find(|(lease, entry)| lease.job == job && entry.is_confirmed);
         found
             .map(|(_, entry)| Arc::clone(&entry.snapshot))
-            .ok_or_else(|| lost("this worker has closed it"))
+            .ok_or_else(|| lost("this worker has closed the snapshot"))
     }
 
     /// Closes the snapshots that `wanted` does not name. Must be called before its units are started.

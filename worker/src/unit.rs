@@ -113,7 +113,7 @@ impl TaskContext {
 
     /// One table of the plan.
     pub fn table(&self, no: TableNo) -> Result<TablePlan> {
-        let missing = || Error::permanent(Code::Internal, format!("the plan has no {no}"));
+        let missing = || Error::permanent(Code::Internal, format!("table {no} is not in the job's plan"));
         let table = self.plan()?.tables.get(no.0 as usize);
         table.cloned().ok_or_else(missing)
     }
@@ -138,7 +138,7 @@ impl TaskContext {
                 epoch: self.lease.epoch,
             }),
             Unit::Task(no) => {
-                let what = format!("{no} was ordered to copy");
+                let what = format!("copying requires a partition lease, but work unit {no} is a task");
                 Err(Error::permanent(Code::Internal, what))
             }
         }
@@ -174,7 +174,7 @@ impl TaskContext {
         objects: Vec<SchemaObject>,
     ) -> Result<DefineWork> {
         let Unit::Task(task) = self.lease.unit else {
-            let what = format!("{} was ordered to run a task", self.lease.unit);
+            let what = format!("DDL requires a task lease, but work unit {} is a partition", self.lease.unit);
             return Err(Error::permanent(Code::Internal, what));
         };
         Ok(DefineWork {

@@ -114,7 +114,7 @@ impl Watching {
                 let answer = if at.elapsed() < STALE {
                     answer.clone()
                 } else {
-                    Answer::None("it takes more than some seconds to answer".to_owned())
+                    Answer::None("no response for several seconds".to_owned())
                 };
                 (subject.clone(), answer)
             });

@@ -155,7 +155,7 @@ impl Rig {
     }
 
     fn specs(&self) -> Vec<PartitionSpec> {
-        let plan = self.context.plan.as_ref().expect("it is planned");
+        let plan = self.context.plan.as_ref().expect("the job should be planned");
         let partitions = (0u32..).zip(plan.partitions());
         let spec = |(no, (table, class, buckets)): (u32, (TableNo, u32, Vec<u32>))| {
             let split = &plan.table(table).split;
@@ -226,7 +226,7 @@ impl Rig {
         let row = sqlx::query(sql)
             .fetch_one(&mut connection)
             .await
-            .expect("it is there");
+            .expect("the table should exist");
         row.get::<i64, _>(0) as u64
     }
 }
@@ -236,12 +236,12 @@ async fn a_database_is_moved_committed_indexed_and_equal() {
     let mut rig = Rig::ready().await;
     let mut digests = [Digest::default(); 2];
     let specs = rig.specs();
-    assert!(specs.len() > 2, "the large table is split: {}", specs.len());
+    assert!(specs.len() > 2, "the large table should be split, but there are {} partitions", specs.len());
     for spec in &specs {
         let before = rig.count("users").await + rig.count("notes").await;
         let loaded = rig.prepared(spec, 1).await;
         let prepared = rig.count("users").await + rig.count("notes").await;
-        assert_eq!(prepared, before, "nothing is visible before the decision");
+        assert_eq!(prepared, before, "rows must be invisible before the commit");
         rig.committed(&rig.leader, spec, 1).await;
         digests[spec.table.0 as usize] += loaded.digest;
     }
@@ -293,7 +293,7 @@ async fn a_leader_change_after_prepare_costs_no_copied_row() {
     let lease = rig.prepare(&spec, 1).lease;
     assert!(
         matches!(second.ack(lease).await, Outcome::Prepared(_)),
-        "it is said again"
+        "the worker should repeat its acknowledgment to the new leader"
     );
     rig.committed(&second, &spec, 1).await;
     let units = rig.worker.metrics_text();
@@ -313,7 +313,7 @@ async fn stopping_rolls_back_and_another_worker_copies_again() {
             let said = report.acks.iter().find(|ack| ack.lease == lease);
             said.is_some_and(|ack| ack.outcome == Outcome::Released)
         };
-        rig.leader.report("the lease is given back", released).await;
+        rig.leader.report("the lease to be released", released).await;
         rig.leader.want(Vec::new());
     };
     futures::future::join(rig.worker.stop(), released).await;
@@ -335,7 +335,7 @@ async fn a_lease_that_is_taken_away_leaves_nothing_behind() {
     rig.prepared(&spec, 1).await;
     rig.leader.want(Vec::new());
     let idle = || (rig.worker.figures().running == 0).then_some(());
-    until("the unit to stop", idle).await;
+    until("the work unit to stop", idle).await;
     assert_eq!(rig.count("users").await + rig.count("notes").await, 0);
     // The file is free for the next owner at once.
     let again = tokio::time::timeout(Duration::from_secs(60), rig.prepared(&spec, 2)).await;

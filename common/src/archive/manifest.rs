@@ -194,16 +194,17 @@ impl Manifest {
         }
         if let Some(given_up) = given_up(text) {
             let what = format!(
-                "backup {name} was never finished, and given up on {}",
+                "backup {name} was never completed and was marked as abandoned on {}",
                 given_up.given_up
             );
             return Err(Failure::new(Code::NoSuchBackup, what));
         }
         let head: Head = serde_json::from_slice(text)
-            .map_err(|error| damaged(format!("can't be read: {error}")))?;
+            .map_err(|error| damaged(format!("cannot be parsed: {error}")))?;
         if head.format > FORMAT {
             let what = format!(
-                "backup {name} has format {}, written by sterna {}; this version reads up to {FORMAT}",
+                "backup {name} has format {}, written by sterna {}; this version supports \
+                 formats up to {FORMAT}",
                 head.format,
                 excerpt(&head.sterna)
             );
@@ -212,16 +213,16 @@ impl Manifest {
         let whole = std::str::from_utf8(text).map_err(|error| damaged(error.to_string()))?;
         let sealed = whole.rfind(SEAL).map(|at| whole.split_at(at));
         let Some((body, seal)) = sealed else {
-            return Err(damaged("has no digest of itself".to_owned()));
+            return Err(damaged("has no checksum".to_owned()));
         };
         let seal = seal[SEAL.len()..].split('"').next();
         if seal != Some(sha256(body.as_bytes()).as_str()) {
             return Err(damaged(
-                "isn't as it was written: its digest differs".to_owned(),
+                "is corrupt or was modified: its checksum does not match".to_owned(),
             ));
         }
         let manifest: Manifest = serde_json::from_slice(text)
-            .map_err(|error| damaged(format!("can't be read: {error}")))?;
+            .map_err(|error| damaged(format!("cannot be parsed: {error}")))?;
         manifest.validate().map_err(damaged)?;
         Ok(manifest)
     }
@@ -245,7 +246,7 @@ impl Manifest {
             return Err("has an oversized field".to_owned());
         }
         if self.schema.bytes > METADATA_BYTES_MAX {
-            return Err(format!("lists a schema of {} bytes", self.schema.bytes));
+            return Err(format!("lists a schema file of {} bytes, but the limit is {METADATA_BYTES_MAX}", self.schema.bytes));
         }
         let mut paths = BTreeSet::new();
         for Stored { path, bytes, .. } in self.objects() {
@@ -254,7 +255,8 @@ impl Manifest {
                 return Err(format!("has an invalid or repeated path: {path:?}"));
             }
             if *bytes > FILE_BYTES_MAX {
-                return Err(format!("lists a file of {bytes} bytes: {path:?}"));
+                return Err(format!("lists the file {path:?} with {bytes} bytes, but the limit is \
+                     {FILE_BYTES_MAX}"));
             }
         }
         let rows =
@@ -270,7 +272,7 @@ impl Manifest {
             }
         }
         if i64::try_from(total).is_err() {
-            return Err(format!("lists {total} rows"));
+            return Err(format!("lists {total} rows, which exceeds the supported maximum"));
         }
         Ok(())
     }
@@ -298,16 +300,16 @@ impl Manifest {
             of.tables.iter().map(|table| table.name.clone()).collect()
         };
         let wrong = [
-            (self.kind == Kind::Full, "is no incremental backup"),
+            (self.kind == Kind::Full, "is not an incremental backup"),
             (
                 self.source.identity != parent.source.identity,
-                "is of another server's log",
+                "was taken from the change log of a different server",
             ),
             (
                 self.from.is_none() || self.from != parent.to,
-                "begins elsewhere in the source's log",
+                "does not start at the change log position where its parent backup ends",
             ),
-            (names(self) != names(parent), "has other tables"),
+            (names(self) != names(parent), "contains different tables than its parent backup"),
         ];
         wrong.into_iter().find(|(is, _)| *is).map(|(_, why)| why)
     }
@@ -392,7 +394,7 @@ mod tests {
     #[test]
     fn a_newer_manifest_is_named_whatever_else_is_in_it() {
         let text = br#"{"format": 9, "sterna": "3.1.0", "tables": 7}"#;
-        let failure = Manifest::parse("b", text).expect_err("it is newer");
+        let failure = Manifest::parse("b", text).expect_err("the format is newer");
         assert_eq!(failure.code, Code::ArchiveNewer);
         assert!(failure.what.contains("3.1.0"), "{failure}");
     }
@@ -419,7 +421,7 @@ mod tests {
         next.from.clone_from(&full.to);
         assert_eq!(next.misfit(&full), None);
         next.tables.clear();
-        assert_eq!(next.misfit(&full), Some("has other tables"));
+        assert_eq!(next.misfit(&full), Some("contains different tables than its parent backup"));
         assert!(full.misfit(&full).is_some());
     }
 
@@ -428,9 +430,9 @@ mod tests {
         let note = GivenUp {
             given_up: Moment::default(),
         };
-        let text = serde_json::to_vec(&note).expect("it is plain");
+        let text = serde_json::to_vec(&note).expect("the marker serializes");
         assert_eq!(given_up(&text), Some(note));
-        let failure = Manifest::parse("b", &text).expect_err("there is none");
+        let failure = Manifest::parse("b", &text).expect_err("the marker is not a manifest");
         assert_eq!(failure.code, Code::NoSuchBackup);
         assert_eq!(given_up(manifest().to_text().as_bytes()), None);
     }

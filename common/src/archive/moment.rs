@@ -62,7 +62,7 @@ impl FromStr for Moment {
         let formats = ["%Y-%m-%d", "%Y-%m-%dT%H:%M", "%Y-%m-%dT%H:%M:%S%.f"];
         let read = { formats.iter() }.find_map(|one| DateTime::strptime(one, bare.as_str()).ok());
         let moment = read.and_then(Moment::from_utc);
-        moment.ok_or_else(|| format!("{text:?} is no time: write 2026-12-18T17:00:00Z, in UTC"))
+        moment.ok_or_else(|| format!("{text:?} is not a valid timestamp: use UTC, in the form 2026-12-18T17:00:00Z"))
     }
 }
 

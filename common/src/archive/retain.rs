@@ -113,7 +113,7 @@ fn keep_chains(candidates: &[Candidate], kept: &mut BTreeMap<String, Vec<String>
     for name in kept.keys().cloned().collect::<Vec<_>>() {
         let (mut at, mut seen) = (name.as_str(), BTreeSet::new());
         while let Some(parent) = parents.get(at).filter(|_| seen.insert(at)) {
-            let why = format!("{name} is based on it");
+            let why = format!("required by incremental backup {name}");
             let reasons = kept.entry((*parent).to_owned()).or_default();
             if reasons.is_empty() {
                 reasons.push(why);

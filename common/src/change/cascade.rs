@@ -112,15 +112,16 @@ pub fn obstacle(
         // updated: with ON UPDATE alone the binlog stays usable, and with it incremental backups.
         let must_not_fail = spec.chain.is_some() || spec.follow == FollowMode::Auto;
         let deletes = must_not_fail && action(&key.on_delete).is_some();
-        (deletes || spec.allow_changing_source).then_some("an archive can't do the same")
+        (deletes || spec.allow_changing_source).then_some("cascades cannot be applied to an archive")
     } else if spec.shares_tables() {
-        Some("the target's table has rows of others too")
+        Some("the target table may also contain rows from other sources")
     } else if [&key.on_delete, &key.on_update].contains(&&"SET DEFAULT".to_owned()) {
-        Some("SET DEFAULT isn't done at the target")
+        Some("SET DEFAULT is not emulated on the target")
     } else if ends.iter().any(is_changed) {
-        Some("the job's rules leave out rows, or change or use the key's values")
+        Some("the job's rules filter rows, or change or use the values of the foreign key")
     } else if !ends.iter().all(is_plain) {
-        Some("the key's columns are generated, or no whole numbers, texts, bytes, uuids or dates")
+        Some("a foreign key column is generated, or its type is not boolean, integer, text, \
+             binary, UUID or date")
     } else {
         None
     }

@@ -74,7 +74,7 @@ pub type Row = Vec<Option<Box<[u8]>>>;
 
 /// A change that can't follow what was taken in before it: the log contradicts itself.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{what} of the row with the key {key}")]
+#[error("{what} of the row with key {key}")]
 pub struct Contradiction {
     pub what: &'static str,
     pub key: String,

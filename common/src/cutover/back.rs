@@ -18,8 +18,8 @@ use crate::schema::{
 
 /// Names that a line has room for.
 const SHOWN_MAX: usize = 10;
-const WITHOUT: &str = "`reverse = false` below [cutover] in the job file, then `sterna apply -f` it: the job is \
-                       cut over without a way back";
+const WITHOUT: &str = "to cut over without reverse replication or failback, set `reverse = false` under \
+     [cutover] in the job file and run `sterna apply -f FILE`";
 /// Values that hardly anybody has: they are told of, and worry nobody.
 const EXOTIC: [Loss; 7] = [
     Loss::ZeroDate,
@@ -45,7 +45,7 @@ fn is_alike(plan: &Plan) -> bool {
 pub fn closed(plan: &Plan) -> Option<Check> {
     let one_way: Vec<String> = plan.tables.iter().flat_map(one_way).collect();
     let found = shown(&one_way)?;
-    let means = "what isn't at the target as it is at the source can't be led back from there";
+    let means = "data that the job omits or changes cannot be replicated back to the source";
     Some(
         Check::failed("way-back", End::Both, Code::CutoverRefused, found)
             .means(means)
@@ -71,18 +71,18 @@ fn one_way(table: &TablePlan) -> Vec<String> {
     let mut found = Vec::new();
     if let Some(rule) = &table.rule {
         if rule.filter.is_some() {
-            found.push(format!("{name} has a filter"));
+            found.push(format!("{name} has a row filter"));
         }
         for change in &rule.columns {
             let column = &change.column;
             if change.drop {
-                found.push(format!("{name}.{column} is left out"));
+                found.push(format!("{name}.{column} is not copied"));
             } else if change.changes_values() {
                 found.push(format!("values of {name}.{column} are changed by its rule"));
             }
         }
         let computed = rule.computed.iter();
-        found.extend(computed.map(|made| format!("{name}.{} is computed", made.column)));
+        found.extend(computed.map(|made| format!("{name}.{} is a computed column", made.column)));
     }
     let lossy = { table.columns.iter() }.filter(|column| column.verdict == Verdict::Lossy);
     found.extend(lossy.map(|column| {
@@ -321,7 +321,7 @@ pub fn check(planned: Result<Plan, Failure>) -> Check {
         Ok(plan) => plan,
         Err(failure) => {
             return Check::failed(name, end, failure.code, failure.what)
-                .means("what is written at the target couldn't be led back to the source")
+                .means("writes to the target could not be replicated back to the source")
                 .fix(WITHOUT);
         }
     };
@@ -345,14 +345,14 @@ pub fn check(planned: Result<Plan, Failure>) -> Check {
         kinds.push(format!("NULL ({columns})"));
     }
     if kinds.is_empty() {
-        return Check::passed(name, end, "the source can take every value of the target");
+        return Check::passed(name, end, "the source can store every value that the target accepts");
     }
     let found = format!(
-        "the source's columns don't take every value that the target's do: {}",
+        "the target accepts values that the source columns cannot store: {}",
         kinds.join(", ")
     );
-    let means = "such a value, once applications have written it at the target, stops the way back by name, \
-                 and no application";
+    let means = "writing such a value to the target stops reverse replication with an error; \
+         applications keep running";
     if is_usual {
         Check::warning(name, end, Code::NotRepresentable, found).means(means)
     } else {

@@ -50,14 +50,15 @@ fn of_round(
         }
         Step::Nearing if job.waits_for_hand() && waited_ms > CUTOVER_NEAR_MS => {
             let what = format!(
-                "nobody said within {} s that writers at the source are stopped",
+                "no confirmation that writes to the source have stopped was received within \
+                 {} s",
                 waited_ms / 1_000
             );
             abort(Failure::new(Code::CutoverAborted, what))
         }
         Step::Nearing if waited_ms > CUTOVER_NEAR_MS => {
             let what = format!(
-                "the {} stayed further behind than max_lag ({} ms) for {} s",
+                "replication lag of the {} stayed above max_lag ({} ms) for {} s",
                 cutover.to,
                 job.spec.cutover.max_lag_ms,
                 waited_ms / 1_000
@@ -65,7 +66,7 @@ fn of_round(
             abort(Failure::new(Code::CutoverAborted, what))
         }
         Step::Checking | Step::Defining | Step::Arming if waited_ms > CUTOVER_PREPARE_MS => {
-            let what = format!("{} took more than {} s", step.title(), waited_ms / 1_000);
+            let what = format!("the cutover step \"{}\" took more than {} s", step.title(), waited_ms / 1_000);
             abort(Failure::new(Code::CutoverAborted, what))
         }
         _ => None,
@@ -79,7 +80,7 @@ fn too_long(job: &Job, cutover: &Cutover, stood_ms: u64) -> Failure {
         .filter_map(|(_, task)| task.last_failure.as_ref());
     let why = last.last().map(|failure| format!(" ({failure})"));
     failure.what = format!(
-        "{}, at the step \"{}\"{}",
+        "{}, during the step \"{}\"{}",
         failure.what,
         cutover.step.title(),
         why.unwrap_or_default()
@@ -107,20 +108,20 @@ pub fn lag(state: &State, view: &ClusterView, (id, job): (JobId, &Job)) -> Check
     let follow = stream.and_then(|(id, of)| follow_status(id, of, Some(view)));
     let lag_ms = follow.and_then(|follow| follow.lag_ms);
     let found = match lag_ms {
-        Some(ms) => format!("{ms} ms, at most {max_ms} ms (max_lag)"),
-        None => "not known now".to_owned(),
+        Some(ms) => format!("replication lag is {ms} ms; the limit is {max_ms} ms (max_lag)"),
+        None => "replication lag is currently unknown".to_owned(),
     };
     if is_near(state, view, id) {
         Check::passed("lag", End::Both, found)
     } else if lag_ms.is_some_and(|ms| ms > max_ms.saturating_add(CUTOVER_BEHIND_MS)) {
-        let fix = format!("sterna status -j {}: says what holds it up", job.spec.name);
+        let fix = format!("run `sterna status -j {}` to see what delays replication", job.spec.name);
         let check = Check::failed("lag", End::Both, Code::CutoverRefused, found);
         check
-            .means("writes would stand until all of that is applied")
+            .means("writes would be blocked until all pending changes are applied")
             .fix(fix)
     } else {
         Check::warning("lag", End::Both, Code::CutoverRefused, found)
-            .means("a cutover waits for it")
+            .means("the cutover will wait until replication has stayed caught up for a short time")
     }
 }
 

@@ -21,13 +21,13 @@ pub fn foreseen(changed: &[SchemaDifference], plan: &Plan, spec: &JobSpec) -> Ch
     if !lost.is_empty() {
         let failure = since::failure(&lost, &plan.tables, spec, true);
         let check = Check::failed(NAME, End::Both, failure.code, failure.what);
-        let check = check.means("applications would miss rows at the target");
+        let check = check.means("data would be missing on the target after the cutover");
         return failure.fixes.into_iter().fold(check, Check::fix);
     }
     let is_made = |one: &SchemaDifference| is_made(one, plan, spec);
     let (made, others): (Vec<_>, Vec<_>) = changed.iter().cloned().partition(is_made);
     if others.is_empty() && !made.is_empty() {
-        let found = format!("{}: made before writes are stopped", since::listed(&made));
+        let found = format!("{}: will be applied to the target before writes are blocked", since::listed(&made));
         return Check::passed(NAME, End::Both, found);
     }
     left(&others)
@@ -74,7 +74,7 @@ pub fn beside_dropped(
 /// Where a catalogue couldn't be read. The cutover reads both again, and needs them then.
 pub fn unknown(why: Failure) -> Check {
     Check::warning(NAME, End::Both, why.code, why.what)
-        .means("what came to the source since the copy isn't known")
+        .means("schema changes made on the source since the copy are unknown")
 }
 
 /// Of what the target has otherwise than the source, and nobody will make.
@@ -83,11 +83,12 @@ pub fn left(changed: &[SchemaDifference]) -> Check {
         return Check::passed(
             NAME,
             End::Both,
-            "the target lacks nothing that came to the source",
+            "the target has all schema changes made on the source",
         );
     }
     Check::warning(NAME, End::Both, Code::SchemaDrift, since::listed(changed))
-        .means("it was changed after the job was planned, and isn't carried: make it so at the target by hand")
+        .means("these schema changes were made after the job was planned and are not migrated; \
+             apply them to the target manually")
 }
 
 /// The plan's objects that write at the target by themselves, also while it is only followed into.

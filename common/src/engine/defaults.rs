@@ -58,10 +58,10 @@ pub fn map_default(table: &str, column: &mut Column, ends: &Ends<'_>, mapping: &
     if !kept {
         let shown = match &column.default {
             Some(ColumnDefault::Expression(text) | ColumnDefault::Literal(text)) => text.as_str(),
-            Some(ColumnDefault::Bytes(_)) => "of bytes",
+            Some(ColumnDefault::Bytes(_)) => "(a binary value)",
             _ => "CURRENT_TIMESTAMP",
         };
-        let what = format!("{table}.{}: the default {shown} is left out", column.name);
+        let what = format!("{table}.{}: the default {shown} is not migrated", column.name);
         mapping.notes.push(what);
         column.default = None;
     }
@@ -69,7 +69,7 @@ pub fn map_default(table: &str, column: &mut Column, ends: &Ends<'_>, mapping: &
 
 /// The note about a column that doesn't change itself in the target.
 pub fn not_updated(table: &str, column: &str) -> String {
-    format!("{table}.{column}: ON UPDATE CURRENT_TIMESTAMP is left out")
+    format!("{table}.{column}: ON UPDATE CURRENT_TIMESTAMP is not migrated")
 }
 
 /// Makes a default of another type than its column one of that type.

@@ -47,7 +47,8 @@ pub fn not_null_keys(
         let in_key = table.primary_key.contains(&column.name);
         if in_key && column.nullable && !from.is_row_number(source, &column.name) {
             mapping.notes.push(format!(
-                "{}.{}: in the target no part of the primary key is NULL; a row with one stops the job",
+                "{}.{}: primary key columns are NOT NULL on the target; a NULL in this column \
+                 stops the job",
                 source.name, column.name
             ));
         }
@@ -65,7 +66,8 @@ pub fn note_collations(
     let from = from.dialect();
     if source.columns.iter().any(|column| from.folds_case(column)) {
         mapping.notes.push(format!(
-            "{}: text is compared byte by byte in the target, not without case as in the source",
+            "{}: text comparison is case-insensitive on the source but will be bytewise on \
+             the target",
             source.name
         ));
     }
@@ -79,8 +81,8 @@ pub fn note_collations(
         .collect();
     if !looser.is_empty() {
         mapping.notes.push(format!(
-            "{}: its unique keys on {} allow texts that were equal in the source (by case, accents \
-             or blanks at the end)",
+            "{}: on the target, the unique keys on {} accept values that differ only in case, \
+             accents or trailing spaces, which the source treats as duplicates",
             source.name,
             looser.join(", ")
         ));
@@ -102,7 +104,8 @@ pub fn drop_special_indexes(
         let kept = index.partial.is_some() || (!index.columns.is_empty() && !special);
         if !kept {
             mapping.notes.push(format!(
-                "index {} of {} is not made: it is on an expression or of a kind that {} doesn't have",
+                "index {} of {} is not created: it is an expression index or of a kind that \
+                 {} does not support",
                 index.name,
                 source.name,
                 ends.to.title()
@@ -121,7 +124,7 @@ pub fn drop_prefixes(source: &TableSchema, table: &mut TableSchema, mapping: &mu
         let prefixed = index.columns.iter().any(|part| part.prefix.is_some());
         if prefixed && index.unique {
             mapping.notes.push(format!(
-                "the unique index {} of {} is about whole values in the target, not their beginning",
+                "unique index {} of {} covers whole values on the target instead of a prefix",
                 index.name, source.name
             ));
         }
@@ -147,7 +150,8 @@ pub fn map_foreign_keys(tables: &mut [TableSchema], to: Engine, mapping: &mut Ma
             if key.deferred && !can.deferred {
                 key.deferred = false;
                 mapping.notes.push(format!(
-                    "the foreign key {} of {} is checked at once in the target",
+                    "foreign key {} of {} is not deferrable on the target and is checked \
+                     immediately",
                     key.name, table.name
                 ));
             }
@@ -159,7 +163,8 @@ pub fn map_foreign_keys(tables: &mut [TableSchema], to: Engine, mapping: &mut Ma
                 let unknown = *action == "SET DEFAULT" || (*action == "SET NULL" && !can_be_null);
                 if unknown && !can.sets_anything {
                     mapping.notes.push(format!(
-                        "the foreign key {} of {}: ON {event} {action} becomes NO ACTION",
+                        "foreign key {} of {}: ON {event} {action} becomes NO ACTION on the \
+                         target",
                         key.name, table.name
                     ));
                     *action = "NO ACTION".into();
@@ -184,7 +189,7 @@ pub fn map_foreign_keys(tables: &mut [TableSchema], to: Engine, mapping: &mut Ma
 /// The note about a foreign key that is left out.
 pub fn not_made(key: &ForeignKey, table: &TableSchema, why: &str) -> String {
     let (key, table) = (&key.name, &table.name);
-    format!("the foreign key {key} of {table} is not made: {why}")
+    format!("foreign key {key} of {table} is not created: {why}")
 }
 
 /// Why a target of another engine can't have the key of `table` to `parent`, both as they are there; None = it can.
@@ -197,16 +202,17 @@ pub fn obstacle(
     let (name, referred) = (&parent.name, &key.references_columns);
     // SQLite looks at what a key refers to only when a row is written.
     if referred.len() != key.columns.len() {
-        return Some(format!("{name} has no primary key of as many columns"));
+        return Some(format!("the referenced table {name} has no primary key with the same number of columns"));
     }
     if let Some((column, other)) = strangers(key, table, parent, to.dialect()) {
         return Some(format!(
-            "{column} and {other} of {name} are of types that {} doesn't compare in a key",
+            "columns {column} and {name}.{other} have types that {} does not allow together \
+             in a foreign key",
             to.title()
         ));
     }
     let lacks_key = to.facts().keys.refer_to_unique && !has_unique(parent, referred);
-    lacks_key.then(|| format!("{name} has no unique key on {}", referred.join(", ")))
+    lacks_key.then(|| format!("the referenced table {name} has no unique key on {}", referred.join(", ")))
 }
 
 /// Which of the numbered names is meant. SQLite finds them without case; PostgreSQL may have two that differ in nothing

@@ -92,7 +92,7 @@ pub fn shorten(name: &mut String, engine: Engine, kind: &str, table: &str, mappi
     short.push_str(&suffix);
     mapping
         .notes
-        .push(format!("{kind} {name} of {table} is called {short}"));
+        .push(format!("{kind} {name} of {table} is renamed to {short} on the target"));
     *name = short;
 }
 

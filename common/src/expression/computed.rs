@@ -18,7 +18,7 @@ pub fn write(value: &Value, ty: &CanonicalType, out: &mut Vec<u8>) -> Result<boo
             let number = whole(value);
             let (low, high) = int_range(*bits, *unsigned);
             if !(low..=high).contains(&number) {
-                return Err("the number is out of the type's range".to_owned());
+                return Err("the result is out of range for the column's type".to_owned());
             }
             number.to_string()
         }
@@ -30,7 +30,7 @@ pub fn write(value: &Value, ty: &CanonicalType, out: &mut Vec<u8>) -> Result<boo
             let limit = (u32::from(*precision), u32::from(*scale));
             match digits(text.as_bytes()) {
                 Some((before, after)) if before + limit.1 <= limit.0 && after <= limit.1 => text,
-                _ => return Err("the number has more digits than the type".to_owned()),
+                _ => return Err("the result has more digits than the column's type allows".to_owned()),
             }
         }
         (CanonicalType::Numeric, value) => number_text(value, None)?,
@@ -41,7 +41,7 @@ pub fn write(value: &Value, ty: &CanonicalType, out: &mut Vec<u8>) -> Result<boo
         }
         (CanonicalType::Bytes { max_len }, Value::Bytes(bytes)) => {
             if max_len.is_some_and(|most| bytes.len() > most as usize) {
-                return Err("the bytes are more than the type takes".to_owned());
+                return Err("the binary result is longer than the column's type allows".to_owned());
             }
             out.extend_from_slice(bytes);
             return Ok(true);
@@ -59,7 +59,7 @@ pub fn write(value: &Value, ty: &CanonicalType, out: &mut Vec<u8>) -> Result<boo
         ) => return Err(other_kind(value)),
         (CanonicalType::Text { max_chars }, Value::String(text)) => {
             if max_chars.is_some_and(|most| text.chars().nth(most as usize).is_some()) {
-                return Err("the text is longer than the type takes".to_owned());
+                return Err("the result is longer than the column's type allows".to_owned());
             }
             text.to_string()
         }
@@ -73,7 +73,8 @@ pub fn write(value: &Value, ty: &CanonicalType, out: &mut Vec<u8>) -> Result<boo
 fn other_kind(value: &Value) -> String {
     let kind = value.type_of();
     format!(
-        "it gives a {kind}, which is not what the column's type takes; use int(), double(), string(), …"
+        "the result has type {kind}, which does not match the column's type; convert it with \
+         int(), double() or string()"
     )
 }
 
@@ -89,7 +90,7 @@ fn number_text(value: &Value, scale: Option<u16>) -> Result<String, String> {
     match value {
         Value::Int(_) | Value::UInt(_) => Ok(whole(value).to_string()),
         Value::Float(float) if !float.is_finite() => match scale {
-            Some(_) => Err("the number is not finite".to_owned()),
+            Some(_) => Err("the result is not a finite number".to_owned()),
             None if float.is_nan() => Ok("NaN".to_owned()),
             None if *float < 0.0 => Ok("-Infinity".to_owned()),
             None => Ok("Infinity".to_owned()),
@@ -99,7 +100,7 @@ fn number_text(value: &Value, scale: Option<u16>) -> Result<String, String> {
             None => float.to_string(),
         }),
         Value::String(text) if digits(text.as_bytes()).is_some() => Ok(text.to_string()),
-        Value::String(_) => Err("the text is not a number".to_owned()),
+        Value::String(_) => Err("the result is a string that is not a number".to_owned()),
         _ => Err(other_kind(value)),
     }
 }

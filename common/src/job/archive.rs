@@ -75,9 +75,9 @@ impl JobSpec {
                 word(target)
             )
         } else {
-            "the same command with --keep-log and without --since".to_owned()
+            "run the same command with --keep-log and without --since".to_owned()
         };
-        format!("{command}: makes a full backup, from which others can go on")
+        format!("{command}: creates a full backup as the base for new incremental backups")
     }
 
     /// Rows are read at the source.
@@ -129,11 +129,12 @@ pub fn problems(spec: &JobSpec) -> Vec<(&'static str, &'static str)> {
     let filled = [TargetMode::Append, TargetMode::Truncate].contains(&spec.target_mode);
     if target && filled && spec.from.is_none() {
         let why =
-            "every job makes a new backup in an archive, and changes none: leave the mode out";
+            "cannot be append or truncate for an archive, because each job creates a new \
+             backup: omit the mode";
         problems.push(("target.mode", why));
     }
     if (source || target) && spec.follow == FollowMode::Live {
-        let why = "an archive can't be followed, nor be one that follows: it is of one moment";
+        let why = "continuous replication from or to an archive is not supported: omit --follow";
         problems.push(("follow.mode", why));
     }
     if (source || target) && spec.large_objects {
@@ -141,24 +142,28 @@ pub fn problems(spec: &JobSpec) -> Vec<(&'static str, &'static str)> {
         problems.push(("large_objects", why));
     }
     if target && spec.drift == DriftMode::Apply {
-        let why = "a backup is of one moment, and no table of it is copied again: leave it out";
+        let why = "cannot be apply for a backup, which is taken at one point in time and cannot \
+             reload tables: omit --drift";
         problems.push(("follow.drift", why));
     }
     if spec.chain.is_some() && !(target && spec.follow == FollowMode::PointInTime) {
-        let why = "the source's log is kept for backups in an archive, and read for them: leave --no-replay out";
+        let why = "--keep-log and --since require an archive target and the source's change log: \
+             omit --no-replay";
         problems.push(("follow.mode", why));
     }
     if spec.chain.is_some() && spec.source.engine().is_some_and(|it| it.facts().is_file) {
-        let why = "what a file's triggers log are its rows as they are, not as they were: each backup of it is whole";
+        let why = "incremental backups of a database file are not supported, because its triggers \
+             do not record past row versions: omit --keep-log and --since";
         problems.push(("source.url", why));
     }
     let until = |end: &Endpoint| Until::take_from(&end.url).is_ok_and(|(_, until)| until.is_some());
     if target && !matches!(spec.purpose, Purpose::Verify(_)) && until(&spec.target) {
-        let why = "a time is for an archive that is read: leave it out";
+        let why = "to-time and to-position apply only when an archive is read: remove the option \
+             from the URL";
         problems.push(("target.url", why));
     }
     if target && matches!(spec.purpose, Purpose::Repair(_)) {
-        let why = "a backup is never changed: make a new one";
+        let why = "a backup cannot be repaired: create a new backup";
         problems.push(("target.url", why));
     }
     problems

@@ -7,27 +7,29 @@ impl JobSpec {
     pub(super) fn contradictions(&self) -> impl Iterator<Item = (&'static str, &'static str)> {
         let from = self.from.is_some();
         let found = [
-            (self.reload.is_some(), "reload", "is for `sterna reload`"),
-            (self.reverse.is_some(), "reverse", "is for `sterna cutover`"),
+            (self.reload.is_some(), "reload", "is reserved for `sterna reload` and cannot be submitted"),
+            (self.reverse.is_some(), "reverse", "is reserved for `sterna cutover` and cannot be submitted"),
             (
                 from && !self.purpose.is_migration(),
                 "follow.from",
-                "a job that compares or repairs follows nothing",
+                "cannot be set for a verification or repair job",
             ),
             (
                 from && self.follow != FollowMode::Live,
                 "follow.from",
-                "a position to follow from needs mode = \"live\"",
+                "requires mode = \"live\"",
             ),
             (
                 from && self.target_mode != TargetMode::Append,
                 "target.mode",
-                "the target must hold the rows of that position: only append fits",
+                "must be append when follow.from is set, because the target must already hold \
+                 the rows as of that position",
             ),
             (
                 self.dropped == Dropped::Drop && self.target_mode == TargetMode::Append && !from,
                 "follow.dropped",
-                "with the mode append a table may hold others' rows too: it isn't the job's to drop",
+                "cannot be drop with target mode append, because the target tables may \
+                 contain rows from other sources",
             ),
             (
                 self.snapshot.always
@@ -39,7 +41,8 @@ impl JobSpec {
             (
                 self.grants && self.source.engine() != self.target.engine(),
                 "grants",
-                "accounts and rights are carried between servers of one engine only",
+                "accounts and privileges can be migrated only between servers of the same \
+                 engine",
             ),
         ];
         let found = found.into_iter().filter(|(is_found, ..)| *is_found);

@@ -44,7 +44,8 @@ impl Check {
         options.switch = self.hook(&fields, HookKind::Switch.name());
         options.release = self.hook(&fields, HookKind::Release.name());
         if options.hold.is_some() && options.release.is_none() {
-            let message = "is needed beside `hold`: nobody else lets the clients go on";
+            let message = "is required when `hold` is set; otherwise paused clients would never be \
+                 resumed";
             self.add_at("cutover.release", message);
         }
         options
@@ -86,14 +87,16 @@ impl Check {
         let run = match (exec, http) {
             (Some(words), None) if !words.is_empty() => HookRun::Exec(words),
             (None, Some(url)) if super::has_password(&url) => {
-                let message = "holds a password, which would be stored in the cluster's log";
+                let message = "contains a password, which would be stored in the Raft log; remove it \
+                     from the URL";
                 self.add_at(&join(&path, "http"), message);
                 return None;
             }
             (None, Some(url)) => HookRun::Http(url),
             _ => {
                 let message =
-                    "needs one of `exec` (a program and its arguments) and `http` (a URL)";
+                    "needs exactly one of `exec` (a program and its arguments) and `http` (a \
+                     URL)";
                 self.add(node.line, &path, message);
                 return None;
             }
@@ -106,14 +109,14 @@ impl Check {
 
     fn words(&mut self, node: &Node, path: &str) -> Vec<String> {
         let Value::List(items) = &node.value else {
-            self.wrong_type(node, path, "a list of words");
+            self.wrong_type(node, path, "a list of strings");
             return Vec::new();
         };
         let mut words = Vec::new();
         for item in items {
             match &item.value {
                 Value::Text(word) => words.push(word.clone()),
-                _ => self.wrong_type(item, path, "a word in quotes"),
+                _ => self.wrong_type(item, path, "a quoted string"),
             }
         }
         words

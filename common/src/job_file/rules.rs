@@ -43,7 +43,7 @@ impl Check {
             if let Some(first) = seen.insert(rule.table.clone(), node.line)
                 && !rule.table.is_empty()
             {
-                let message = format!("{:?} has a rule in line {first} already", rule.table);
+                let message = format!("{:?} already has a rule on line {first}", rule.table);
                 self.add_at(&join(&path, "name"), message);
             }
             spec.rules.push(rule);
@@ -52,7 +52,7 @@ impl Check {
 
     fn schema_map(&mut self, node: &Node) -> Vec<(String, String)> {
         let Value::Map(entries) = &node.value else {
-            self.wrong_type(node, "schema_map", "a table of names");
+            self.wrong_type(node, "schema_map", "a table that maps source schemas to target schemas");
             return Vec::new();
         };
         let (mut map, mut seen) = (Vec::new(), BTreeSet::new());
@@ -60,11 +60,11 @@ impl Check {
             let path = join("schema_map", &entry.key);
             match &entry.node.value {
                 Value::Text(_) if !seen.insert(&entry.key) => {
-                    self.add(entry.line, &path, "is there twice");
+                    self.add(entry.line, &path, "is specified twice");
                 }
                 Value::Text(to) if !to.is_empty() => map.push((entry.key.clone(), to.clone())),
                 Value::Text(_) => self.add(entry.line, &path, "is empty"),
-                _ => self.wrong_type(&entry.node, &path, "a name"),
+                _ => self.wrong_type(&entry.node, &path, "a schema name"),
             }
         }
         map
@@ -83,7 +83,7 @@ impl Check {
         for (path, node) in self.items(&fields, &join(path, "column")) {
             let column = self.column(node, &path);
             if !column.column.is_empty() && !seen.insert(column.column.clone()) {
-                let message = format!("{:?} is there twice", column.column);
+                let message = format!("column {:?} has more than one rule", column.column);
                 self.add_at(&join(&path, "name"), message);
             }
             rule.columns.push(column);
@@ -115,7 +115,7 @@ impl Check {
             cast: self.new_name(&fields, &join(path, "cast")),
         };
         if rule.drop && (rule.rename.is_some() || rule.cast.is_some() || rule.changes_values()) {
-            let message = "leaves the column out: nothing else can be done with it";
+            let message = "cannot be combined with rename, cast, trim, null_if or mask";
             self.add_at(&join(path, "drop"), message);
         }
         rule
@@ -175,7 +175,7 @@ impl Check {
             return Vec::new();
         };
         let Value::List(items) = &node.value else {
-            self.wrong_type(node, path, "a list of tables of keys");
+            self.wrong_type(node, path, "a list of tables of key-value pairs");
             return Vec::new();
         };
         let mut found = Vec::new();
@@ -194,14 +194,14 @@ impl Check {
             return Vec::new();
         };
         let Value::List(items) = &node.value else {
-            self.wrong_type(node, path, "a list of texts");
+            self.wrong_type(node, path, "a list of strings");
             return Vec::new();
         };
         let mut texts = Vec::new();
         for item in items {
             match &item.value {
                 Value::Text(text) => texts.push((item.line, text.clone())),
-                _ => self.wrong_type(item, path, "a text in quotes"),
+                _ => self.wrong_type(item, path, "a quoted string"),
             }
         }
         texts

@@ -24,7 +24,7 @@ fn list(line: u32, items: &[&str]) -> Node {
 }
 
 fn problems(root: &Node) -> Vec<(u32, String)> {
-    let problems = read(root).expect_err("it has problems");
+    let problems = read(root).expect_err("the file is invalid");
     problems
         .into_iter()
         .map(|p| (p.line, format!("{} {}", p.path, p.message)))
@@ -124,7 +124,7 @@ fn every_problem_comes_at_once_with_its_line() {
         "name is missing",
         "did you mean `name`?",
         "did you mean \"recreate\"?",
-        "is a bare number, write the unit: \"5B\"",
+        "needs a unit, as in \"5B\"",
         "is not a pattern",
     ] {
         assert!(all.contains(part), "{part}: {all}");

@@ -2,7 +2,7 @@
 
 /// `500ms`, `30s`, `10m`, `24h`, `7d`, in milliseconds.
 pub fn parse_time(text: &str) -> Result<u64, String> {
-    let wrong = || format!("{text:?} is not a time, as in \"30s\"");
+    let wrong = || format!("{text:?} is not a valid duration: use a number with ms, s, m, h or d, as in \"30s\"");
     let split = text.find(|c: char| !c.is_ascii_digit()).ok_or_else(wrong)?;
     let (digits, unit) = text.split_at(split);
     let factor: u64 = match unit.trim() {

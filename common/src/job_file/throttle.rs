@@ -138,11 +138,11 @@ impl Check {
         let mut add = |check: &mut Check, line: u32, name: &str, text: &str| {
             let place = join(path, name);
             match text.parse::<Level>() {
-                _ if name.is_empty() => check.add(line, path, "has a figure without a name"),
+                _ if name.is_empty() => check.add(line, path, "has a threshold without a metric name"),
                 Err(message) => check.add(line, &place, message),
                 Ok(level) => {
                     if levels.insert(name.to_owned(), level).is_some() {
-                        check.add(line, &place, "is there twice");
+                        check.add(line, &place, "is specified twice");
                     }
                 }
             }
@@ -168,7 +168,7 @@ impl Check {
             _ => self.wrong_type(
                 node,
                 path,
-                "a table of figures, as in { Threads_running = 60 },",
+                "a table of thresholds such as { Threads_running = 60 }",
             ),
         }
         levels
@@ -208,8 +208,8 @@ impl Check {
             }
         }
         if has_password(text) {
-            let message = "holds a password, which would be stored in the cluster's log; write \
-                           { url = \"…\", password = { env = \"…\" } }";
+            let message = "contains a password, which would be stored in the Raft log; use { url = \
+                 \"…\", password = { env = \"…\" } }";
             self.add_at(path, message);
             return None;
         }
@@ -225,8 +225,8 @@ impl Check {
             return Some(Replica::At(endpoint));
         }
         if !self.has_problem_within(path) {
-            let message = "is no replica: use its URL, or source:NAME or target:NAME as the server there \
-                           lists it";
+            let message = "is not a valid replica: use its URL, or source:NAME or target:NAME with the \
+                 name that its primary reports";
             self.add_at(path, message);
         }
         None
@@ -238,9 +238,10 @@ impl Check {
         let known = ["http://", "https://"];
         let rest = known.iter().find_map(|scheme| address.strip_prefix(scheme));
         let message = match rest {
-            None | Some("") => "is not an address, as in \"http://oncall.internal/ok-to-copy\"",
+            None | Some("") => "must be an HTTP URL such as \"http://oncall.internal/ok-to-copy\"",
             Some(_) if has_password(&address) => {
-                "holds a password, which would be stored in the cluster's log"
+                "contains a password, which would be stored in the Raft log; remove it from \
+                 the URL"
             }
             Some(_) => return Some(address),
         };
@@ -270,12 +271,12 @@ impl Check {
         }
         if !is_zone(&window.tz) {
             let message = format!(
-                "{:?} is no time zone, as in \"Europe/Paris\" or \"UTC\"",
+                "{:?} is not a known time zone: use a name such as \"Europe/Paris\" or \"UTC\"",
                 window.tz
             );
             self.add_at(&join(path, "tz"), message);
         } else if !window.pause && window.max_rate.is_free() {
-            self.add_at(path, "changes nothing: say `pause = true` or a `max_rate`");
+            self.add_at(path, "has no effect: set `pause = true` or `max_rate`");
         }
         Some(window)
     }
@@ -337,7 +338,7 @@ mod tests {
         set(&mut window, "max_rate.rows", text("5k/s"));
         let value = Value::List(vec![window]);
         set(&mut root, "windows", Node { line: 1, value });
-        let throttle = read_throttle(&root).expect("it is right");
+        let throttle = read_throttle(&root).expect("the settings are valid");
         assert_eq!(throttle.max_rate.rows, Some(50_000));
         assert_eq!(throttle.max_load.source["x"], Level(1_500));
         let told = tree(&throttle);
@@ -349,7 +350,7 @@ mod tests {
         let mut less = told;
         let path = ["throttle", "max_rate"].map(str::to_owned);
         assert!(remove(&mut less, &path) && !remove(&mut less, &path));
-        let less = read_throttle(&less).expect("it is right");
+        let less = read_throttle(&less).expect("the settings are valid");
         assert_eq!(
             differences(&throttle, &less),
             ["throttle.max_rate.rows unset"]
@@ -365,7 +366,7 @@ mod tests {
         let said = |path: &str, value: &str| -> String {
             let mut root = empty();
             set(&mut root, path, text(value));
-            let problems = read_throttle(&root).expect_err("it is wrong");
+            let problems = read_throttle(&root).expect_err("the value is invalid");
             format!("{} {}", problems[0].path, problems[0].message)
         };
         for (path, value, part) in [
@@ -380,8 +381,8 @@ mod tests {
                 "Threads_running",
                 "is not a number",
             ),
-            ("throttle.http", "ftp://x", "is not an address"),
-            ("throttle.http", "http://a:b@x/y", "holds a password"),
+            ("throttle.http", "ftp://x", "must be an HTTP URL"),
+            ("throttle.http", "http://a:b@x/y", "contains a password"),
             ("throttle.governor", "no", "true or false"),
             ("windows", "mon", "a list of tables"),
         ] {

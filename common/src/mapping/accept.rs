@@ -53,10 +53,12 @@ impl<'a> Accepted<'a> {
                 // A cast that an earlier version didn't know may change nothing.
                 (true, false) if *loss == Loss::TypeCast => None,
                 (false, _) => Some(format!(
-                    "the acceptance {loss}:{column} fits no column of the job (write table.column)"
+                    "the accepted loss {loss}:{column} matches no column of the job (use \
+                     TABLE.COLUMN)"
                 )),
                 (true, false) => Some(format!(
-                    "the acceptance {loss}:{column}: {} don't occur there, on this way to the target",
+                    "the accepted loss {loss}:{column} is unnecessary: this loss ({}) cannot \
+                     occur in the matching columns",
                     loss.title()
                 )),
             }

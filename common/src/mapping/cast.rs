@@ -73,7 +73,7 @@ pub(super) fn apply(
 ) {
     let name = format!("{}.{}", table.full_name(), column.name);
     if !is_type(cast) {
-        let what = format!("{name}: {cast:?} can't be a type");
+        let what = format!("{name}: the cast {cast:?} is not a valid type name");
         mapping.spec.push(what);
         return;
     }
@@ -84,7 +84,8 @@ pub(super) fn apply(
     match spelling::canonical(to, &column.native_type) {
         Some(canonical) => column.canonical = canonical,
         None if column.canonical == CanonicalType::Any => {
-            let what = format!("{name}: the type {cast:?} is not known, and the column has none");
+            let what = format!("{name}: the cast type {cast:?} is unknown, and the source column has no \
+                 declared type");
             mapping.types.push(what);
         }
         None => {}

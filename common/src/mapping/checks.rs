@@ -49,8 +49,8 @@ pub fn carry(
         table.checks = kept;
         if !lost.is_empty() {
             mapping.notes.push(format!(
-                "{}: not every engine means the same by these CHECK constraints, they are not carried: \
-                 {}",
+                "{}: these CHECK constraints are not migrated, because they cannot be \
+                 translated reliably: {}",
                 source.full_name(),
                 lost.join("; ")
             ));
@@ -109,7 +109,8 @@ pub fn partial_indexes(
             }
             None => {
                 mapping.notes.push(format!(
-                    "index {} of {} is not made: {} has no like of one over the rows with {}",
+                    "index {} of {} is not created: {} has no equivalent of a partial index \
+                     with the condition {}",
                     index.name,
                     source.full_name(),
                     ends.to.title(),

@@ -15,7 +15,7 @@ pub fn map(tables: &mut [TableSchema], to: Engine, mapping: &mut Mapping) {
                 let mut cut = |what: String, comment: &mut String, most: usize| {
                     if comment.chars().count() > most {
                         *comment = comment.chars().take(most).collect();
-                        let note = format!("{what}: the comment is cut to {most} characters");
+                        let note = format!("{what}: the comment is truncated to {most} characters");
                         mapping.notes.push(note);
                     }
                 };
@@ -46,7 +46,7 @@ pub fn map(tables: &mut [TableSchema], to: Engine, mapping: &mut Mapping) {
             };
             if !named.is_empty() {
                 mapping.notes.push(format!(
-                    "{} has no comments: those of {}{more} are left out",
+                    "{} does not support comments: the comments on {}{more} are not migrated",
                     to.title(),
                     named.join(", ")
                 ));

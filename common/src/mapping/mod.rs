@@ -132,16 +132,16 @@ pub fn as_read(table: &mut TableSchema, spec: &JobSpec, from: Engine, to: Engine
         if from != to && column.generated.take().is_some() {
             column.default = None;
             notes.push(format!(
-                "{name}.{} is an ordinary column in the target: the values it has are copied, its \
-                 expression isn't",
+                "{name}.{} becomes an ordinary column on the target: its values are copied, \
+                 but not its generation expression",
                 column.name
             ));
         }
         let is_stored = column.generated.as_ref().is_some_and(|made| made.stored);
         if is_stored && !spec.target.is_archive() {
             notes.push(format!(
-                "{name}.{} is computed by the target, and not compared: the source's values may be of another time \
-                 zone or an older function",
+                "{name}.{} is computed by the target and not verified: the values stored on \
+                 the source may reflect a different time zone or an older function",
                 column.name
             ));
         }
@@ -175,15 +175,16 @@ fn same_engine(
         table.native_ddl = None;
         if source.member.is_some() {
             mapping.tables.push(format!(
-                "{}: a partitioned table is kept as it is on the same engine, without rules or casts",
+                "{}: rules and casts are not supported on partitioned tables when source and \
+                 target use the same engine",
                 source.full_name()
             ));
         }
         let kin = engine.dialect().kin(source);
         if let Some(kin) = kin.filter(|kin| !kin.parents.is_empty()) {
             mapping.notes.push(format!(
-                "{} inherits from {}: with a rule or a cast it is a table of its own at the target, where no other \
-                 has its rows",
+                "{} inherits from {}: because of its rule or cast it becomes a standalone \
+                 table on the target, and queries on the parent will not include its rows",
                 kin.name,
                 kin.parents.join(", ")
             ));
@@ -276,15 +277,17 @@ fn take_nulls(
     if !freed.is_empty() && ends.onto {
         let name = table.full_name();
         let what = format!(
-            "the target's table {name}: {} takes no NULL, which is what an accepted value becomes",
+            "target table {name} does not allow NULL in {}, but an accepted loss replaces \
+             values with NULL",
             freed.join(", ")
         );
         mapping.differing.push(what);
-        let fix = format!("ALTER the columns of {name} at the target so that they may be NULL");
+        let fix = format!("remove the NOT NULL constraint from these columns of {name} on the target");
         mapping.fixes.insert(fix);
     } else if !freed.is_empty() {
         mapping.notes.push(format!(
-            "{}: {} may be NULL in the target: that is what an accepted value becomes",
+            "{}: NOT NULL is removed from {} on the target, because an accepted loss replaces \
+             values with NULL",
             table.full_name(),
             freed.join(", ")
         ));
@@ -313,7 +316,7 @@ fn finish(mapping: Mapping) -> Result<Vec<String>, Failure> {
 fn no_type(table: &TableSchema, column: &Column, to: Engine, mapping: &mut Mapping) {
     let name = format!("{}.{}", table.full_name(), column.name);
     mapping.types.push(format!(
-        "{name} ({}) has no exact type in {}",
+        "{name} ({}) has no equivalent type in {}",
         match column.native_type.as_str() {
             "" => "no declared type",
             declared => declared,
@@ -321,7 +324,7 @@ fn no_type(table: &TableSchema, column: &Column, to: Engine, mapping: &mut Mappi
         to.title()
     ));
     mapping.fixes.insert(format!(
-        "give {name} a type with `cast` in the job file, drop the column there, or exclude the table with -x"
+        "add a `cast` or `drop` rule for {name} to the job file, or exclude the table with -x"
     ));
 }
 

@@ -46,7 +46,7 @@ pub fn map_schemas(
     }
     for schema in &unmapped {
         mapping.tables.push(format!(
-            "the schema {schema} has no place in {}",
+            "source schema {schema} is not mapped to a schema in {}",
             ends.to.title()
         ));
         let to = ends.to.facts().names.schema;
@@ -56,13 +56,13 @@ pub fn map_schemas(
     for (from, to) in &spec.schema_map {
         if !known.contains(from) {
             mapping.spec.push(format!(
-                "--map-schema {from}={to}: no table of the job is in a schema {from}"
+                "--map-schema {from}={to}: the job has no table in schema {from}"
             ));
         }
         if let Some(only) = ends.to.facts().names.only_schema.filter(|only| to != only) {
             let title = ends.to.title();
             mapping.spec.push(format!(
-                "--map-schema {from}={to}: an {title} file has no schema but {only}"
+                "--map-schema {from}={to}: {title} has only the schema {only}"
             ));
         }
     }
@@ -84,7 +84,7 @@ pub fn refuse(
         let schema = schema.filter(|schema| default_schema != Some(schema.as_str()));
         if let Some(other) = seen.insert((schema, folded), table.full_name()) {
             mapping.tables.push(format!(
-                "{other} and {} are one name in {}",
+                "the table names {other} and {} collide in {}",
                 table.full_name(),
                 ends.to.title()
             ));
@@ -101,7 +101,7 @@ fn refuse_table(table: &TableSchema, ends: &Ends<'_>, mapping: &mut Mapping) {
     let names = &ends.to.facts().names;
     if !names.fits(&table.name) {
         mapping.tables.push(format!(
-            "{:?} is no name for a table in {}",
+            "{:?} is not a valid table name in {}",
             table.name,
             ends.to.title()
         ));
@@ -109,13 +109,13 @@ fn refuse_table(table: &TableSchema, ends: &Ends<'_>, mapping: &mut Mapping) {
     }
     let lower = table.name.to_ascii_lowercase();
     if names.reserved.iter().any(|taken| lower.starts_with(taken)) {
-        let what = format!("{}: that name is reserved in the target", table.name);
+        let what = format!("{}: this table name is reserved on the target", table.name);
         mapping.tables.push(what);
         fix_table(&table.full_name(), mapping);
     }
     if table.columns.is_empty() {
         let what = format!(
-            "has no column, and a table of {} needs one",
+            "has no columns, but {} requires at least one",
             ends.to.title()
         );
         mapping.refuse_table(&table.full_name(), &what);
@@ -123,7 +123,7 @@ fn refuse_table(table: &TableSchema, ends: &Ends<'_>, mapping: &mut Mapping) {
     let most = names.columns_max;
     if table.columns.len() > most {
         mapping.tables.push(format!(
-            "{} has {} columns, a table of {} has {most} at most",
+            "{} has {} columns, but {} allows at most {most}",
             table.full_name(),
             table.columns.len(),
             ends.to.title()
@@ -139,14 +139,14 @@ fn refuse_columns(table: &TableSchema, ends: &Ends<'_>, mapping: &mut Mapping) {
         let title = ends.to.title();
         let what = if let Some(other) = seen.insert(folded, &column.name) {
             format!(
-                "{shown}: {other} and {} are one name in {title}",
+                "{shown}: the column names {other} and {} collide in {title}",
                 column.name
             )
         } else if ends.from == ends.to {
             continue;
         } else if !names.fits(&column.name) {
             format!(
-                "{shown}: {:?} is no name for a column in {title}",
+                "{shown}: {:?} is not a valid column name in {title}",
                 column.name
             )
         } else if names.system_columns.contains(&column.name.as_str()) {
@@ -159,13 +159,13 @@ fn refuse_columns(table: &TableSchema, ends: &Ends<'_>, mapping: &mut Mapping) {
         };
         mapping.tables.push(what);
         mapping.fixes.insert(format!(
-            "a rule for {shown} in the job file with `rename` for the column {:?}",
+            "add a `rename` rule for column {:?} of {shown} to the job file",
             column.name
         ));
     }
 }
 
 fn fix_table(table: &str, mapping: &mut Mapping) {
-    let fix = format!("a rule for {table} in the job file with `rename`, or exclude it with -x");
+    let fix = format!("add a `rename` rule for {table} to the job file, or exclude the table with -x");
     mapping.fixes.insert(fix);
 }

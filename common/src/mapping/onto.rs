@@ -84,25 +84,26 @@ pub fn take(
                 column.clone_from(own);
             }
             Some(own) if own.generated.is_none() => {
-                problems.push(format!("{} isn't generated there", own.name));
+                problems.push(format!("column {} is not generated, unlike on the source", own.name));
             }
-            Some(own) => problems.push(format!("{} is generated there", own.name)),
-            None => problems.push(format!("it has no column {}", column.name)),
+            Some(own) => problems.push(format!("column {} is generated and cannot be written", own.name)),
+            None => problems.push(format!("column {} is missing", column.name)),
         }
     }
     if !problems.is_empty() {
         mapping.differing.push(format!(
-            "the target's table {name}: {}",
+            "target table {name}: {}",
             problems.join(", ")
         ));
         mapping.fixes.insert(format!(
-            "alter {name} at the target, leave the columns out by a rule with `drop`, or the table with -x"
+            "alter {name} on the target, omit the columns with a `drop` rule, or exclude the \
+             table with -x"
         ));
         return true;
     }
     if !strict.is_empty() {
         mapping.notes.push(format!(
-            "{name}: the target takes no NULL in {}; a row with one stops the job",
+            "{name}: the target does not allow NULL in {}; a NULL value stops the job",
             strict.join(", ")
         ));
     }

@@ -39,7 +39,7 @@ pub fn of_table(
             let mut judged = judge(ends, from, source, to, target, is_cast);
             if judged.impossible {
                 mapping.types.push(format!(
-                    "{shown} ({}) can't become {}",
+                    "{shown} ({}) cannot be converted to {}",
                     source.native_type, target.native_type
                 ));
             }
@@ -87,20 +87,21 @@ fn tell_cast(
 ) {
     let types = format!("({} to {})", source.native_type, target.native_type);
     if spec.target.is_archive() {
-        let why = "only a server makes such values, and the target is an archive";
+        let why = "this cast must be performed by a database server, but the target is an archive";
         mapping.types.push(format!("{shown} {types}: {why}"));
         mapping
             .fixes
-            .insert("give the cast to `sterna restore`".to_owned());
+            .insert("specify the cast when you run `sterna restore` instead".to_owned());
     } else if !accepted {
         mapping
             .losses
-            .push(format!("{shown} {types}: values may change"));
+            .push(format!("{shown} {types}: the conversion may change values"));
         let loss = naming::as_typed(&format!("{}:{}", Loss::TypeCast, pattern::escape(shown)));
         mapping.fixes.insert(format!("--accept {loss}"));
     } else if !source.canonical.rounds_to(&target.canonical) {
         mapping.notes.push(format!(
-            "{shown}: its values aren't compared, as the target's server makes them {types}"
+            "{shown}: its values are not verified, because the target server converts them \
+             {types}"
         ));
     }
 }
@@ -230,7 +231,7 @@ fn judge(
         _ if is_cast && known.is_none() => {
             judged.losses.push(Loss::TypeCast);
             judged.why =
-                "the type isn't known here: the server decides what it makes of a value".into();
+                "unknown type: the target server decides how values are converted".into();
             return judged;
         }
         _ if ends.onto && is_reinterpreted(source, target, known.as_ref()) => {
@@ -241,7 +242,7 @@ fn judge(
         Step::Kept(losses) => judged.losses = losses,
         Step::Changed => {
             judged.losses.push(Loss::TypeCast);
-            judged.why = "not every value is one of the other type".into();
+            judged.why = "the target type cannot represent every source value exactly".into();
             return judged;
         }
         Step::Impossible => {
@@ -326,17 +327,17 @@ fn why(ends: &Ends<'_>, source: &Column, target: &Column) -> String {
     let is_text = ends.to.dialect().is_called_text(target);
     let largest = ends.to.facts().largest_decimal;
     let text = match (&source.canonical, &target.canonical) {
-        (T::Set { .. }, _) => "its values' texts, joined by commas",
-        (T::Timestamp { .. }, T::DateTime { .. }) => "the instant in UTC",
-        (T::Bytes { .. }, _) if is_own_kind => "its bytes: SRID and WKB",
-        (T::Text { .. }, _) if is_own_kind => "as its text",
-        _ if is_own_kind => "its values; the type itself isn't carried",
-        (T::Int { unsigned: true, .. }, T::Decimal { .. }) => "no whole number there is as large",
+        (T::Set { .. }, _) => "stored as comma-separated text",
+        (T::Timestamp { .. }, T::DateTime { .. }) => "stored in UTC",
+        (T::Bytes { .. }, _) if is_own_kind => "stored as bytes: SRID and WKB",
+        (T::Text { .. }, _) if is_own_kind => "stored in its text format",
+        _ if is_own_kind => "the values are copied, but the type itself is not migrated",
+        (T::Int { unsigned: true, .. }, T::Decimal { .. }) => "no integer type on the target is large enough",
         (T::Numeric | T::Decimal { .. }, T::Decimal { .. }) if largest == Some(native.as_str()) => {
-            "the largest there is"
+            "the widest decimal type on the target"
         }
-        (T::Decimal { .. }, _) if is_text => "as text: a double doesn't hold its digits",
-        (_, T::Text { .. }) if !matches!(source.canonical, T::Text { .. }) => "as text",
+        (T::Decimal { .. }, _) if is_text => "stored as text, because a double would lose digits",
+        (_, T::Text { .. }) if !matches!(source.canonical, T::Text { .. }) => "stored as text",
         _ => "",
     };
     text.to_owned()

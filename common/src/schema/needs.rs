@@ -42,11 +42,12 @@ pub fn of_chosen(
             (_, None) => kept.push(object.clone()),
             (None, Some(_)) if object.is_state() => {}
             (None, Some(_)) => notes.push(format!(
-                "{kind} {name} is left out: it is about a table that is not copied"
+                "{kind} {name} is omitted: it depends on a table that is not copied"
             )),
             (Some(_), Some(other)) => {
                 notes.push(format!(
-                    "{kind} {name} needs {other}, which is not copied: it is made only if the target has that"
+                    "{kind} {name} depends on {other}, which is not copied: it is created \
+                     only if that table exists on the target"
                 ));
                 kept.push(SchemaObject {
                     optional: true,

@@ -22,7 +22,7 @@ pub fn refuse(
 ) -> Result<(), Failure> {
     let same = same_names(sources, spec, engines);
     let mut all: Vec<String> = { same.iter() }
-        .map(|(name, tables)| format!("{} would all be called {name}", tables.join(", ")))
+        .map(|(name, tables)| format!("tables {} would all be named {name} on the target", tables.join(", ")))
         .collect();
     let of_rules = problems(sources, spec, engines.1);
     let rules_fit = of_rules.is_empty();
@@ -34,8 +34,8 @@ pub fn refuse(
     let first = same.values().next().filter(|_| rules_fit);
     Err(match first.and_then(|tables| tables.last()) {
         Some(table) => failure.fix(format!(
-            "give all but one of them another name in a job file ([[table]] name = {table:?}, rename = \"…\"; \
-             docs/rules.md), or leave them out with -x"
+            "rename all but one of these tables in a job file ([[table]] name = {table:?}, \
+             rename = \"…\"; see docs/guides/transform.md), or exclude them with -x"
         )),
         None => failure,
     })
@@ -51,7 +51,7 @@ fn problems(sources: &[&TableSchema], spec: &JobSpec, target: Engine) -> Vec<Str
             .iter()
             .any(|other| other.table == rule.table)
         {
-            problems.push(format!("{} has two rules", rule.table));
+            problems.push(format!("table {} has more than one rule", rule.table));
         }
         let named = names.iter().position(|name| *name == rule.table);
         match named.map(|place| sources[place]) {
@@ -62,11 +62,11 @@ fn problems(sources: &[&TableSchema], spec: &JobSpec, target: Engine) -> Vec<Str
             }
             None => problems.push(match nearest(&rule.table, &known) {
                 Some(near) => format!(
-                    "there is a rule for {}, which is none of the job's tables; did you mean {near}?",
+                    "the rule for {} matches no table of the job; did you mean {near}?",
                     rule.table
                 ),
                 None => format!(
-                    "there is a rule for {}, which is none of the job's tables",
+                    "the rule for {} matches no table of the job",
                     rule.table
                 ),
             }),
@@ -97,7 +97,8 @@ pub fn unmasked(table: &TableSchema, rule: &TableRule, engine: Engine) -> Vec<St
     let table = table.full_name();
     let told = |(name, masked)| {
         format!(
-            "{table}.{name}: is generated from {masked}, which is masked, and would be copied as it is"
+            "{table}.{name}: is generated from the masked column {masked} and would be copied \
+             unmasked"
         )
     };
     made.into_iter().map(told).collect()
@@ -141,7 +142,7 @@ impl Mistakes<'_> {
                 .iter()
                 .any(|other| other.column == change.column)
             {
-                self.add(&change.column, "has two rules");
+                self.add(&change.column, "has more than one rule");
             }
             match self.table.column(&change.column) {
                 Some(column) => self.column(change, column),
@@ -156,7 +157,7 @@ impl Mistakes<'_> {
                     None | Some(Value::Bool(_)) => {}
                     Some(other) => {
                         let kind = other.type_of();
-                        self.add("", format!("filter: gives a {kind}, not true or false"));
+                        self.add("", format!("filter: must return true or false, but has type {kind}"));
                     }
                 },
                 Err(what) => self.add("", format!("filter: {what}")),
@@ -167,7 +168,7 @@ impl Mistakes<'_> {
             let ty = spelling::canonical(self.target, &computed.ty);
             if ty.is_none() {
                 let what = format!(
-                    "{:?} is no type of {} for a computed column",
+                    "{:?} is not a supported {} type for a computed column",
                     computed.ty,
                     self.target.title()
                 );
@@ -195,23 +196,23 @@ impl Mistakes<'_> {
         let name = &column.name;
         if change.drop {
             if change.rename.is_some() || change.cast.is_some() || change.changes_values() {
-                self.add(name, "is left out: nothing else can be done with it");
+                self.add(name, "`drop` cannot be combined with rename, cast, trim, null_if or mask");
             }
             return;
         }
         if column.generated.is_some() && (change.changes_values() || change.cast.is_some()) {
-            self.add(name, "is a generated column: its values can't be changed");
+            self.add(name, "is a generated column, so its values cannot be changed");
         }
         if change.trim.is_some() && !is_text(&column.canonical) {
-            let what = format!("is a {}: only text can be trimmed", column.native_type);
+            let what = format!("trim requires a text column, but the type is {}", column.native_type);
             self.add(name, what);
         }
         if change.mask.is_some() && change.cast.is_some() {
-            self.add(name, "is masked and so a text: it can't be cast");
+            self.add(name, "a masked column is always text and cannot be cast");
         }
         let is_key = self.table.primary_key.contains(name);
         if is_key && !change.null_if.is_empty() {
-            self.add(name, "is in the primary key: it can't become NULL");
+            self.add(name, "null_if is not allowed on a primary key column");
         }
     }
 
@@ -234,8 +235,8 @@ impl Mistakes<'_> {
         }
         for (name, from) in found {
             let what = format!(
-                "is generated from {from}, which the rule changes: leave it out too, or put a \
-                 computed column in its place"
+                "is generated from {from}, which the rule changes: drop the generated column \
+                 or replace it with a computed column"
             );
             self.add(&name, what);
         }
@@ -251,7 +252,7 @@ impl Mistakes<'_> {
         if !key.is_empty() && key.iter().all(|name| redacted(name)) {
             self.add(
                 "",
-                "redact makes all rows equal in the primary key; hash keeps them apart",
+                "redact would give all rows the same primary key; use hash instead",
             );
         }
         let unique = self.table.indexes.iter().filter(|index| index.unique);
@@ -264,7 +265,8 @@ impl Mistakes<'_> {
             .collect();
         for index in equal {
             let what = format!(
-                "redact makes all rows equal in the unique index {index}; hash keeps them apart"
+                "redact would give all rows the same value in unique index {index}; use hash \
+                 instead"
             );
             self.add("", what);
         }
@@ -291,11 +293,11 @@ impl Mistakes<'_> {
             *count.entry(name).or_default() += 1;
         }
         if count.is_empty() {
-            self.add("", "no column is left");
+            self.add("", "the rule drops every column");
         }
         for (name, times) in count {
             if times > 1 {
-                self.add("", format!("{times} columns are called {name}"));
+                self.add("", format!("{times} columns would be named {name}"));
             }
         }
     }

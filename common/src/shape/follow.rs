@@ -14,7 +14,7 @@ pub fn keys(rule: &TableRule, table: &mut TableSchema, engine: Engine, notes: &m
     let dropped = |name: &String| rule.of(name).is_some_and(|change| change.drop);
     if let Some(column) = table.primary_key.iter().find(|name| dropped(name)) {
         notes.push(format!(
-            "{full_name}: the primary key is left out, because its column {column} is"
+            "{full_name}: the primary key is omitted because its column {column} is dropped"
         ));
         table.primary_key.clear();
         engine.dialect().without_key(&mut table.native_options);
@@ -26,7 +26,7 @@ pub fn keys(rule: &TableRule, table: &mut TableSchema, engine: Engine, notes: &m
     table.indexes.retain_mut(|index| {
         if let Some(column) = index.columns.iter().find(|column| dropped(&column.name)) {
             notes.push(format!(
-                "{full_name}: the index {} is left out, because its column {} is",
+                "{full_name}: index {} is omitted because its column {} is dropped",
                 index.name, column.name
             ));
             return false;
@@ -42,8 +42,8 @@ pub fn keys(rule: &TableRule, table: &mut TableSchema, engine: Engine, notes: &m
             };
             if followed.is_none() && !engine.dialect().is_plain_index(index) {
                 notes.push(format!(
-                    "{full_name}: the index {} is left out: its own definition ({native}) names \
-                     what the rule changes",
+                    "{full_name}: index {} is omitted: its definition ({native}) references a \
+                     table or column that the rule changes",
                     index.name
                 ));
                 return false;
@@ -79,7 +79,7 @@ pub fn partitions(
         .filter(|one| one.drop || one.rename.is_some() || one.mask.is_some());
     if let Some(change) = gone.find(|one| mentions(&table.native_options[at..], &one.column)) {
         notes.push(format!(
-            "{}: its partitions are left out: the rule changes their column {}",
+            "{}: table partitioning is omitted: the rule changes the partitioning column {}",
             table.full_name(),
             change.column
         ));
@@ -95,7 +95,7 @@ pub fn checks(rule: &TableRule, table: &mut TableSchema, notes: &mut Vec<String>
         let changed = columns.find(|column| mentions(&check.expression, column));
         notes.extend(changed.map(|column| {
             format!(
-                "{full_name}: CHECK ({}) is left out: the rule changes its column {column}",
+                "{full_name}: CHECK ({}) is omitted: the rule changes its column {column}",
                 check.expression
             )
         }));
@@ -134,7 +134,7 @@ pub fn foreign_keys<'a>(
             let other = parents.of(key, source).map_or(&none, rule_of);
             if let Some(why) = in_the_way(own, other, key) {
                 notes.push(format!(
-                    "{}: the foreign key {} is left out: {why}",
+                    "{}: foreign key {} is omitted: {why}",
                     source.full_name(),
                     key.name
                 ));
@@ -155,8 +155,8 @@ pub fn foreign_keys<'a>(
                 touched = true;
                 if key.native.take().is_some() {
                     notes.push(format!(
-                        "{}: the foreign key {} is made anew from its columns, without clauses of \
-                         its own engine",
+                        "{}: foreign key {} is rebuilt from its column list, without \
+                         engine-specific options",
                         source.full_name(),
                         key.name
                     ));
@@ -167,8 +167,8 @@ pub fn foreign_keys<'a>(
         let in_definition = engine.facts().keys.in_definition;
         if touched && in_definition && shaped.native_ddl.take().is_some() {
             notes.push(format!(
-                "{}: the table is made from its columns, because its foreign keys change; other \
-                 constraints of its own definition are left out",
+                "{}: the table is created from its column list because its foreign keys \
+                 change; other constraints in its native DDL are omitted",
                 source.full_name()
             ));
         }
@@ -181,12 +181,12 @@ fn in_the_way(own: &TableRule, other: &TableRule, key: &ForeignKey) -> Option<St
         let (change, change_to) = (own.of(name), other.of(to));
         for (change, name) in [(change, name), (change_to, to)] {
             if change.is_some_and(|change| change.drop) {
-                return Some(format!("the column {name} is left out"));
+                return Some(format!("column {name} is dropped"));
             }
         }
         if values(change) != values(change_to) {
             return Some(format!(
-                "the values of {name} and {to} are changed in different ways"
+                "columns {name} and {to} are trimmed or masked differently"
             ));
         }
     }

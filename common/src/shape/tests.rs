@@ -208,7 +208,7 @@ fn keys_indexes_and_foreign_keys_follow() {
     for part in [
         "by_note",
         "some_mail",
-        "orders: the table is made from its columns",
+        "orders: the table is created from its column list",
         "CHECK",
     ] {
         assert!(notes.contains(part), "{part}: {notes}");
@@ -385,17 +385,17 @@ fn every_mistake_is_said_at_once() {
     assert_eq!(failure.code, Code::RuleInvalid);
     for part in [
         "users: there is no column mial, did you mean mail?",
-        "users: 2 columns are called note",
-        "users.id: is a integer: only text can be trimmed",
-        "users.id: is in the primary key: it can't become NULL",
+        "users: 2 columns would be named note",
+        "users.id: trim requires a text column, but the type is integer",
+        "users.id: null_if is not allowed on a primary key column",
         "users: filter: ",
-        "users.c: \"quaternion\" is no type of SQLite",
+        "users.c: \"quaternion\" is not a supported SQLite type",
         "users.c: there is no column nope",
-        "users.d: it gives a bool",
-        "orders: redact makes all rows equal in the primary key",
-        "orders: filter: gives a int, not true or false",
+        "users.d: the result has type bool",
+        "orders: redact would give all rows the same primary key",
+        "orders: filter: must return true or false, but has type int",
         "orders.doubled: is generated from id",
-        "a rule for ordres, which is none of the job's tables; did you mean orders?",
+        "the rule for ordres matches no table of the job; did you mean orders?",
     ] {
         assert!(failure.what.contains(part), "{part}:\n{}", failure.what);
     }

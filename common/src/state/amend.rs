@@ -22,7 +22,7 @@ impl State {
         let is_reloading = self.reload_of(id).is_some();
         let job = self.job_mut(id)?;
         if before.is_some_and(|before| *before != job.spec) {
-            let what = "somebody else has changed its options meanwhile: try again";
+            let what = "the job's options were changed concurrently; try again";
             return Err(Rejected::WrongState(what.to_owned()));
         }
         if matches!(job.phase, Phase::Completed | Phase::Cancelled) {
@@ -41,12 +41,13 @@ impl State {
             return Err(Rejected::Refused(Failure::new(Code::OptionFixed, what)));
         }
         if spec.exclude != job.spec.exclude && is_reloading {
-            let what = "tables are being copied again: none leaves the job before that has ended, or is cancelled";
+            let what = "tables cannot be excluded while a reload is running; wait for the reload to \
+                 finish, or cancel it";
             return Err(Rejected::WrongState(what.to_owned()));
         }
         if spec.cutover.stop != job.spec.cutover.stop && job.is_source_stopped() {
-            let what = "writers at the source are stopped, or about to be, as `cutover.stop` says: it is changed \
-                        when they write there again";
+            let what = "`cutover.stop` cannot be changed while writes to the source are blocked or \
+                 about to be; change it once the source accepts writes again";
             return Err(Rejected::Refused(Failure::new(Code::OptionFixed, what)));
         }
         job.track_declared_throttle(&spec, before.is_some());

@@ -152,14 +152,15 @@ impl Job {
         let name = plan.table(table).source.full_name();
         if at_source {
             let what = format!(
-                "table {name}: {} rows were copied, {} are there now, and their contents differ",
+                "table {name} changed on the source during the copy: {} rows were copied, the \
+                 source now has {}, and the checksums differ",
                 expected.rows, found.rows
             );
             return Failure::new(Code::SourceChanged, what);
         }
         let what = format!(
-            "table {name}: {} rows were copied, {} rows are at the target (digests {expected} and \
-             {found})",
+            "table {name}: {} rows were copied and the target has {} rows (expected digest \
+             {expected}, found {found})",
             expected.rows, found.rows
         );
         let mut failure = Failure::new(Code::Differences, what);
@@ -169,5 +170,5 @@ impl Job {
 }
 
 fn no_answer(kind: &TaskKind, result: &TaskResult) -> Rejected {
-    Rejected::WrongState(format!("{result:?} is no answer to {}", kind.name()))
+    Rejected::WrongState(format!("unexpected result {result:?} for task {}", kind.name()))
 }

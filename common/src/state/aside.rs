@@ -46,7 +46,7 @@ impl Job {
         let patterns: Vec<String> =
             { tables.map(|table| only(&table.source.full_name())) }.collect();
         if !patterns.is_empty() {
-            self.set_aside(&patterns, "it was altered after the job was planned");
+            self.set_aside(&patterns, "the table was altered after the job was planned");
             self.to_reload.extend(patterns);
         }
     }
@@ -79,7 +79,8 @@ impl Job {
 
     /// Why no table is copied again that may hold rows of others.
     pub(super) fn shared() -> Failure {
-        let what = "the job adds its rows to those that the target had, and a new copy would take the place of both";
+        let what = "the job appends to existing target tables, and a reload would also replace the \
+             rows that it did not write";
         Failure::new(Code::WrongState, what)
     }
 
@@ -119,7 +120,7 @@ impl Job {
     /// Lets go of the tables that were excluded since they were copied: to the job they are gone.
     pub(super) fn leave_excluded(&mut self) {
         for (no, name) in self.excluded() {
-            let why = "it was excluded".to_owned();
+            let why = "the table was excluded".to_owned();
             self.apart.aside.insert(no, Aside { why, gone: true });
             self.to_reload.remove(&only(&name));
         }
@@ -174,7 +175,7 @@ impl Job {
             return differs;
         };
         let below: Vec<String> = missed.below.iter().filter_map(name).collect();
-        let why = format!("no log has what foreign keys did while {parent} was copied again");
+        let why = format!("foreign key cascades may have been missed while {parent} was reloaded");
         let drift = Failure::new(Code::SchemaDrift, why.clone());
         if self.follows_again(&drift) {
             let patterns: Vec<String> = below.iter().map(|name| only(name)).collect();
@@ -184,7 +185,7 @@ impl Job {
         }
         differs
             .what
-            .push_str(&format!("; {why}, to {}", below.join(", ")));
+            .push_str(&format!("; {why}, which affects {}", below.join(", ")));
         differs
     }
 
@@ -225,7 +226,7 @@ impl Job {
             .collect();
         let again = self.gone_tables().into_iter();
         let again = again.filter(|name| self.apart.newcomers.contains(name));
-        left.extend(again.map(|name| (name, "it was dropped, and made again".to_owned())));
+        left.extend(again.map(|name| (name, "the table was dropped and recreated".to_owned())));
         for (name, failure) in &self.not_reloaded {
             match left.iter_mut().find(|(known, _)| known == name) {
                 Some((_, why)) => why.clone_from(&failure.what),
@@ -245,9 +246,9 @@ impl Job {
         };
         let (first, _) = left.iter().min_by_key(|(name, _)| !is_named(name))?.clone();
         let told: Vec<String> = { left.iter() }
-            .map(|(name, why)| format!("{name} is not as at the source: {why}"))
+            .map(|(name, why)| format!("table {name} is out of sync with the source: {why}"))
             .collect();
-        let what = format!("{} (every other table is followed)", told.join("; "));
+        let what = format!("{} (all other tables are replicated)", told.join("; "));
         let mut failure = Failure::new(Code::SchemaDrift, what);
         failure.add_remedies(match self.not_reloaded.get(&first) {
             Some(why) => self.ways_on(&first, why),

@@ -25,7 +25,7 @@ impl State {
     pub fn check(&self) -> Vec<Violation> {
         let mut found = Vec::new();
         if self.names != self.names_of_workers() {
-            let what = "the names of workers differ from the workers".to_owned();
+            let what = "the worker name index does not match the registered workers".to_owned();
             found.push(violation("index", what));
         }
         for (id, job) in self.jobs() {
@@ -83,7 +83,7 @@ fn check_transactions(id: JobId, job: &Job, found: &mut Vec<Violation>) {
             Stage::Committed { txn, .. } => Some(*txn),
         };
         if txn.is_some_and(|txn| txn == Epoch(0) || txn > partition.epoch) {
-            let what = format!("{id}/p{no}: {txn:?} was never minted ({})", partition.epoch);
+            let what = format!("{id}/p{no}: epoch {txn:?} was never issued (current: {})", partition.epoch);
             found.push(violation("no_commit_without_decision", what));
         }
     }
@@ -96,7 +96,7 @@ fn check_counts(id: JobId, job: &Job, found: &mut Vec<Violation>) {
     if rebuilt.index != job.index {
         found.push(violation(
             "index",
-            format!("{id}: an index differs from its partitions"),
+            format!("{id}: the job's index does not match its partitions"),
         ));
     }
     let mut totals = vec![crate::state::TableTotals::default(); job.totals.len()];
@@ -104,7 +104,7 @@ fn check_counts(id: JobId, job: &Job, found: &mut Vec<Violation>) {
         let Some(table) = job.table_of(no) else {
             found.push(violation(
                 "no_lost_key",
-                format!("{id}/{no} has no place in the plan"),
+                format!("{id}/{no} belongs to no table of the plan"),
             ));
             continue;
         };
@@ -124,7 +124,8 @@ fn check_counts(id: JobId, job: &Job, found: &mut Vec<Violation>) {
             counted.digest,
         ) == (kept.partitions, kept.committed, kept.bytes, kept.digest);
         if !same {
-            let what = format!("{id}/table{table}: {kept:?} is kept, {counted:?} is counted");
+            let what = format!("{id}/table{table}: the stored totals are {kept:?}, but the partitions add up \
+                 to {counted:?}");
             found.push(violation("ledger_matches", what));
         }
     }

@@ -209,15 +209,15 @@ pub enum Applied {
 /// Why a command was refused. The state is as it was before.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Rejected {
-    #[error("stale epoch: {held} is held, {presented} was presented")]
+    #[error("stale epoch: the request has {presented}, but the current epoch is {held}")]
     StaleEpoch { held: Epoch, presented: Epoch },
-    #[error("there is no {0}")]
+    #[error("{0} does not exist")]
     UnknownJob(JobId),
-    #[error("there is no unit {0}")]
+    #[error("work unit {0} does not exist")]
     UnknownUnit(String),
-    #[error("there is no {0}")]
+    #[error("worker {0} is not registered")]
     UnknownWorker(WorkerId),
-    #[error("a job named {0:?} is there already")]
+    #[error("a job named {0:?} already exists and has not been completed or cancelled")]
     JobExists(String),
     #[error("not possible now: {0}")]
     WrongState(String),

@@ -45,7 +45,7 @@ impl State {
         let untouched = partition.epoch == Epoch(0) && partition.stage == Stage::Waiting;
         let (table, class, buckets) = &mut job.index.layout[no.0 as usize];
         if !untouched || kept == 0 || kept as usize >= buckets.len() {
-            return Err(Rejected::WrongState(format!("{no} can't be cut there")));
+            return Err(Rejected::WrongState(format!("partition {no} cannot be split after {kept} buckets")));
         }
         let rest = (*table, *class, buckets.split_off(kept as usize));
         let new = PartitionNo(job.partitions.len() as u32);

@@ -60,7 +60,7 @@ impl State {
         };
         job.may_cut_over(to)?;
         if self.reload_of(id).is_some() {
-            return Err(wrong("tables of the job are being copied again"));
+            return Err(wrong("tables of the job are being reloaded; wait for the reload to finish"));
         }
         let stream = self.stream_to(id)?;
         let one_way = self.jobs[&id].one_way(to);
@@ -153,8 +153,8 @@ impl State {
         let apart = &self.jobs.get(&cutover.stream)?.apart;
         let is_known = |no| cutover.stream == id && cutover.dropped.contains(no);
         let is_same = apart.is_all_followed() && apart.aside.keys().all(is_known);
-        let what = "some tables were made, dropped or altered since the cutover began, and aren't followed: \
-                    `sterna status` names them";
+        let what = "tables were created, dropped or altered since the cutover began and are not \
+             being replicated; `sterna status` lists them";
         (!is_same).then(|| Failure::new(Code::CutoverAborted, what))
     }
 
@@ -163,7 +163,7 @@ impl State {
         let cutover = self.job_mut(id)?.cutover.as_deref_mut();
         cutover
             .filter(|cutover| cutover.round == round && cutover.step == step)
-            .ok_or_else(|| wrong("the cutover has moved on"))
+            .ok_or_else(|| wrong("the cutover is no longer at that step"))
     }
 
     /// Ends a job that was cut over: what is left of it at both ends goes; the gate of the side without
@@ -171,7 +171,7 @@ impl State {
     pub(super) fn complete_cut_over(&mut self, id: JobId, lift: bool) -> Result<Applied, Rejected> {
         let job = self.job_mut(id)?;
         if job.is_cutting_over() {
-            return Err(wrong("a cutover of the job is under way"));
+            return Err(wrong("a cutover of the job is in progress"));
         }
         if job.complete {
             job.leave_gates();
@@ -197,16 +197,17 @@ impl State {
                 return Ok(());
             }
             return Err(wrong(
-                "it is the way back of another job, and ends with that",
+                "this job performs reverse replication for another job and ends with that job",
             ));
         }
         if job.is_cutting_over() && intent != Intent::Run {
-            let what = format!("a cutover is under way: sterna cutover abort -j {name}");
+            let what = format!("a cutover is in progress; to abort it, run `sterna cutover abort -j {name}`");
             return Err(wrong(what));
         }
         if job.phase == Phase::CutOver && intent == Intent::Cancel {
             let what = format!(
-                "applications write at the {}: sterna complete -j {name} ends the job",
+                "the job was cut over and applications write to the {}; to end it, run \
+                 `sterna complete -j {name}`",
                 job.authority
             );
             return Err(wrong(what));
@@ -234,26 +235,28 @@ impl Job {
             return Err(wrong(format!("the job is {}", self.phase)));
         };
         if self.spec.reload.is_some() || self.spec.reverse.is_some() {
-            return Err(wrong("it belongs to another job"));
+            return Err(wrong("this is an internal reload or reverse replication job; cut over its parent \
+                 job instead"));
         }
         if plan.follow != FollowMode::Live {
-            return Err(wrong("only a job that follows its source is cut over"));
+            return Err(wrong("a cutover requires a job that replicates continuously (--follow)"));
         }
         if !matches!(self.phase, Phase::Following | Phase::CutOver)
             || self.ending.is_some()
             || self.complete
         {
-            let what = format!("the job is {}, and not following its source", self.phase);
+            let what = format!("a cutover requires running replication, but the job is not replicating or is \
+                 ending (phase: {})", self.phase);
             return Err(wrong(what));
         }
         if self.intent != Intent::Run {
             return Err(wrong("the job is paused"));
         }
         if self.authority == to {
-            return Err(wrong(format!("the {to} has the authority already")));
+            return Err(wrong(format!("the {to} is already the active side")));
         }
         if !self.apart.is_all_followed() {
-            let what = "some tables of the source aren't followed: `sterna status` names them";
+            let what = "some source tables are not being replicated; `sterna status` lists them";
             return Err(wrong(what));
         }
         Ok(())
@@ -285,7 +288,7 @@ pub fn refusal(found: &[Check]) -> Failure {
 /// The time limit of a write stop is over.
 pub fn too_long(stood_ms: u64) -> Failure {
     let what = format!(
-        "writes stood for {}.{} s, which is longer than max_write_stop",
+        "writes were blocked for {}.{} s, which exceeds max_write_stop",
         stood_ms / 1_000,
         stood_ms % 1_000 / 100
     );
@@ -294,12 +297,12 @@ pub fn too_long(stood_ms: u64) -> Failure {
 
 fn under_way(active: &Cutover, dry_run: bool) -> Rejected {
     if dry_run || active.step != Step::Opening {
-        return wrong("another cutover of the job is under way");
+        return wrong("another cutover of the job is in progress");
     }
     let to = active.to;
     wrong(format!(
-        "a cutover is past its commit point, and the {to} is about to take writes: if it still doesn't in half \
-         a minute, the same command goes on without the {to}"
+        "a cutover is past its commit point and is enabling writes on the {to}; if that has \
+         not succeeded in 30 seconds, run the same command again to continue without the {to}"
     ))
 }
 

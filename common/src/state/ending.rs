@@ -14,7 +14,7 @@ impl State {
         if self.takes_failure(id, &failure) {
             return;
         }
-        let job = self.jobs.get_mut(&id).expect("callers hold the id");
+        let job = self.jobs.get_mut(&id).expect("the caller checked that the job exists");
         let failure = match job.plan {
             Some(_) => job.spec.advised(failure),
             None => failure,
@@ -61,7 +61,7 @@ impl State {
         if ending != Ending::Failed {
             self.end_reverse(id);
         }
-        let job = self.jobs.get_mut(&id).expect("callers hold the id");
+        let job = self.jobs.get_mut(&id).expect("the caller checked that the job exists");
         if ending == Ending::Cancelled && job.ending == Some(Ending::Cancelled) {
             return;
         }
@@ -100,7 +100,7 @@ impl State {
     /// A failed job goes on in the phase it failed in.
     pub(super) fn resume(&mut self, id: JobId) {
         let now = self.now;
-        let job = self.jobs.get_mut(&id).expect("callers hold the id");
+        let job = self.jobs.get_mut(&id).expect("the caller checked that the job exists");
         job.accept_new_target();
         let phase = job.failed_in.take().unwrap_or(Phase::Checking);
         if let Some(ending) = job.unfinished.take() {

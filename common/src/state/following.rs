@@ -35,13 +35,13 @@ impl State {
             .as_ref()
             .map_or(job.spec.follow, |plan| plan.follow);
         if job.spec.reload.is_some() {
-            return refused("it ends by itself, when its tables are taken in".to_owned());
+            return refused("a reload job completes automatically once its tables are swapped in".to_owned());
         }
         if job.is_cutting_over() || job.spec.reverse.is_some() {
-            return refused("a cutover is under way".to_owned());
+            return refused("the job is part of a cutover or performs reverse replication".to_owned());
         }
         if follow != FollowMode::Live {
-            return refused("the job doesn't follow its source: it ends by itself".to_owned());
+            return refused("the job does not replicate continuously and completes automatically".to_owned());
         }
         if job.complete {
             return Ok(Applied::Done);
@@ -62,7 +62,7 @@ impl State {
     /// With `of`, only from that worker: it would never be done with one that has no end.
     pub(super) fn take_back_follow(&mut self, id: JobId, of: Option<WorkerId>) {
         let now = self.now;
-        let job = self.jobs.get_mut(&id).expect("callers hold the id");
+        let job = self.jobs.get_mut(&id).expect("the caller checked that the job exists");
         let mut released = Vec::new();
         for no in job.index.tasks.iter().collect::<Vec<_>>() {
             let task = &job.tasks[no.0 as usize];
@@ -114,11 +114,12 @@ impl State {
         }
         if kind == Some(&TaskKind::Release) {
             failure.what = format!(
-                "what following made at the source for job {} (uid {}) is still there: {}",
+                "the replication slot or triggers of job {} (uid {}) could not be removed \
+                 from the source: {}",
                 job.spec.name, job.uid, failure.what
             );
             failure = failure.fix(format!(
-                "sterna cancel -j {}: tries again, once the source can be reached",
+                "sterna cancel -j {}: retries the cleanup once the source is reachable",
                 job.spec.name
             ));
         }
@@ -297,7 +298,7 @@ impl Job {
     }
 
     pub(super) fn add_follow(&mut self, to: FollowTo) -> bool {
-        let from = self.secured.clone().expect("P0 is secured before copying");
+        let from = self.secured.clone().expect("the CDC start position is established before the copy");
         let apart = self.apart.clone();
         let closely = self.closely;
         self.add_task(TaskKind::Follow {
@@ -332,7 +333,7 @@ impl Job {
             && mark.position.order < before.position.order
         {
             let what = format!(
-                "the target stood for {} and now says {}",
+                "the target's checkpoint moved backward from {} to {}",
                 before.position, mark.position
             );
             return Err(Failure::new(Code::Internal, what));

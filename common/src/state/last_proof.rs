@@ -97,7 +97,7 @@ impl Job {
         let plan = self
             .plan
             .as_deref()
-            .expect("there is nothing to survey before");
+            .expect("the schema check follows planning");
         let lost = since::lost(&self.changed, plan, &self.spec);
         if lost.is_empty() || self.snapshot_has_planned_schema() {
             self.take_missing_keys(found.missing_keys)

@@ -44,7 +44,7 @@ impl State {
                 return Err(Rejected::WrongState(format!("the job is {}", job.phase)));
             }
             (Intent::Run, Phase::Failed) if job.spec.reload.is_some() => {
-                let what = "a reload that failed isn't gone on with: cancel it, and begin another";
+                let what = "a failed reload cannot be resumed: cancel it and start a new one";
                 return Err(Rejected::WrongState(what.to_owned()));
             }
             (Intent::Pause, Phase::Failed) => {
@@ -102,7 +102,7 @@ impl State {
             check_runs(job, job.phase)?;
         }
         if !matches!(task.stage, TaskStage::Waiting { .. }) {
-            return Err(Rejected::WrongState(format!("{no} is {:?}", task.stage)));
+            return Err(Rejected::WrongState(format!("task {no} cannot be assigned: its stage is {:?}", task.stage)));
         }
         if task.kind.reads_snapshot() {
             job.check_holds_snapshot(worker)?;
@@ -160,7 +160,7 @@ impl State {
     ) -> Result<Applied, Rejected> {
         let job = self.held_task(lease)?;
         let Unit::Task(no) = lease.unit else {
-            unreachable!("held_task checked the unit")
+            unreachable!("the lease was checked to be a task lease")
         };
         if let TaskResult::Snapshot(SnapshotResult::Opened(opened)) = result {
             return self.record_opened(lease.job, no, opened);
@@ -221,7 +221,7 @@ impl State {
     /// Leads a job into a phase, from wherever it was, and begins the phase's work.
     pub(super) fn enter(&mut self, id: JobId, to: Phase) {
         let now = self.now;
-        let job = self.jobs.get_mut(&id).expect("callers hold the id");
+        let job = self.jobs.get_mut(&id).expect("the caller checked that the job exists");
         let from = std::mem::replace(&mut job.phase, to);
         job.phase_since = now;
         job.begin();
@@ -248,7 +248,7 @@ impl State {
     /// nothing to do.
     pub(super) fn advance(&mut self, id: JobId) {
         loop {
-            let job = self.jobs.get_mut(&id).expect("callers hold the id");
+            let job = self.jobs.get_mut(&id).expect("the caller checked that the job exists");
             if job.phase.is_ended() || !job.step_is_done() || job.is_copying_snapshot() {
                 return;
             }
@@ -258,7 +258,7 @@ impl State {
                 if ending != Ending::Failed && others {
                     return;
                 }
-                let job = self.jobs.get_mut(&id).expect("callers hold the id");
+                let job = self.jobs.get_mut(&id).expect("the caller checked that the job exists");
                 job.ending = None;
                 let phase = match ending {
                     Ending::Completed => Phase::Completed,
@@ -271,7 +271,7 @@ impl State {
             if phase == Phase::Following && (self.waits_for_round(id) || self.step_of_reloads(id)) {
                 return;
             }
-            let job = self.jobs.get_mut(&id).expect("callers hold the id");
+            let job = self.jobs.get_mut(&id).expect("the caller checked that the job exists");
             match phase {
                 Phase::Checking => return self.enter(id, Phase::Planning),
                 Phase::Creating if !job.spec.purpose.is_migration() => {

@@ -38,7 +38,7 @@ impl State {
                 worker: None,
                 decided,
             } => (Some(*decided), false),
-            stage => return Err(Rejected::WrongState(format!("{no} is {stage:?}"))),
+            stage => return Err(Rejected::WrongState(format!("partition {no} cannot be assigned: its stage is {stage:?}"))),
         };
         job.partitions[no.0 as usize].epoch = epoch;
         job.restage(no, Stage::Leased { worker, decided }, Millis(0));
@@ -73,7 +73,7 @@ impl State {
     ) -> Result<Applied, Rejected> {
         let (job, no) = self.held_partition(lease)?;
         let Stage::Leased { worker, .. } = job.partitions[no.0 as usize].stage else {
-            return Err(Rejected::WrongState(format!("{no} is prepared already")));
+            return Err(Rejected::WrongState(format!("partition {no} is already prepared")));
         };
         // With an older epoch decided Commit, the owner has found it absent and fenced for ever
         // (a held transaction that died): T replaces it.
@@ -115,7 +115,7 @@ impl State {
             });
         }
         let Stage::Prepared { worker, loaded } = partition.stage else {
-            return Err(Rejected::WrongState(format!("{no} is not prepared")));
+            return Err(Rejected::WrongState(format!("partition {no} is not prepared")));
         };
         match decision {
             Decision::Commit => {
@@ -147,10 +147,10 @@ impl State {
                 decided: Some(decided),
                 ..
             } => *decided,
-            _ => return Err(Rejected::WrongState(format!("{no} has no decision yet"))),
+            _ => return Err(Rejected::WrongState(format!("partition {no} has no commit decision yet"))),
         };
         if txn != committed {
-            let what = format!("{txn} was decided Commit, {committed} is in the ledger");
+            let what = format!("the commit decision was for epoch {txn}, but the ledger has epoch {committed}");
             return Err(Rejected::WrongState(what));
         }
         job.restage(no, Stage::Committed { txn, loaded }, Millis(0));
@@ -285,7 +285,7 @@ impl State {
         match self.workers.get(&worker) {
             None => Err(Rejected::UnknownWorker(worker)),
             Some(record) if record.draining => {
-                Err(Rejected::WrongState(format!("{worker} drains")))
+                Err(Rejected::WrongState(format!("worker {worker} is draining")))
             }
             Some(_) => Ok(()),
         }

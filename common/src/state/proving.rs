@@ -15,7 +15,7 @@ const ALL_PERMILLE: u32 = 1_000;
 impl State {
     /// The plan is adopted: on to the ranges, or first to the bookkeeping they are repaired under.
     pub(super) fn begin_proving(&mut self, id: JobId) {
-        let job = self.jobs.get_mut(&id).expect("callers hold the id");
+        let job = self.jobs.get_mut(&id).expect("the caller checked that the job exists");
         job.partitions.clear();
         job.catalog = None;
         job.reindex();

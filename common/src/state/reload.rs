@@ -31,11 +31,12 @@ impl State {
         let job = self.job_mut(id)?;
         let refused = |what: String| Err(Rejected::WrongState(what));
         if !job.is_followed() || job.spec.reload.is_some() || job.spec.reverse.is_some() {
-            let what = "only a job that follows its source copies tables again by themselves";
+            let what = "tables can be reloaded only in a CDC job, and not in its reload or reverse \
+                 replication jobs";
             return refused(what.to_owned());
         }
         if job.spec.target.is_archive() {
-            let what = "a backup is of one moment: no table of it is copied again, make a new one";
+            let what = "tables of a backup cannot be reloaded; create a new backup instead";
             return refused(what.to_owned());
         }
         if job.spec.shares_tables() {
@@ -48,12 +49,12 @@ impl State {
         // What isn't copied yet of these tables is left out then.
         let goes_on = whole || job.failed_in == Some(Phase::Copying);
         if job.is_cutting_over() {
-            return refused("a cutover of the job is under way".to_owned());
+            return refused("a cutover of the job is in progress".to_owned());
         }
         match job.phase {
             Phase::Following => job.to_reload.extend(tables),
             Phase::Failed if goes_on => {
-                job.set_aside(&tables, "a reload was asked for");
+                job.set_aside(&tables, "a reload was requested");
                 job.to_reload.extend(tables);
                 // What was proven then is proven again.
                 if job.failed_in >= Some(Phase::Following) {
@@ -62,7 +63,7 @@ impl State {
                 job.intent = Intent::Run;
                 self.resume(id);
             }
-            phase => return refused(format!("the job is {phase}, and not following yet")),
+            phase => return refused(format!("the job is {phase}; tables can be reloaded only while it is Following")),
         }
         self.begin_reload(id);
         Ok(Applied::Done)
@@ -79,7 +80,7 @@ impl State {
         let busy = self.reload_of(id).is_some();
         let number = self.next_job + 1;
         let (uid, now) = (uid_of(&self.jobs[&id].uid, number), self.now);
-        let job = self.jobs.get_mut(&id).expect("callers hold the id");
+        let job = self.jobs.get_mut(&id).expect("the caller checked that the job exists");
         let cuts_over = job.is_cutting_over() || job.spec.reverse.is_some();
         if busy || cuts_over || job.phase != Phase::Following || job.intent == Intent::Cancel {
             return;
@@ -141,7 +142,7 @@ impl State {
         }
         self.begin_reload(id);
         let busy = self.reload_of(id).is_some();
-        let job = self.jobs.get_mut(&id).expect("callers hold the id");
+        let job = self.jobs.get_mut(&id).expect("the caller checked that the job exists");
         if busy {
             return job.add_follow(FollowTo::Open);
         }
@@ -158,7 +159,7 @@ impl State {
     /// that, until little is left; then its job takes it in.
     fn approach(&mut self, id: JobId) {
         let now = self.now;
-        let job = self.jobs.get_mut(&id).expect("callers hold the id");
+        let job = self.jobs.get_mut(&id).expect("the caller checked that the job exists");
         let is_replay = |task: &&Task| task.kind.is_follow(FollowTo::Now);
         let began: Vec<Millis> = { job.live_tasks().filter(is_replay) }
             .map(|task| task.assigned_at)
@@ -189,7 +190,7 @@ impl State {
 
     /// Drops the task that follows without an end.
     pub(super) fn end_following(&mut self, id: JobId) {
-        let job = self.jobs.get_mut(&id).expect("callers hold the id");
+        let job = self.jobs.get_mut(&id).expect("the caller checked that the job exists");
         let endless: Vec<TaskNo> = { job.tasks() }
             .filter(|(_, task)| task.kind.is_endless())
             .map(|(no, _)| no)
@@ -213,10 +214,10 @@ impl State {
         let patterns = reload.spec.include.clone();
         let tables = reload.plan.iter().flat_map(|plan| &plan.tables);
         let found: Vec<String> = tables.map(|table| table.source.full_name()).collect();
-        let job = self.jobs.get_mut(&id).expect("callers hold the id");
+        let job = self.jobs.get_mut(&id).expect("the caller checked that the job exists");
         // Before the copies come in: one of them may want the place of what is gone.
         job.note_gone(&patterns, &found);
-        let from = job.secured.clone().expect("P0 is secured before copying");
+        let from = job.secured.clone().expect("the CDC start position is established before the copy");
         job.add_task(TaskKind::Join(Box::new(Join {
             job: of,
             uid,
@@ -240,7 +241,7 @@ impl State {
 
     /// A join that can't be done is the reload's failure, not that of the job it is of.
     pub(super) fn give_up_join(&mut self, id: JobId, reload: JobId, failure: Failure) {
-        let job = self.jobs.get_mut(&id).expect("callers hold the id");
+        let job = self.jobs.get_mut(&id).expect("the caller checked that the job exists");
         let joins: Vec<TaskNo> = { job.tasks() }
             .filter(|(_, task)| matches!(task.kind, TaskKind::Join(_)))
             .map(|(no, _)| no)

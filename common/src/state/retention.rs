@@ -81,7 +81,7 @@ impl State {
             .collect();
         candidates.sort_unstable();
         for (_, id) in candidates.into_iter().take(excess) {
-            let job = self.jobs.remove(&id).expect("it was just listed");
+            let job = self.jobs.remove(&id).expect("the job was just listed");
             let spec = &job.spec;
             if !spec.purpose.is_migration() || spec.reload.is_some() || spec.reverse.is_some() {
                 continue;

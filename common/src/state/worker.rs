@@ -93,7 +93,7 @@ impl State {
     /// without an owner; a held transaction died with its session and is copied again.
     fn free_leases(&mut self, id: JobId, worker: WorkerId) -> u32 {
         let now = self.now;
-        let job = self.jobs.get_mut(&id).expect("ids come from the map");
+        let job = self.jobs.get_mut(&id).expect("the job id was just listed");
         let durable = job
             .plan
             .as_ref()

@@ -128,12 +128,13 @@ fn tried_again(job: &Job, cutover: &Cutover) -> Option<Failure> {
             Side::Target => "cutover",
         };
         failure.what = format!(
-            "{}; the {to} has the authority, and nobody knows of a write there: without one every row is at the \
-             {back} too",
+            "{}; the {to} is the active side, but no write to it is known: unless it received \
+             one, the {back} still has every row",
             failure.what
         );
         failure = failure.fix(format!(
-            "sterna {verb} -j {}: if the {to} is gone for good, applications go on at the {back}",
+            "sterna {verb} -j {}: if the {to} is permanently lost, this switches applications \
+             back to the {back}",
             job.spec.name
         ));
     }

@@ -162,7 +162,8 @@ pub(super) fn apart(job: &Job) -> Vec<String> {
     let mut notes = Vec::new();
     let mut tasks = job.tasks().map(|(_, task)| &task.kind);
     if !job.spec.makes_tables() && tasks.any(|kind| matches!(kind, TaskKind::Join(_))) {
-        notes.push("tables that were copied again are of the job's making now: what only the target's own had of columns and indexes is gone".to_owned());
+        notes.push("reloaded tables were recreated by the job: columns and indexes that existed only \
+             on the target were dropped".to_owned());
     }
     let (goes, excluded) = (job.to_drop(), job.excluded());
     let detached = detached::partitions(&job.spec, plan.target.engine, &plan.tables, &job.apart);
@@ -177,26 +178,29 @@ pub(super) fn apart(job: &Job) -> Vec<String> {
         let state = match (aside.gone, failed(&table)) {
             (true, _) if excluded.contains_key(no) => {
                 let keys = referring(plan, &plan.table(*no).target);
-                format!("is followed no more: the target's stays as it was, and isn't proven{keys}")
+                format!("is no longer replicated: the target table is left unchanged and is not \
+                     verified{keys}")
             }
             (true, _) if job.dropped.contains(no) => {
-                "is gone at the source, and was dropped at the target".to_owned()
+                "no longer exists on the source and was dropped on the target".to_owned()
             }
             (true, _) if goes.contains(no) => {
-                "is gone at the source, and is dropped at the target when the job is completed"
+                "no longer exists on the source and will be dropped on the target when the \
+                 job completes"
                     .to_owned()
             }
             (true, _) if detached.contains(no) => {
-                "is gone at the source, the target's is detached and stays as a table of its own"
+                "no longer exists on the source; on the target, the table partition is \
+                 detached and kept as a standalone table"
                     .to_owned()
             }
-            (true, _) => "is gone at the source, the target's stays as it was".to_owned(),
+            (true, _) => "no longer exists on the source; the target table is left unchanged".to_owned(),
             (false, Some(failure)) => format!(
-                "could not be copied again: {}; after that is mended: {}",
+                "could not be reloaded: {}; fix the cause, then run: {}",
                 failure.what,
                 job.spec.reload_command(&table)
             ),
-            (false, None) => "is copied again, and followed after that".to_owned(),
+            (false, None) => "is being reloaded; its replication resumes afterwards".to_owned(),
         };
         notes.push(format!("{table} {state} ({})", aside.why));
     }
@@ -207,7 +211,7 @@ pub(super) fn apart(job: &Job) -> Vec<String> {
     for (table, failure) in { job.not_reloaded.iter() }.filter(|(table, _)| !told(table)) {
         let why = &failure.what;
         notes.push(format!(
-            "{table} could not be copied again, and is as it was: {why}"
+            "{table} could not be reloaded and is unchanged on the target: {why}"
         ));
     }
     notes.extend(job.apart.newcomers.iter().map(|table| newcomer(job, table)));
@@ -221,12 +225,12 @@ fn newcomer(job: &Job, table: &str) -> String {
         None => "is not copied".to_owned(),
     };
     let way = if job.spec.shares_tables() {
-        "a job of its own copies it".to_owned()
+        "copy it with a separate job".to_owned()
     } else {
         let command = job.retry_reload_action(table).render(RunMode::Cluster);
-        format!("with `--drift apply`, or by `{command}` while the job follows, it is")
+        format!("to copy it, use `--drift apply`, or run `{command}` while CDC is running")
     };
-    format!("{table} was made at the source after the job was planned, and {state}; {way}")
+    format!("{table} was created on the source after the job was planned and {state}; {way}")
 }
 
 /// Foreign keys to a table that stands still at the target: newer rows may break them.
@@ -236,13 +240,14 @@ fn referring(plan: &Plan, parent: &TableSchema) -> String {
         let refers =
             |key: &&ForeignKey| key.references_table == parent.name && table.name != parent.name;
         let found = table.foreign_keys.iter().filter(refers);
-        keys.extend(found.map(|key| format!("{} of {}", key.name, table.full_name())));
+        keys.extend(found.map(|key| format!("{} on {}", key.name, table.full_name())));
     }
     if keys.is_empty() {
         return String::new();
     }
     format!(
-        "; drop the foreign keys to it at the target, newer rows may break them: {}",
+        "; drop the target's foreign keys that reference this table, because new rows may \
+         violate them: {}",
         keys.join(", ")
     )
 }
@@ -253,7 +258,7 @@ pub(super) fn limited_by(job: &Job, follow: Option<&FollowStatus>) -> Option<Str
     if let Some((_, task)) = open_task(job)
         && let (TaskStage::Waiting { .. }, Some(failure)) = (&task.stage, &task.last_failure)
     {
-        return Some(format!("following failed and is tried again: {failure}"));
+        return Some(format!("replication failed and will be retried: {failure}"));
     }
     follow.warning.clone()
 }

@@ -10,7 +10,7 @@ use crate::task::TaskKind;
 use crate::view::ClusterView;
 
 /// What limits a job while no worker has joined.
-pub const NO_WORKER: &str = "no worker: start one with `sterna worker`";
+pub const NO_WORKER: &str = "no worker is available: start one with `sterna worker`";
 
 /// Whom units of the job wait for, as their workers say; else what failed and is tried again.
 pub fn waits_for(id: JobId, job: &Job, view: Option<&ClusterView>) -> Option<String> {
@@ -33,7 +33,7 @@ pub fn waits_for(id: JobId, job: &Job, view: Option<&ClusterView>) -> Option<Str
         }
         _ => None,
     })?;
-    Some(format!("the next attempt, after {again}"))
+    Some(format!("a retry after {again}"))
 }
 
 /// What takes most of the time, or keeps it from going on at all.
@@ -66,7 +66,7 @@ pub fn limited_by(
     let (ms, name) = all.into_iter().max_by_key(|(ms, _)| *ms)?;
     let most = job.spec.parallel.partitions_max();
     let most = most.filter(|most| job.in_flight() >= *most);
-    let capped = most.map_or_else(String::new, |most| format!("; at most {most}, as asked"));
+    let capped = most.map_or_else(String::new, |most| format!("; parallelism is set to at most {most}"));
     let share = ms * 100 / total;
     Some(format!("{name} ({share} % of worker time{capped})"))
 }

@@ -57,8 +57,8 @@ pub(super) fn notes(job: &Job) -> Vec<String> {
         .filter(|(_, totals)| totals.written_since);
     notes.extend(written.map(|(table, _)| {
         format!(
-            "{}: not verified: rows of it were written to at the source after the position the \
-             target stands for; all others are equal",
+            "{}: not verified: some rows changed on the source after the target's replication \
+             position; all other rows match",
             table.source.full_name()
         )
     }));

@@ -81,10 +81,10 @@ pub fn held_back(
     let mut text = match (pauses, throttle.speed_percent) {
         (true, _) => format!("paused by {told}"),
         (false, 100) => told,
-        (false, percent) => format!("{told} (at {percent} % of its speed)"),
+        (false, percent) => format!("{told} (throttled to {percent} % of full speed)"),
     };
     if throttle.follow_percent < 100 && job.is_followed() {
-        text.push_str("; following is held back too, so the target falls behind");
+        text.push_str("; CDC is also throttled, so replication lag will grow");
     }
     Some(text)
 }

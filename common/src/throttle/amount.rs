@@ -89,7 +89,7 @@ fn split(text: &str) -> (&str, &str) {
 
 /// `50k/s`, `1.5M/s`, `800/s`.
 pub fn parse_rows_rate(text: &str) -> Result<u64, String> {
-    let wrong = || format!("{text:?} is not a rate, as in \"50k/s\"");
+    let wrong = || format!("{text:?} is not a valid row rate; use a value such as \"50k/s\"");
     let (number, unit) = split(text.trim());
     let factor = match unit.strip_suffix("/s").unwrap_or(unit) {
         "" => 1,
@@ -104,21 +104,22 @@ pub fn parse_rows_rate(text: &str) -> Result<u64, String> {
 
 /// `200MB/s`, `16MiB/s`.
 pub fn parse_bytes_rate(text: &str) -> Result<u64, String> {
-    let wrong = || format!("{text:?} is not a rate, as in \"200MB/s\"");
+    let wrong = || format!("{text:?} is not a valid byte rate; use a value such as \"200MB/s\"");
     let size = text.trim().strip_suffix("/s").ok_or_else(wrong)?;
     above_nothing(parse_bytes(size).map_err(|_| wrong())?)
 }
 
 fn above_nothing(rate: u64) -> Result<u64, String> {
     match rate {
-        0 => Err("is nothing: `sterna pause` stops a job, a window with pause = true does so by the clock".to_owned()),
+        0 => Err("must be greater than zero; to pause the job, use `sterna pause` or a time window \
+             with pause = true".to_owned()),
         rate => Ok(rate),
     }
 }
 
 /// `2.5s`, `500ms`, `10m`, `1h`; in milliseconds.
 pub fn parse_time(text: &str) -> Result<u64, String> {
-    let wrong = || format!("{text:?} is not a time, as in \"5s\" or \"500ms\"");
+    let wrong = || format!("{text:?} is not a valid duration; use a value such as \"5s\" or \"500ms\"");
     let (number, unit) = split(text.trim());
     let factor = match unit {
         "ms" => 1,

@@ -235,7 +235,7 @@ impl Control {
         self.rate = settings.max_rate.and(allowed.rate);
         if let Some(window) = allowed.paused {
             (open, follow) = (0, 0);
-            reasons.push((Kind::Window, format!("window {window}"), true));
+            reasons.push((Kind::Window, format!("time window {window}"), true));
         }
         for (kind, what) in &pressure.waits {
             open = 0;
@@ -263,8 +263,8 @@ impl Control {
         }
         if self.is_full(now) {
             let by = allowed.by.filter(|_| self.rate != settings.max_rate);
-            let by = by.map_or_else(String::new, |window| format!(" in window {window}"));
-            reasons.push((Kind::MaxRate, format!("at most {}{by}", self.rate), false));
+            let by = by.map_or_else(String::new, |window| format!(" in time window {window}"));
+            reasons.push((Kind::MaxRate, format!("rate limit of {}{by}", self.rate), false));
         }
         (self.gate.open, self.gate.follow) = (open, follow);
         self.note(now, reasons, pressure, known);
@@ -456,8 +456,8 @@ mod tests {
         };
         let opened: Vec<_> = (0..40).map(&mut at).collect();
         let first = |found: &dyn Fn(&(u32, u32)) -> bool| opened.iter().position(found);
-        let floor = first(&|(work, _)| *work == WORK_FLOOR).expect("work gives way");
-        let follow = first(&|(_, follow)| *follow < OPEN).expect("then following does");
+        let floor = first(&|(work, _)| *work == WORK_FLOOR).expect("bulk work is throttled to its minimum");
+        let follow = first(&|(_, follow)| *follow < OPEN).expect("CDC is throttled afterwards");
         assert!(follow as u64 >= floor as u64 + FOLLOW_LAST_MS / 1_000);
         assert_eq!(opened[39], (WORK_FLOOR, FOLLOW_FLOOR));
     }

@@ -118,15 +118,17 @@ impl Governor {
     pub fn told(&self) -> String {
         let told = |felt: Felt| {
             let (ms, rest) = (felt.read_us / 1_000, felt.read_us % 1_000 / 10);
-            format!("{}/s and {ms}.{rest:02} ms", felt.others)
+            format!("{} statements/s at {ms}.{rest:02} ms read latency", felt.others)
         };
         match (self.state, self.compared.felt()) {
             (State::Working { .. }, Some([with, without])) => format!(
-                "source: what others get done, and what a small read takes: {}, {} without this job",
+                "automatic throttling: other sessions on the source run {}, compared with {} \
+                 without this job",
                 told(with),
                 told(without)
             ),
-            _ => "source: others work there; the job listens what small reads take without it"
+            _ => "automatic throttling: the source is busy, so the job is slowed to measure \
+                 baseline read latency"
                 .to_owned(),
         }
     }

@@ -28,14 +28,14 @@ macro_rules! kinds {
 
 // In the order in which they are told.
 kinds! {
-    Window = "window", "A window of the week.";
-    Check = "check", "An address or a command that says no.";
+    Window = "window", "A weekly time window pauses the job.";
+    Check = "check", "The HTTP check or the command check requests a pause.";
     CriticalLoad = "critical_load", "`critical_load`.";
     ReplicaLag = "replica_lag", "`max_replica_lag`.";
     MaxLoad = "max_load", "`max_load`.";
-    Unanswered = "unanswered", "Somebody who has to be asked doesn't answer.";
-    Governor = "governor", "Small reads at the source take longer.";
-    MaxRate = "max_rate", "`max_rate`, also of a window.";
+    Unanswered = "unanswered", "A configured metric or check is unavailable.";
+    Governor = "governor", "Automatic throttling detected an impact on the source.";
+    MaxRate = "max_rate", "The `max_rate` of the job or of a time window.";
 }
 
 impl Kind {
@@ -75,7 +75,7 @@ impl Reason {
             120..7_200 => format!("{} min", time / 60),
             _ => format!("{} h", time / 3_600),
         };
-        format!("{}, since {time}", self.what)
+        format!("{}, for the last {time}", self.what)
     }
 }
 

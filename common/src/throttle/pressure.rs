@@ -106,8 +106,8 @@ impl Figures {
                 let why = figure
                     .why
                     .as_deref()
-                    .unwrap_or("no worker says anything of it");
-                let what = format!("{subject} can't be asked ({why}), so the job goes slowly");
+                    .unwrap_or("no worker has reported a result");
+                let what = format!("{subject} is unavailable ({why}), so the job runs at reduced speed");
                 pressure.unknown.get_or_insert(what);
             }
             if silent < HELD_MS {
@@ -152,7 +152,7 @@ impl Pressure {
         match (answer, subject) {
             (Answer::Level(level), Subject::Load { end, name }) => {
                 if let Some(most) = settings.max_load.of(*end).get(name) {
-                    let what = format!("{subject} {level} of {most}");
+                    let what = format!("{subject} is {level} (limit {most})");
                     self.strain(Kind::MaxLoad, level.of(*most), what, measurement());
                 }
                 let critical = settings.critical_load.of(*end).get(name);
@@ -163,18 +163,18 @@ impl Pressure {
                 let since = *figure.critical.get_or_insert(figure.at);
                 // Looked at again: one spike is none.
                 if figure.at.since(since) >= settings.recheck_ms.max(LOOK_MS) {
-                    let what = format!("{subject} {level}, critical from {critical} on");
+                    let what = format!("{subject} is {level} (critical limit {critical})");
                     self.pause(Kind::CriticalLoad, what, measurement());
                 }
             }
             (Answer::Level(lag), Subject::Lag { .. }) => {
                 // Seconds in thousandths are milliseconds.
                 let most = settings.max_replica_lag_ms.unwrap_or(u64::MAX);
-                let what = format!("{subject} is {lag} s behind, at most {}", time(most));
+                let what = format!("{subject} is {lag} s behind (limit {})", time(most));
                 self.strain(Kind::ReplicaLag, lag.of(Level(most)), what, measurement());
             }
             (Answer::No(said), _) => {
-                let what = format!("{subject} says no ({said})");
+                let what = format!("{subject} requests a pause ({said})");
                 self.pause(Kind::Check, what, measurement());
             }
             _ => {}

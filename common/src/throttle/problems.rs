@@ -10,13 +10,14 @@ impl Replica {
     fn problem(&self, spec: &JobSpec) -> Option<String> {
         match self {
             Replica::At(endpoint) => is_file(&endpoint.url)
-                .then(|| "is a file, and no replica of a server: use the replica's URL".to_owned()),
+                .then(|| "is a database file, not a replica server: specify the replica's URL".to_owned()),
             Replica::Listed { end, .. } => {
                 let engine = at(spec, *end).engine().map(Engine::facts);
                 let title = engine.map_or("an archive", |facts| facts.title);
                 let lists = engine.is_some_and(|facts| facts.lists_lags);
                 let what =
-                    format!("{title} doesn't tell how far its replicas are: use the replica's URL");
+                    format!("{title} does not report the lag of its replicas: specify the \
+                         replica's URL instead of its name");
                 (!lists).then_some(what)
             }
         }
@@ -40,7 +41,8 @@ impl Throttle {
                     let path = format!("throttle.{kind}.{end}.{name}");
                     add(
                         path,
-                        "a database in a file has no load that could be asked for",
+                        "load limits are not supported for a file-based database, which has \
+                         no load metrics",
                     );
                 }
             }
@@ -67,19 +69,19 @@ impl Throttle {
         match (self.max_replica_lag_ms, self.replicas.is_empty()) {
             (Some(_), true) => {
                 let path = "throttle.max_replica_lag".to_owned();
-                add(path, "of which replicas? name them in `replicas`");
+                add(path, "requires `replicas`, the list of replicas to monitor");
             }
             (None, false) => {
                 let path = "throttle.replicas".to_owned();
                 add(
                     path,
-                    "how far may they be behind? say it in `max_replica_lag`",
+                    "requires `max_replica_lag`, the maximum lag allowed for these replicas",
                 );
             }
             _ => {}
         }
         if self.subjects().len() > CHECKS_MAX {
-            add("throttle".to_owned(), "asks for more than 32 figures");
+            add("throttle".to_owned(), "has more than 32 load metrics, replicas and checks; remove some");
         }
         problems
     }

@@ -45,7 +45,7 @@ impl FromStr for Days {
             let word = word.trim().to_ascii_lowercase();
             let named = |name: &&str| word.len() >= 3 && name.starts_with(word.as_str());
             { DAYS.iter().position(named) }.ok_or_else(|| {
-                format!("{word:?} is not a day: use mon, tue, wed, thu, fri, sat, sun")
+                format!("{word:?} is not a day of the week: use mon, tue, wed, thu, fri, sat or sun")
             })
         };
         let mut days = 0;
@@ -95,7 +95,7 @@ impl Clock {
 impl FromStr for Clock {
     type Err = String;
     fn from_str(text: &str) -> Result<Clock, String> {
-        let wrong = || format!("{text:?} is not a time of day, as in \"08:30\"");
+        let wrong = || format!("{text:?} is not a valid time of day; use HH:MM, such as \"08:30\"");
         let two = |part: &str| {
             let digits = (1..=2).contains(&part.len()) && part.bytes().all(|b| b.is_ascii_digit());
             part.parse::<u16>().ok().filter(|_| digits)

@@ -29,7 +29,7 @@ enum Hide {
 impl std::fmt::Debug for Change {
     /// Without the salt.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Change")
+        f.debug_struct("ValueRule")
             .field("trim", &self.trim)
             .finish_non_exhaustive()
     }

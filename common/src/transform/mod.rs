@@ -98,7 +98,7 @@ impl Transform {
         let targets: Vec<&Column> = table.written().collect();
         for (no, row) in table.rows().copied_columns().enumerate() {
             let Some(target) = targets.get(no) else {
-                let what = format!("the plan writes no column {}", row.name);
+                let what = format!("the plan has no target column for {}", row.name);
                 return Err(Failure::new(Code::Internal, what));
             };
             outputs.push(output(table, no, row, target, salts)?);
@@ -138,7 +138,7 @@ impl Transform {
     pub fn apply(&mut self, batch: RowBatch) -> Result<RowBatch, Failure> {
         if batch.columns() != self.columns {
             let what = format!(
-                "{}: {} columns were read, {} are known",
+                "{}: the batch has {} columns, but the plan has {}",
                 self.table,
                 batch.columns(),
                 self.columns
@@ -225,7 +225,7 @@ impl Transform {
         };
         let what = match filter.eval(row) {
             Ok(Value::Bool(keep)) => return Ok(keep),
-            Ok(other) => format!("it gives a {}, true or false is needed", other.type_of()),
+            Ok(other) => format!("must return true or false, but returned type {}", other.type_of()),
             Err(what) => what,
         };
         let what = format!("{}: filter: {what}{}", self.table, self.named(row));
@@ -263,7 +263,7 @@ impl Transform {
         };
         let Some(cell) = cell else {
             if output.required && !matches!(output.from, From::Source(_, None)) {
-                return Err(self.null(output, row, "the rule gives NULL"));
+                return Err(self.null(output, row, "the rule produces NULL"));
             }
             out.push_null();
             return Ok(());
@@ -311,7 +311,7 @@ impl Transform {
     fn push(&self, output: &Output, cell: &[u8], out: &mut RowBatch) -> Result<(), Failure> {
         if cell.len() > limits::CELL_BYTES_MAX {
             let (table, name, length) = (&self.table, &output.name, cell.len());
-            let what = format!("{table}.{name}: a value of {length} bytes is too long to move");
+            let what = format!("{table}.{name}: a value of {length} bytes exceeds the limit of 1 GiB");
             return Err(Failure::new(Code::NotRepresentable, what));
         }
         out.push(cell);

@@ -32,7 +32,7 @@ impl Transform {
     ) -> Failure {
         let (table, name) = (&self.table, &output.name);
         let what = format!(
-            "{table}.{name} holds {}{}: {}",
+            "{table}.{name} contains {}{}, which the target cannot store: {}",
             self.shown(output, cell),
             self.named(row),
             guard.loss.title()
@@ -47,7 +47,8 @@ impl Transform {
         match frees.then(|| self.freed_of(output)) {
             None => failure.fix(format!("--accept {loss}: such a value {becomes}")),
             Some(Freed::Alone) => failure.fix(format!(
-                "--accept {loss}: such a value {becomes}; the table is copied again, with a column that takes NULL"
+                "--accept {loss}: such a value {becomes}; the table is then reloaded with a \
+                 nullable column"
             )),
             Some(Freed::Anew) => {
 let effect = format!("such a value {becomes}; the job restarts with a nullable column");
@@ -89,7 +90,7 @@ failure.remedy(accept.then(Action::Recreate).effect(effect))
     pub(super) fn null(&self, output: &Output, row: &[Option<&[u8]>], what: &str) -> Failure {
         let (table, name) = (&self.table, &output.name);
         let what = format!(
-            "{table}.{name}: {what}{}, and the column takes no NULL",
+            "{table}.{name}: {what}{}, but the target column is NOT NULL",
             self.named(row)
         );
         Failure::new(Code::NotRepresentable, what)
@@ -97,7 +98,7 @@ failure.remedy(accept.then(Action::Recreate).effect(effect))
 
     fn shown(&self, output: &Output, cell: &[u8]) -> String {
         if output.hidden {
-            "a value that is masked".to_owned()
+            "a masked value".to_owned()
         } else {
             format!("the value {}", shortened(cell))
         }

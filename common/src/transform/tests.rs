@@ -89,7 +89,7 @@ fn change(name: &str) -> ColumnRule {
 fn compiled(plan: &TablePlan) -> Transform {
     let salts = BTreeMap::from([("mail".to_owned(), b"pepper".to_vec())]);
     let transform = Transform::compile(plan, &salts).expect("it compiles");
-    transform.expect("it does something")
+    transform.expect("the plan needs a transformation")
 }
 
 #[test]
@@ -219,7 +219,7 @@ fn expressions_that_fail_stop_by_name_and_show_no_value() {
         (
             "int(string(age) + 'x') == 1",
             "7|4711",
-            "can't take the value",
+            "invalid argument value",
         ),
     ] {
         let mut transform = compiled(&plan(source.clone(), source.clone(), filter(text)));
@@ -233,7 +233,7 @@ fn expressions_that_fail_stop_by_name_and_show_no_value() {
         ("agee > 18", "did you mean age?"),
         ("age >", "at 1:"),
         ("age > 'x'", "doesn't take (int, string)"),
-        ("upper(string(age)) == ''", "there is no function upper"),
+        ("upper(string(age)) == ''", "unknown function upper"),
         ("row[\"agee\"] == 1", "did you mean age?"),
         ("[1, 2].exists(x, x == y)", "there is no column y"),
     ] {
@@ -265,7 +265,7 @@ fn computed_values_are_written_in_their_type() {
     for (ty, expression, wanted) in [
         ("decimal(10,2)", "price * 1.5", Ok("1.88")),
         ("integer", "id * 2", Ok("14")),
-        ("integer", "price", Err("gives a float")),
+        ("integer", "price", Err("has type float")),
         ("text", "'n' + string(id)", Ok("n7")),
         ("text", "null", Ok("~")),
         ("boolean", "id > 5", Ok("1")),

@@ -55,7 +55,7 @@ pub fn failure(missing: &[SchemaDifference], spec: &JobSpec, followed: bool) -> 
         format!("{} of {}: {over}", key.trim_end(), one.object)
     };
     let what = format!(
-        "the target lacks {}",
+        "the target is missing {}",
         since::in_one_line(missing.iter().map(said))
     );
     let create = "create the missing objects on the target (`sterna plan --ddl --target-mode recreate` \

@@ -105,7 +105,7 @@ fn surplus_parts(plan: &Plan, spec: &JobSpec, there: &There) -> Vec<SchemaDiffer
         let (kind, found) = match part.member {
             Some(_) if whole.target.member.is_some() => ("partition", "a partition"),
             None if plan.source.engine == engine && spec.chooses(&at_source.full_name()) => {
-                ("inheritance", "an heir")
+                ("inheritance", "a child table")
             }
             _ => return None,
         };
@@ -241,7 +241,7 @@ fn as_there(
     let had_columns = !pairs.is_empty();
     let there: Vec<Column> = pairs.into_iter().flatten().collect();
     if there.is_empty() && had_columns {
-        return Err("no column of it is at the target".to_owned());
+        return Err("none of its columns exists on the target".to_owned());
     }
     let planned = |column: &Column| {
         let of = expected
@@ -284,7 +284,7 @@ fn paired_columns(
         let there = at_target.filter(|c| c.generated.is_none());
         if is_key && there.is_none() {
             return Err(format!(
-                "its key column {} is not at the target",
+                "its key column {} is missing on the target",
                 planned.name
             ));
         }
@@ -292,7 +292,7 @@ fn paired_columns(
         let compared = is_key || (wanted.has(&table.source, name) && !dialect.is_hidden(planned));
         if compared && at_target.is_some() && there.is_none() {
             return Err(format!(
-                "its column {} is generated at the target",
+                "its column {} is generated on the target",
                 planned.name
             ));
         }
@@ -309,7 +309,8 @@ fn without_unpaired(table: &mut TablePlan, pairs: &[Option<Column>]) -> Result<(
         .map(|(column, _)| column.name.clone())
         .collect();
     if table.rule.is_some() {
-        return Err(format!("it has a rule, and no column {}", gone.join(", ")));
+        return Err(format!("a table with a rule needs all its columns, but these are missing or not \
+             selected: {}", gone.join(", ")));
     }
     table
         .source

@@ -144,12 +144,12 @@ fn of_families(engine: Engine, tables: &[TablePlan], there: &There) -> Vec<Schem
             one.target.member.is_some() && (expected.contains(&name) || found.contains(&name))
         };
         let (kind, is) = if tables.iter().any(is_whole) {
-            ("partition", "a part of")
+            ("partition", "a partition of")
         } else {
-            ("inheritance", "an heir of")
+            ("inheritance", "a child table of")
         };
         let said = |above: BTreeSet<String>| match Vec::from_iter(above).join(", ") {
-            above if above.is_empty() => "a table of its own".to_owned(),
+            above if above.is_empty() => "a standalone table".to_owned(),
             above => format!("{is} {above}"),
         };
         Some(SchemaDifference {

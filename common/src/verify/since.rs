@@ -20,7 +20,7 @@ use crate::verify::{Difference, SchemaDifference, schema};
 /// Objects that an error names.
 const NAMED_MAX: usize = 5;
 /// What a reload does of tables of which some are gone.
-pub const AS_IT_IS: &str = "goes on with what the source has of these names by now";
+pub const AS_IT_IS: &str = "reloads those of these tables that still exist on the source, and the job continues";
 
 /// What a plan made now would ask for otherwise than `before`; `altered` are tables that followed
 /// their source. Both plans are made by the same rules, so that nothing but the source can differ.
@@ -137,11 +137,11 @@ fn said(one: &SchemaDifference) -> String {
         format!("{kind} {name} of {object}")
     };
     match (&one.expected, &one.found) {
-        (Some(_), None) => format!("{what} is at the source by now, and not at the target"),
-        (None, _) => format!("{what} is gone at the source, and still at the target"),
+        (Some(_), None) => format!("{what} now exists on the source but is missing on the target"),
+        (None, _) => format!("{what} was dropped on the source but still exists on the target"),
         (Some(now), Some(there)) => {
             let [now, there] = [now, there].map(|lines| lines.replace('\n', "; "));
-            format!("{what} is \"{now}\" at the source by now, and \"{there}\" at the target")
+            format!("{what} is now \"{now}\" on the source but \"{there}\" on the target")
         }
     }
 }
@@ -153,8 +153,8 @@ pub fn note(one: &SchemaDifference) -> String {
         _ => String::new(),
     };
     format!(
-        "{}{wanted}: not carried, it was changed after the job was planned; make it so at the target \
-         by hand, `sterna verify` shows what is left",
+        "{}{wanted}: not migrated, because it changed after the job was planned; apply the \
+         change to the target manually, then check with `sterna verify`",
         said(one)
     )
 }
@@ -257,7 +257,7 @@ pub fn again(tables: &str, spec: &JobSpec, followed: bool) -> String {
     }
     let tables = shell_quoted(&tables);
     let ends = ends(spec);
-    format!("sterna clone {ends} -t {tables} --target-mode recreate: copies it anew")
+    format!("sterna clone {ends} -t {tables} --target-mode recreate: copies only these tables again")
 }
 
 /// [`again`] for a job that has failed before its rows were compared: without a log that is another job, of these
@@ -269,7 +269,7 @@ fn before_proof(tables: &str, spec: &JobSpec, followed: bool) -> Remedy {
     let again = again(tables, spec, followed);
     let ends = ends(spec);
     let step =
-        format!("{again}, and verifies no other table: sterna verify {ends} then compares all");
+        format!("{again}; then verify all tables with sterna verify {ends}");
     Remedy::new(StepKind::RecreateTables, step)
 }
 
@@ -284,7 +284,7 @@ pub fn differences(table: &str, compared: &Compared, spec: &JobSpec) -> Failure 
     let counts = &compared.counts;
     let rows = [
         (counts.missing, "missing"),
-        (counts.extra, "too many"),
+        (counts.extra, "extra"),
         (counts.different, "different"),
     ];
     let rows: Vec<String> = { rows.iter() }
@@ -292,15 +292,15 @@ pub fn differences(table: &str, compared: &Compared, spec: &JobSpec) -> Failure 
         .map(|(rows, word)| format!("{rows} {word}"))
         .collect();
     let mut what = format!(
-        "table {table}: {} at the target ({} rows are at the source, {} at the target), and the \
-         source's log has no change that explains it",
+        "table {table}: rows on the target: {} (the source has {} rows, the target {}); no \
+         pending change in the source's change log explains this",
         rows.join(", "),
         compared.at_source.rows,
         compared.at_target.rows,
     );
     let keys: Vec<String> = compared.listed.iter().take(NAMED_MAX).map(key).collect();
     if !keys.is_empty() {
-        what.push_str(&format!(", such as {}", keys.join("; ")));
+        what.push_str(&format!("; for example: {}", keys.join("; ")));
     }
     let ends = ends(spec);
     let selection = shell_quoted(&pattern::escape(table));
@@ -339,8 +339,8 @@ mod tests {
         let failure = failure(&lost, &[], &spec, false);
         let ends = "'postgres://u@h/d?schema=s&sslmode=require' sqlite:/x.db";
         let command = format!(
-            "sterna clone {ends} -t '{{a,b}}' --target-mode recreate: copies it anew, and verifies no other table: \
-             sterna verify {ends} then compares all"
+            "sterna clone {ends} -t '{{a,b}}' --target-mode recreate: copies only these \
+             tables again; then verify all tables with sterna verify {ends}"
         );
         assert_eq!(failure.fixes, [command]);
     }

@@ -69,7 +69,7 @@ impl World {
         };
         if let Some(row) = twice {
             self.wrong
-                .push(format!("exactly_once: row {row} came to the {to} twice"));
+                .push(format!("exactly_once: row {row} was applied to the {to} twice"));
         }
         Ok(mark)
     }
@@ -219,7 +219,7 @@ impl World {
                 turn: 0,
             });
             let said = self.model.apply(Command::StoppedByHand { job: JOB });
-            said.expect("it was asked for");
+            said.expect("the cutover is waiting for a manual write block");
         } else if leads && !waits && !stopped {
             self.source.gate = None;
         }

@@ -36,11 +36,11 @@ impl World {
                 self.wrong.push(format!("liveness: {refused}"));
             }
             self.until("cutover", |world| !world.cuts_over());
-            let job = self.model.state.job(JOB).expect("it is there");
+            let job = self.model.state.job(JOB).expect("the job exists");
             let step = job.cutover.as_deref().map(|cutover| cutover.step);
             if self.wrong.is_empty() && (job.authority, step) != (to, Some(Step::Done)) {
                 self.wrong.push(format!(
-                    "liveness: calm, and no cutover to the {to}: {step:?}"
+                    "liveness: cutover to the {to} did not finish without faults: {step:?}"
                 ));
             }
         }
@@ -62,11 +62,11 @@ impl World {
         self.until("end of a cutover", |world| !world.cuts_over());
         if self.wrong.is_empty() && !self.at(self.authority()).takes_writes() {
             self.wrong
-                .push("liveness: writers stand, and no cutover is under way".to_owned());
+                .push("liveness: writes are blocked, but no cutover is in progress".to_owned());
         }
         if self.wrong.is_empty() && self.held {
             self.wrong
-                .push("liveness: clients are held, and no cutover is under way".to_owned());
+                .push("liveness: clients are held, but no cutover is in progress".to_owned());
         }
         self.lead_there_and_back();
         let complete = Command::Complete {

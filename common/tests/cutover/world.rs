@@ -148,14 +148,14 @@ impl World {
 
     /// Source and target of a job, in the main job's words.
     fn ends(&self, id: JobId) -> (Side, Side) {
-        let job = self.model.state.job(id).expect("it has work");
+        let job = self.model.state.job(id).expect("the job of a running task exists");
         let feeds = job.spec.reverse.as_ref().map(|reverse| reverse.feeds);
         let target = feeds.unwrap_or(Side::Target);
         (target.other(), target)
     }
 
     pub fn phase(&self) -> Phase {
-        self.model.state.job(JOB).expect("it is there").phase
+        self.model.state.job(JOB).expect("the job exists").phase
     }
 
     pub fn cuts_over(&self) -> bool {
@@ -183,7 +183,8 @@ impl World {
             self.write(side);
             if side != right {
                 let what =
-                    format!("one_authority: the {side} took a write, the log names the {right}");
+                    format!("one_authority: the {side} accepted a write, but the active side is \
+                         the {right}");
                 self.wrong.push(what);
             }
         }
@@ -394,7 +395,7 @@ impl World {
                 let stand = !asleep && step.is_some_and(|cutover| cutover.step == Step::Proving);
                 if stand && self.source.rows != self.target.rows {
                     self.wrong
-                        .push("exactly_once: the sides differ while both stand".to_owned());
+                        .push("exactly_once: the sides differ while writes are blocked on both".to_owned());
                     compared.at_target.sum = 1;
                 }
                 Ok(TaskResult::Compared(compared))

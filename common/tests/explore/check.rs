@@ -18,7 +18,7 @@ pub fn check(world: &World, scene: &Scene, control: &Control) -> Option<Broken> 
     if target.partial {
         return Some((
             "exactly_once",
-            "a part of a partition was committed".to_owned(),
+            "a partially loaded partition was committed".to_owned(),
         ));
     }
     let past = matches!(
@@ -28,7 +28,7 @@ pub fn check(world: &World, scene: &Scene, control: &Control) -> Option<Broken> 
     for no in 0..PARTITIONS.min(scene.partitions as usize) {
         let copies = target.copies[no];
         if copies > 1 || (past && copies != 1) {
-            let what = format!("the rows of p{no} are there {copies} times");
+            let what = format!("the target contains {copies} copies of the rows of p{no}");
             return Some(("exactly_once", what));
         }
         let (committed, decided) = (target.committed[no], world.decided[no]);
@@ -39,7 +39,7 @@ pub fn check(world: &World, scene: &Scene, control: &Control) -> Option<Broken> 
         let aborted = target.aborted[no];
         let both = aborted & (committed | decided);
         if both != 0 {
-            let what = format!("p{no}: {} decided Commit and rolled back", epochs(both));
+            let what = format!("p{no}: {} rolled back despite a Commit decision", epochs(both));
             return Some(("decision_stable", what));
         }
         if let Some(what) = ledger(world, no, facts.committed[no]) {
@@ -52,14 +52,14 @@ pub fn check(world: &World, scene: &Scene, control: &Control) -> Option<Broken> 
     };
     if let Some(branch) = target.branches.iter().find(stale) {
         let what = format!(
-            "p{}: T of e{} could still be committed, the fence is raised past it",
+            "p{}: the transaction of e{} can still commit although the fence has a higher epoch",
             branch.no, branch.epoch
         );
         return Some(("single_owner", what));
     }
     let over = matches!(facts.phase, Phase::Completed | Phase::Cancelled);
     if over && target.branches.iter().any(|b| b.prepared) {
-        let what = format!("the job is {} and T is still prepared", facts.phase);
+        let what = format!("the job is {}, but a transaction is still prepared", facts.phase);
         return Some(("no_orphans", what));
     }
     None
@@ -73,7 +73,7 @@ fn ledger(world: &World, no: usize, recorded: u8) -> Option<String> {
     let row = target.ledger[no];
     if recorded != 0 && recorded != row {
         return Some(format!(
-            "p{no}: the log says e{recorded}, the ledger e{row}"
+            "p{no}: the Raft log has e{recorded}, but the ledger has e{row}"
         ));
     }
     let expected = match row {
@@ -82,7 +82,7 @@ fn ledger(world: &World, no: usize, recorded: u8) -> Option<String> {
     };
     (target.committed[no] != expected).then(|| {
         let committed = epochs(target.committed[no]);
-        format!("p{no}: the ledger says e{row}, committed: {committed}")
+        format!("p{no}: the ledger has e{row}, committed: {committed}")
     })
 }
 

@@ -188,7 +188,7 @@ impl Control {
 
     /// The leases of the present epochs, for a leader that mixes epochs up.
     pub fn present_epoch(&self, state: u32, no: u8) -> u8 {
-        let job = self.states[state as usize].job(JOB).expect("the job stays");
+        let job = self.states[state as usize].job(JOB).expect("the job exists");
         job.partitions()[no as usize].epoch.0 as u8
     }
 
@@ -226,7 +226,7 @@ fn assign(state: &mut State, no: u32) -> Lease {
     let job = JOB;
     apply(state, vec![Command::AssignTask { job, task, worker }]);
     let found = state.job(JOB).and_then(|job| job.task(task));
-    let epoch = found.expect("the task is there").epoch;
+    let epoch = found.expect("the task exists").epoch;
     Lease {
         job,
         unit: UnitId::Task(task),
@@ -311,7 +311,7 @@ fn answer_errands(state: &mut State) {
         let Some((worker, _)) = state.workers().next() else {
             return;
         };
-        let job = state.job(JOB).expect("the job stays");
+        let job = state.job(JOB).expect("the job exists");
         let open = job.tasks().find_map(|(no, task)| {
             let errand = !matches!(task.kind, TaskKind::Resolve { .. });
             let open = matches!(
@@ -372,13 +372,13 @@ fn strip(state: &State) -> (State, u128) {
         }
     }
     let text = value.to_string();
-    let mut state: State = serde_json::from_value(value).expect("it was a state");
+    let mut state: State = serde_json::from_value(value).expect("the normalized state can be deserialized");
     state.reindex();
     (state, xxh3_128(text.as_bytes()))
 }
 
 fn facts(state: &State) -> Facts {
-    let job = state.job(JOB).expect("the job stays");
+    let job = state.job(JOB).expect("the job exists");
     let mut committed = [0; PARTITIONS];
     for (no, partition) in job.partitions().iter().enumerate() {
         if let Stage::Committed { txn, .. } = partition.stage {
@@ -388,7 +388,7 @@ fn facts(state: &State) -> Facts {
     let epochs = job.partitions().iter().map(|p| p.epoch.0 as u8);
     let epoch_max = epochs.max().unwrap_or(0);
     let broken = state.check().into_iter().next();
-    let endless = || ("heals", "epochs are minted for ever".to_owned());
+    let endless = || ("heals", "epochs increase without bound".to_owned());
     Facts {
         phase: job.phase,
         committed,

@@ -87,8 +87,8 @@ impl fmt::Display for Explored {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "{} states, {} transitions, depth {}, {} states of the log, epochs to e{}, {} good \
-             ends, {} circling, {:.1} s",
+            "{} states, {} transitions, depth {}, {} replicated states, epochs up to e{}, {} \
+             valid final states, {} on cycles, {:.1} s",
             self.states,
             self.transitions,
             self.depth,
@@ -218,7 +218,7 @@ impl Graph<'_> {
         let count = reaches.iter().filter(|reaches| !**reaches).count();
         Some(Found {
             invariant: "heals",
-            what: format!("from {count} of {states} states no good end can be reached"),
+            what: format!("{count} of {states} states cannot reach a valid final state"),
             trace: self.trace(stuck),
         })
     }
@@ -267,7 +267,7 @@ impl Graph<'_> {
         let mut lines = Vec::new();
         for action in way.into_iter().rev() {
             let after = world.after(self.scene, &mut self.control, action);
-            let after = after.expect("it was walked before");
+            let after = after.expect("the transition was taken during the search");
             lines.push(crate::tell::line(&world, &after, action, &self.control));
             world = after;
         }

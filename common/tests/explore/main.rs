@@ -93,7 +93,7 @@ fn holds(scene: &Scene) -> Explored {
     let kill = if server.may_kill {
         ""
     } else {
-        ", no right to KILL"
+        ", no KILL privilege"
     };
     let name = format!(
         "{:?}{kill}, {workers} workers, {partitions} partitions, {budget} of {} faults",
@@ -104,7 +104,7 @@ fn holds(scene: &Scene) -> Explored {
     if let Some(found) = &explored.found {
         panic!("{name}: {found}");
     }
-    assert!(explored.good_ends > 0, "{name}: nothing ever ends");
+    assert!(explored.good_ends > 0, "{name}: no valid final state is reachable");
     explored
 }
 
@@ -116,7 +116,7 @@ fn two_workers_and_any_faults() {
             _ => 1,
         };
         let explored = holds(&scene(dialect, 2, 1, budget));
-        assert_eq!(explored.circling, 0, "somebody may wait for ever");
+        assert_eq!(explored.circling, 0, "a livelock is possible");
     }
 }
 
@@ -129,7 +129,7 @@ fn one_worker_is_its_own_zombie() {
             Size::Large => 3,
         };
         let explored = holds(&scene(dialect, 1, 1, budget));
-        assert_eq!(explored.circling, 0, "somebody may wait for ever");
+        assert_eq!(explored.circling, 0, "a livelock is possible");
     }
 }
 

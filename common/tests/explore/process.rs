@@ -161,7 +161,7 @@ fn unit_of(directive: &Directive) -> Unit {
                 ..
             } = task
             else {
-                unreachable!("errands are answered by the control plane")
+                unreachable!("the control plane model completes all tasks except Resolve")
             };
             let mut resolve = [Resolve::default(); PARTITIONS];
             for unit in units {

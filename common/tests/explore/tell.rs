@@ -12,10 +12,10 @@ pub fn line(before: &World, after: &World, action: Action, control: &Control) ->
             let process = &before.processes[p as usize];
             let words = process.words();
             let told = words.iter().map(tell_word).collect::<Vec<_>>().join(", ");
-            let who = format!("the leader hears w{p} ({told})");
+            let who = format!("the leader receives a report from w{p} ({told}) and");
             propose(&who, before, &Cause::Hear(process.life(), words), control)
         }
-        Action::HearOld => "the leader hears a delayed report".to_owned(),
+        Action::HearOld => "the leader receives a delayed report".to_owned(),
         Action::Lose(p) | Action::LoseAlive(p) => {
             let life = before.processes[p as usize].life();
             let alive = if before.processes[p as usize].up {
@@ -23,15 +23,15 @@ pub fn line(before: &World, after: &World, action: Action, control: &Control) ->
             } else {
                 "the dead"
             };
-            let who = format!("{alive} w{p} was not heard for a lease: the leader");
+            let who = format!("{alive} w{p} did not report for a lease period: the leader");
             propose(&who, before, &Cause::Lose(life), control)
         }
-        Action::Take(p) => format!("w{p} takes its directives"),
-        Action::TakeOld(p) => format!("w{p} takes delayed directives"),
-        Action::TakeAhead(p) => format!("w{p} takes directives of what isn't in the log"),
+        Action::Take(p) => format!("w{p} receives its directives"),
+        Action::TakeOld(p) => format!("w{p} receives delayed directives"),
+        Action::TakeAhead(p) => format!("w{p} receives directives that are ahead of the Raft log"),
         Action::Step(p, u, weather) => step(before, after, p, u, weather),
         Action::Notice(session) => {
-            format!("the target notices that the client of s{session} is gone")
+            format!("the target detects that the client of s{session} has disconnected")
         }
         Action::Land(session) => format!("the target executes a late statement of s{session}"),
         other => format!("{other:?}"),
@@ -99,9 +99,9 @@ fn step(before: &World, after: &World, p: u8, u: u8, weather: Weather) -> String
     };
     let weather = match weather {
         Weather::Fair => "",
-        Weather::Before => " (the connection breaks before it)",
-        Weather::After => " (the connection breaks after it)",
-        Weather::Late => " (the connection breaks, it will be executed later)",
+        Weather::Before => " (connection lost before execution)",
+        Weather::After => " (connection lost after execution)",
+        Weather::Late => " (connection lost, execution delayed)",
     };
     let commit = if unit.commit { " commit" } else { "" };
     let away = if unit.away { " away" } else { "" };

@@ -299,7 +299,7 @@ impl World {
                 let process = &self.processes[p as usize];
                 self.old_report = Some((process.life(), process.words()));
             }
-            _ => unreachable!("the others are dealt with in after()"),
+            _ => unreachable!("the caller handles all other actions"),
         }
     }
 

@@ -77,7 +77,7 @@ impl Model {
     fn joined(&self, join: &Join) -> Mark {
         let plan = |job| self.state.job(job).and_then(|job| job.plan.clone());
         let known = plan(JOB).expect("it follows").tables.clone();
-        let copied = plan(join.job).expect("it has copied").tables.clone();
+        let copied = plan(join.job).expect("the reload job has a plan").tables.clone();
         let mut mark = self.mark();
         mark.apart.clone_from(&join.apart);
         let mut next = known.len() as u32;
@@ -103,7 +103,7 @@ impl Model {
             .state
             .apply_entry(entry)
             .pop()
-            .expect("one answer per command");
+            .expect("one result per command");
         let broken = self.state.check();
         assert!(broken.is_empty(), "{broken:?}");
         answer

@@ -46,7 +46,7 @@ impl Coverage {
 
 impl fmt::Display for Coverage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let head = format!("of {} seeds, % that reached it", self.seeds);
+        let head = format!("% of {} seeds that reached each cell", self.seeds);
         write!(f, "{head:40}")?;
         for moment in Moment::ALL {
             write!(f, "{:>11}", format!("{moment:?}"))?;
@@ -61,6 +61,6 @@ impl fmt::Display for Coverage {
         }
         let faults = Fault::ALL.len();
         let (pairs, all) = (self.pairs.len(), faults * (faults - 1) / 2);
-        write!(f, "\n{pairs} of {all} pairs of faults at the same time")
+        write!(f, "\n{pairs} of {all} fault pairs occurred concurrently")
     }
 }

@@ -87,7 +87,7 @@ impl World {
         let proposal = self.cluster.nodes[node]
             .proposing
             .take()
-            .expect("looked at above");
+            .expect("checked above");
         if !is_leader {
             self.cluster.nodes[node].forget_term();
             return Vec::new();

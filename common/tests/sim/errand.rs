@@ -158,7 +158,7 @@ impl Errand {
             TaskKind::Follow { from, to, .. } => {
                 return self.chase.step(wire, session, self.lease, (&from, to));
             }
-            TaskKind::Join(_) | TaskKind::Drop { .. } => unreachable!("no table is altered here"),
+            TaskKind::Join(_) | TaskKind::Drop { .. } => unreachable!("this simulation does not alter tables"),
             kind @ (TaskKind::Cutover(_) | TaskKind::Drain(_)) => {
                 unreachable!("{kind:?}: see tests/cutover")
             }
@@ -308,7 +308,7 @@ fn read_back(
         ..
     } = kind
     else {
-        unreachable!("{kind:?} reads nothing again");
+        unreachable!("{kind:?} is not a Verify task");
     };
     if *at_source || wire.target.bugs.has(Bug::BlindVerify) {
         return Ok(TaskResult::Digested(*expected));

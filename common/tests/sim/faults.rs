@@ -188,7 +188,7 @@ fn at_ends(world: &mut World, fault: Fault, worker: usize) {
         Fault::TargetCrash => world.target.crash(),
         Fault::TargetFull => world.target.full = true,
         Fault::SourceCrash => world.source_up = false,
-        other => unreachable!("{other:?} is not about an endpoint"),
+        other => unreachable!("{other:?} is not a database fault"),
     }
 }
 

@@ -116,7 +116,8 @@ fn sweep(
 
 fn report(seed: u64, wrong: &world::Wrong) -> String {
     format!(
-        "seed {seed} went wrong at {} ms: {:#?}\nrepeat it: SEED={seed} cargo test --release --workspace --test sim seeds",
+        "seed {seed} failed at {} ms: {:#?}\nreplay with: SEED={seed} cargo test --release \
+         --workspace --test sim seeds",
         wrong.at, wrong.what
     )
 }
@@ -150,7 +151,7 @@ fn seeds() {
         assert_eq!(
             coverage.empty(),
             Vec::<String>::new(),
-            "cells that no seed reached"
+            "combinations of fault and job stage that no seed reached"
         );
     }
 }
@@ -193,7 +194,7 @@ fn every_planted_bug_is_found() {
             }
         }
     }
-    assert_eq!(unnoticed, Vec::<String>::new(), "planted bugs not noticed");
+    assert_eq!(unnoticed, Vec::<String>::new(), "injected bugs that were not detected");
 }
 
 /// Each layer of the defence holds alone: what others would have kept from happening doesn't happen.
@@ -214,6 +215,6 @@ fn what_is_covered_by_another_layer_is_not_noticed() {
     assert_eq!(
         noticed,
         Vec::<String>::new(),
-        "layers that don't hold alone"
+        "safeguards that are not sufficient alone"
     );
 }

@@ -47,16 +47,16 @@ impl World {
     /// The state as a new member gets it: a snapshot, read back.
     pub fn restore_from_snapshot(&mut self) {
         let mut snapshot =
-            serde_json::to_value(&self.cluster.state).expect("a state can be written");
+            serde_json::to_value(&self.cluster.state).expect("the state is serializable");
         self.bugs.warp(&mut snapshot);
-        let bytes = serde_json::to_vec(&snapshot).expect("a value can be written");
+        let bytes = serde_json::to_vec(&snapshot).expect("the JSON value is serializable");
         let restored = serde_json::from_slice(&bytes);
-        let mut restored: State = restored.expect("what was written can be read");
+        let mut restored: State = restored.expect("the snapshot can be deserialized");
         if !self.bugs.has(Bug::NoReindex) {
             restored.reindex();
         }
         if restored != self.cluster.state {
-            let what = "replay: a snapshot gives another state";
+            let what = "replay: restoring a snapshot produces a different state";
             self.broken.push(what.to_owned());
         }
         let wrong = restored.check();

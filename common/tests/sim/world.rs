@@ -97,8 +97,8 @@ fn plan_faults(seed: u64, rng: &mut Rng) -> Vec<Planned> {
     let count = rng.between(1, 5);
     let mut planned: Vec<Planned> = Vec::new();
     for at in 0..count {
-        let mut fault = *rng.pick(Fault::ALL).expect("there are some");
-        let mut moment = *rng.pick(&Moment::ALL).expect("there are some");
+        let mut fault = *rng.pick(Fault::ALL).expect("the list is not empty");
+        let mut moment = *rng.pick(&Moment::ALL).expect("the list is not empty");
         let mut after_ms = match rng.below(4) {
             0 => 0,
             1 => rng.below(1_500),
@@ -178,7 +178,7 @@ pub struct Wrong {
 impl World {
     pub fn new(seed: u64, bugs: Bugs, only: Option<&'static str>) -> World {
         let mut rng = Rng::new(seed);
-        let dialect = *rng.pick(&Dialect::ALL).expect("there are some");
+        let dialect = *rng.pick(&Dialect::ALL).expect("the list is not empty");
         let workers = rng.between(1, 4) as usize;
         let planned = plan_faults(seed, &mut rng);
         let processes = (0..workers)

@@ -64,7 +64,7 @@ impl Bootstrap {
                 Look::Cluster | Look::Incomplete(_) => Ok(()),
             };
             if let Err(error) = done {
-                tracing::error!(%error, "this coordinator can't begin");
+                tracing::error!(%error, "cluster bootstrap failed");
                 return;
             }
             tokio::time::sleep(IDENTIFY_INTERVAL).await;
@@ -89,7 +89,8 @@ impl Bootstrap {
             if theirs.len() > others.len().div_ceil(2) {
                 let names: Vec<&str> = theirs.iter().map(|reply| reply.name.as_str()).collect();
                 self.poison.set(&DiskError::Damaged(format!(
-                    "the state directory belongs to another cluster ({own}) than {}",
+                    "the state directory belongs to cluster {own}, but coordinators {} belong \
+                     to another cluster",
                     names.join(", ")
                 )));
                 return;
@@ -151,7 +152,7 @@ impl Bootstrap {
             Ok(()) => tracing::info!(
                 members,
                 cluster = self.links.cluster(),
-                "the cluster begins"
+                "cluster initialized"
             ),
             // Begun in the meantime.
             Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}

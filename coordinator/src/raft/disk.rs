@@ -18,18 +18,18 @@ use super::types::{StorageError, StorageIoError};
 /// What can go wrong with the data directory.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum DiskError {
-    #[error("another process works with it")]
+    #[error("the state directory is in use by another process")]
     Busy,
     #[error("no space left: {0}")]
     Full(String),
-    #[error("damaged: {0}")]
+    #[error("corrupt data: {0}")]
     Damaged(String),
     /// Whole, and of the coordinator of this name.
-    #[error("it is the coordinator {0}'s")]
+    #[error("the state directory belongs to coordinator {0}")]
     Another(String),
     #[error("{0}")]
     Io(String),
-    #[error("it is closed")]
+    #[error("the state file is closed")]
     Closed,
 }
 
@@ -105,7 +105,7 @@ pub(crate) struct Poison(Arc<OnceLock<DiskError>>);
 impl Poison {
     pub(crate) fn set(&self, error: &DiskError) {
         if *error != DiskError::Closed && self.0.set(error.clone()).is_ok() {
-            tracing::error!(%error, "the data directory failed; this coordinator stops");
+            tracing::error!(%error, "state directory failed; stopping this coordinator");
         }
     }
 
@@ -300,7 +300,7 @@ impl Disk {
         if !self.ground.point(fault).await {
             return Ok(());
         }
-        let lost = DiskError::Io(format!("the disk's answer was lost (fault point {fault})"));
+        let lost = DiskError::Io(format!("the result of a disk write was lost (fault point {fault})"));
         self.poison.set(&lost);
         Err(lost)
     }
@@ -332,7 +332,7 @@ fn caught<T>(work: impl FnOnce() -> Result<T, DiskError>) -> Result<T, DiskError
         let what = panic.downcast_ref::<String>().map(String::as_str);
         let what = what.or(panic.downcast_ref::<&str>().copied());
         Err(DiskError::Damaged(format!(
-            "the store gave up: {}",
+            "the storage engine panicked: {}",
             what.unwrap_or("no reason given")
         )))
     })
@@ -344,7 +344,7 @@ pub(crate) async fn blocking<T: Send + 'static>(
 ) -> Result<T, DiskError> {
     match tokio::task::spawn_blocking(work).await {
         Ok(done) => done,
-        Err(error) => Err(DiskError::Io(format!("the disk's thread ended: {error}"))),
+        Err(error) => Err(DiskError::Io(format!("the disk I/O thread failed: {error}"))),
     }
 }
 

@@ -10,7 +10,7 @@ use super::types::Peer;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// Another one leads, if any is known. The entry may still be applied: look at the state.
-    #[error("this coordinator does not lead{}", known(.0))]
+    #[error("this coordinator is not the leader{}", known(.0))]
     NotLeader(Option<Peer>),
     #[error("the state directory is full: {0}")]
     StorageFull(String),
@@ -24,24 +24,26 @@ pub enum ProposeError {
 fn known(leader: &Option<Peer>) -> String {
     leader
         .as_ref()
-        .map(|leader| format!(", {leader} does"))
+        .map(|leader| format!("; the leader is {leader}"))
         .unwrap_or_default()
 }
 
 /// Why a coordinator can't start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    #[error("another process works with {0}")]
+    #[error("state directory {0} is in use by another process")]
     DirBusy(PathBuf),
     /// What it was acknowledged is not all here; nothing of it is served.
     #[error(
-        "the state directory is damaged: {0}; restore it from a copy, or, where other coordinators \
-         run, remove the directory: they hand over everything"
+        "the state directory is damaged: {0}; if the other coordinators have a quorum, remove \
+         the directory and restart this coordinator to resynchronize it; otherwise restore \
+         the directory from a backup"
     )]
     Damaged(String),
     /// A slip in the name or in the path: it is a healthy member's.
     #[error(
-        "{dir} is the state directory of the coordinator {owner}, and this one is called {name}"
+        "state directory {dir} belongs to coordinator {owner}, but this coordinator is named \
+         {name}"
     )]
     Another {
         dir: PathBuf,
@@ -50,7 +52,7 @@ pub enum StartError {
     },
     #[error("the state directory is full: {0}")]
     Full(String),
-    #[error("the state directory can't be used: {0}")]
+    #[error("cannot use the state directory: {0}")]
     Io(#[from] std::io::Error),
 }
 

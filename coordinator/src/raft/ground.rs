@@ -28,7 +28,7 @@ pub struct Ground {
 
 impl fmt::Debug for Ground {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Ground")
+        f.debug_struct("IoHooks")
             .field("connect", &self.connect.is_some())
             .field("open_file", &self.open_file.is_some())
             .field("strike", &self.strike.is_some())

@@ -277,14 +277,14 @@ fn put(transaction: &WriteTransaction, key: &str, body: &[u8]) -> Result<(), Dis
 }
 
 fn entry(index: u64, record: &[u8]) -> Result<LogEntry, DiskError> {
-    let body = unseal(&format!("log entry {index}"), record)?;
+    let body = unseal(&format!("Raft log entry {index}"), record)?;
     let entry: LogEntry =
-        decode(body).map_err(|error| DiskError::Damaged(format!("log entry {index}: {error}")))?;
+        decode(body).map_err(|error| DiskError::Damaged(format!("Raft log entry {index}: {error}")))?;
     if entry.log_id.index == index {
         Ok(entry)
     } else {
         Err(DiskError::Damaged(format!(
-            "entry {} stands in the place of log entry {index}",
+            "found Raft log entry {} where entry {index} was expected",
             entry.log_id.index
         )))
     }
@@ -301,7 +301,7 @@ pub(crate) fn check(log: &LogStore, snapshot: Option<LogId>) -> Result<(), DiskE
             let (index, record) = row?;
             let next = last.map_or(0, |last| last.index + 1);
             if index.value() != next {
-                return Err(DiskError::Damaged(format!("log entry {next} is missing")));
+                return Err(DiskError::Damaged(format!("Raft log entry {next} is missing")));
             }
             last = Some(entry(index.value(), record.value())?.log_id);
         }
@@ -313,23 +313,24 @@ pub(crate) fn check(log: &LogStore, snapshot: Option<LogId>) -> Result<(), DiskE
             snapshot.map_or(0, |id| id.index),
         );
         return damaged(format!(
-            "entries up to {from} are gone, and the snapshot beside it reaches to {upto}"
+            "Raft log entries up to {from} were purged, but the snapshot covers only entries \
+             up to {upto}"
         ));
     }
     // A member that gets everything again has its snapshot before its first entry.
     let begins_anew = log.meta(REJOINING)? == Some(true);
     if last.is_none() && snapshot.is_some() && !begins_anew {
-        return damaged("it is empty, and the snapshot beside it is not".to_owned());
+        return damaged("the Raft log is empty although a snapshot exists".to_owned());
     }
     let Some(last) = last else { return Ok(()) };
     let term = vote.map_or(0, |vote| vote.leader_id().get_term());
     if term < last.leader_id.get_term() {
-        return damaged(format!("a vote of term {term} is older than entry {last}"));
+        return damaged(format!("the stored vote (term {term}) is older than Raft log entry {last}"));
     }
     let cluster: Option<String> = log.meta(CLUSTER)?;
     match cluster {
         Some(_) => Ok(()),
-        None => damaged("it has entries, and belongs to no cluster".to_owned()),
+        None => damaged("the Raft log has entries but no cluster ID".to_owned()),
     }
 }
 

@@ -149,20 +149,22 @@ impl Consensus {
         let voter = membership.voter_ids().any(|voter| voter == id);
         match membership.get_node(&id) {
             Some(held) if held.address != peer.address => {
-                return Err(refused(format!("{held} is a member; remove it first")));
+                return Err(refused(format!("coordinator {held} is already a member with a different address; remove \
+                     it first")));
             }
             Some(_) if voter && learner => {
-                return Err(refused(format!("{peer} has a vote; remove it first")));
+                return Err(refused(format!("coordinator {peer} is already a voter; remove it before adding it as a \
+                     learner")));
             }
             Some(_) if voter => return Ok(()),
             _ => {}
         }
         let found = self.ask(&peer).await;
         match found {
-            None => return Err(refused(format!("{peer} does not answer"))),
+            None => return Err(refused(format!("coordinator {peer} does not respond"))),
             Some(reply) if reply.name != peer.name => {
                 return Err(refused(format!(
-                    "{} calls itself {}",
+                    "the coordinator at {} is named {}, which is not the specified name",
                     peer.address, reply.name
                 )));
             }
@@ -178,7 +180,8 @@ impl Consensus {
             .await
             .map_err(|error| match error {
                 ProposeError::Refused(_) => refused(format!(
-                    "{name} did not catch up within {CATCH_UP_DEADLINE:?}; it stays a learner"
+                    "coordinator {name} did not catch up within {CATCH_UP_DEADLINE:?}; it \
+                     remains a non-voting learner"
                 )),
                 other => other,
             })?;
@@ -192,14 +195,14 @@ impl Consensus {
         let metrics = self.metrics();
         let membership = metrics.membership_config.membership();
         if membership.get_node(&id).is_none() {
-            return Err(refused(format!("there is no member {name:?}")));
+            return Err(refused(format!("coordinator {name:?} is not a member of this cluster")));
         }
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
         if !voters.contains(&id) {
             return self.change(ChangeMembers::RemoveNodes([id].into())).await;
         }
         if voters.len() == 1 {
-            return Err(refused(format!("{name} is the only voter")));
+            return Err(refused(format!("cannot remove coordinator {name}: it is the only voter")));
         }
         self.check_quorum_without(name).await?;
         if id == self.inner.links.id() {
@@ -225,8 +228,8 @@ impl Consensus {
         }
         let lost = lost.join(", ");
         Err(refused(format!(
-            "without {name} no quorum would be left: {lost} can't be reached; start or remove that \
-             first"
+            "removing {name} would leave no quorum; first start or remove the unreachable \
+             coordinators: {lost}"
         )))
     }
 
@@ -235,7 +238,8 @@ impl Consensus {
         match tokio::time::timeout(MEMBERSHIP_DEADLINE, call).await {
             Ok(done) => done.map(drop).map_err(|error| self.write_error(error)),
             Err(_) => Err(refused(
-                "no quorum answered; see `sterna operator raft list-peers`",
+                "the membership change timed out waiting for a quorum; see `sterna operator \
+                 raft list-peers`",
             )),
         }
     }
@@ -254,7 +258,8 @@ impl Consensus {
                 return Ok(());
             }
             if tokio::time::Instant::now() > until {
-                return Err(refused("the member did not catch up"));
+                return Err(refused("timed out waiting for the coordinator to catch up with the leader's Raft \
+                     log"));
             }
             tokio::time::sleep(LOOK_INTERVAL).await;
         }
@@ -268,7 +273,7 @@ impl Consensus {
             return Ok(());
         }
         if self.inner.handing_over.swap(true, Ordering::AcqRel) {
-            return Err(refused("the leadership is being handed over already"));
+            return Err(refused("a leadership transfer is already in progress"));
         }
         let done = self.hand_over(id, &peer).await;
         self.inner.handing_over.store(false, Ordering::Release);
@@ -288,8 +293,8 @@ impl Consensus {
         };
         let found = chosen.and_then(|id| Some((id, membership.get_node(&id)?.clone())));
         found.ok_or_else(|| match to {
-            Some(name) => refused(format!("there is no voter {name:?}")),
-            None => refused("there is no other voter"),
+            Some(name) => refused(format!("coordinator {name:?} is not a voter")),
+            None => refused("there is no other voter to transfer leadership to"),
         })
     }
 
@@ -308,7 +313,7 @@ impl Consensus {
         let wait = self.inner.raft.wait(Some(TRANSFER_DEADLINE));
         match asked {
             Ok(_) if wait.metrics(leads, "handed over").await.is_ok() => Ok(()),
-            Ok(_) => Err(refused(format!("{peer} could not take over"))),
+            Ok(_) => Err(refused(format!("coordinator {peer} did not become the leader in time"))),
             Err(status) => Err(refused(format!("{peer}: {}", status.message()))),
         }
     }

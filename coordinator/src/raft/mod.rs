@@ -272,7 +272,7 @@ impl Consensus {
             let bytes = types::encoded_bytes(&entry);
             if bytes > MESSAGE_BYTES_MAX - ENVELOPE_BYTES {
                 return Err(ProposeError::Refused(format!(
-                    "an entry of {bytes} bytes is larger than a message may be"
+                    "a Raft log entry of {bytes} bytes exceeds the maximum message size"
                 )));
             }
         }
@@ -370,9 +370,10 @@ impl Consensus {
         if self.metrics().state == openraft::ServerState::Leader {
             let handing = Box::pin(self.transfer_leader(None));
             match tokio::time::timeout(timing::TRANSFER_DEADLINE, handing).await {
-                Ok(Ok(())) => tracing::info!("handed the leadership over"),
-                Ok(Err(error)) => tracing::info!(%error, "stopping without a successor"),
-                Err(_) => tracing::warn!("stopping without a successor: none answered in time"),
+                Ok(Ok(())) => tracing::info!("leadership transferred"),
+                Ok(Err(error)) => tracing::info!(%error, "stopping without transferring leadership"),
+                Err(_) => tracing::warn!("stopping without transferring leadership: no other coordinator responded \
+                     in time"),
             }
         }
         self.halt().await;
@@ -382,7 +383,7 @@ impl Consensus {
     pub(crate) async fn halt(&self) {
         self.inner.stop.cancel();
         if self.inner.raft.shutdown().await.is_err() {
-            tracing::error!("the consensus library ended in a panic");
+            tracing::error!("the Raft task panicked");
         }
         let mut tasks = self.inner.tasks.lock().await;
         while tasks.join_next().await.is_some() {}
@@ -395,7 +396,7 @@ impl Consensus {
             Ok(())
         });
         if let Err(error) = closed.await {
-            tracing::error!(%error, "the state directory was not closed");
+            tracing::error!(%error, "could not close the state directory");
         }
     }
 
@@ -430,7 +431,7 @@ impl Consensus {
         metrics
             .has_changed()
             .map(drop)
-            .map_err(|_| ProposeError::Stopped("the consensus library ended in a panic".to_owned()))
+            .map_err(|_| ProposeError::Stopped("the Raft task panicked".to_owned()))
     }
 
     fn fatal(&self, error: &openraft::error::Fatal<u64>) -> ProposeError {

@@ -175,7 +175,7 @@ fn failed(status: &Status) -> Failed {
 }
 
 fn body<T: DeserializeOwned>(message: &RaftMessage) -> Result<T, Status> {
-    decode(&message.payload).map_err(|error| Status::data_loss(format!("an answer: {error}")))
+    decode(&message.payload).map_err(|error| Status::data_loss(format!("cannot decode Raft response: {error}")))
 }
 
 /// Puts a deadline on a call.
@@ -186,7 +186,7 @@ pub(crate) async fn within<T>(
     match tokio::time::timeout(deadline, call).await {
         Ok(done) => done,
         Err(_) => Err(Status::deadline_exceeded(format!(
-            "no answer within {deadline:?}"
+            "no response within {deadline:?}"
         ))),
     }
 }
@@ -256,7 +256,7 @@ impl Link {
             });
         }
         let Some(sending) = self.sending.as_mut() else {
-            return Err(Status::internal("nothing is being sent"));
+            return Err(Status::internal("no AppendEntries request is in flight"));
         };
         let sent = sending.last;
         let answer = (&mut sending.answer).await;

@@ -102,7 +102,7 @@ mod tests {
         assert_eq!(indexes(&recent, 4, 9, 100), None);
         assert_eq!(indexes(&recent, 6, 10, 100), None);
         recent.push(entry(20), 10);
-        assert_eq!(indexes(&recent, 8, 9, 100), None, "a gap begins a new run");
+        assert_eq!(indexes(&recent, 8, 9, 100), None, "a gap clears the cache");
         assert_eq!(indexes(&recent, 20, 21, 100), Some(vec![20]));
     }
 

@@ -101,16 +101,18 @@ impl Franchise {
             let terms: Vec<u64> = replies.filter(ours).map(|reply| reply.term).collect();
             let (count, quorum) = (terms.len(), self.quorum);
             if count < quorum {
-                tracing::warn!(count, quorum, "too few of the others answer to begin anew");
+                tracing::warn!(count, quorum, "cannot rejoin the cluster yet: too few other coordinators respond");
                 return Err(Status::unavailable(
-                    "this member lost its directory and waits for a majority of the others",
+                    "this coordinator lost its state directory and is waiting for a majority \
+                     of the other coordinators to respond",
                 ));
             }
             *floor = terms.into_iter().max().or(Some(0));
         }
         match *floor {
             Some(floor) if term < floor => Err(Status::unavailable(format!(
-                "this member lost its directory and follows no leader before term {floor}"
+                "this coordinator lost its state directory and rejects leaders older than \
+                 term {floor}"
             ))),
             _ => Ok(()),
         }
@@ -135,7 +137,7 @@ pub struct RaftService {
 }
 
 fn body<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Status> {
-    decode(bytes).map_err(|error| Status::invalid_argument(format!("a message: {error}")))
+    decode(bytes).map_err(|error| Status::invalid_argument(format!("cannot decode Raft request: {error}")))
 }
 
 fn stopped(error: impl std::fmt::Display) -> Status {
@@ -148,13 +150,14 @@ impl RaftService {
         if target != self.links.id() {
             let name = &self.links.me().name;
             return Err(Status::failed_precondition(format!(
-                "this is {name}, not the member meant"
+                "coordinator {name} received a request addressed to a different coordinator"
             )));
         }
         let ours = self.links.cluster();
         if cluster.is_empty() || (!ours.is_empty() && ours != cluster) {
             return Err(Status::failed_precondition(format!(
-                "this member belongs to cluster {ours:?}, the message to {cluster:?}"
+                "this coordinator belongs to cluster {ours:?}, but the request is for cluster \
+                 {cluster:?}"
             )));
         }
         if ours.is_empty() {
@@ -209,7 +212,7 @@ impl RaftRpc for RaftService {
         let message = request.into_inner();
         if !self.franchise.may_vote() {
             return Err(Status::unavailable(
-                "this member does not vote before it has caught up",
+                "this coordinator cannot vote until it has caught up with the leader",
             ));
         }
         self.admit(&message.cluster, message.target).await?;
@@ -223,7 +226,7 @@ impl RaftRpc for RaftService {
         request: Request<Streaming<SnapshotChunk>>,
     ) -> Result<Response<RaftMessage>, Status> {
         let mut chunks = request.into_inner();
-        let missing = || Status::invalid_argument("a snapshot without its first piece");
+        let missing = || Status::invalid_argument("the snapshot stream ended before its first chunk");
         let first = chunks.message().await?.ok_or_else(missing)?;
         self.admit(&first.cluster, first.target).await?;
         let (vote, meta): (Vote, SnapshotMeta) = body(&first.vote_and_meta)?;

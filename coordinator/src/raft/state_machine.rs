@@ -246,11 +246,11 @@ impl Machine {
             let mut data = Vec::with_capacity(usize::try_from(header.bytes).unwrap_or(0));
             for row in table.range(1..)? {
                 let (no, piece) = row?;
-                let what = format!("the snapshot's piece {}", no.value());
+                let what = format!("Raft snapshot chunk {}", no.value());
                 data.extend_from_slice(unseal(&what, piece.value())?);
             }
             if data.len() as u64 != header.bytes {
-                return Err(DiskError::damaged("the snapshot is not whole"));
+                return Err(DiskError::damaged("the Raft snapshot is incomplete"));
             }
             Ok(Some((header.meta, data)))
         })
@@ -258,13 +258,13 @@ impl Machine {
 }
 
 fn read_header(record: &[u8]) -> Result<Header, DiskError> {
-    let body = unseal("the snapshot's header", record)?;
-    decode(body).map_err(|error| DiskError::Damaged(format!("the snapshot's header: {error}")))
+    let body = unseal("the Raft snapshot header", record)?;
+    decode(body).map_err(|error| DiskError::Damaged(format!("cannot decode the Raft snapshot header: {error}")))
 }
 
 fn parse(data: &[u8]) -> Result<State, DiskError> {
     let mut state: State =
-        decode(data).map_err(|error| DiskError::Damaged(format!("the snapshot: {error}")))?;
+        decode(data).map_err(|error| DiskError::Damaged(format!("cannot decode the Raft snapshot: {error}")))?;
     state.reindex();
     Ok(state)
 }

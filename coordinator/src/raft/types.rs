@@ -55,7 +55,7 @@ pub(crate) fn id_of(name: &str) -> u64 {
 /// Named fields, so that a newer binary reads what an older one wrote.
 pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     rmp_serde::to_vec_named(value)
-        .expect("types of the log have no map keys MessagePack can't hold")
+        .expect("Raft types can always be encoded as MessagePack")
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, rmp_serde::decode::Error> {
@@ -76,7 +76,7 @@ pub(crate) fn encoded_bytes<T: Serialize>(value: &T) -> usize {
     }
     let mut counter = Counter(0);
     rmp_serde::encode::write_named(&mut counter, value)
-        .expect("types of the log have no map keys MessagePack can't hold");
+        .expect("Raft types can always be encoded as MessagePack");
     counter.0
 }
 

@@ -117,7 +117,7 @@ impl Consensus {
                 if self.is_led() {
                     Ok(())
                 } else {
-                    tracing::warn!("nobody leads; calling an election");
+                    tracing::warn!("no leader; starting an election");
                     raft.trigger().elect().await
                 }
             } else if self.inner.log.grown_bytes() > LOG_BYTES_MAX {
@@ -146,10 +146,10 @@ impl Consensus {
             let silence = self.inner.links.silence(*id).unwrap_or(leads).min(leads);
             if silence > MEMBER_LOST_AFTER {
                 if roll.lost.insert(*id) {
-                    tracing::warn!(%peer, "a coordinator doesn't answer any more");
+                    tracing::warn!(%peer, "coordinator is unreachable");
                 }
             } else if roll.lost.remove(id) {
-                tracing::info!(%peer, "the coordinator answers again");
+                tracing::info!(%peer, "coordinator is reachable again");
             }
         }
     }

@@ -121,17 +121,17 @@ impl Original {
 pub async fn classify(original: &Original, dir: &Path) -> Outcome {
     let started = tokio::time::timeout(START_DEADLINE, Consensus::start(config(dir))).await;
     let consensus = match started {
-        Err(_) => return Outcome::Wrong("it neither starts nor refuses".to_owned()),
+        Err(_) => return Outcome::Wrong("the coordinator neither started nor reported an error".to_owned()),
         Ok(Ok(consensus)) => consensus,
         Ok(Err(StartError::Damaged(what))) => {
             let error = StartError::Damaged(what);
             return if FILES_NAMED.iter().any(|f| error.to_string().contains(f)) {
                 Outcome::Refused(error.to_string())
             } else {
-                Outcome::Wrong(format!("no file is named: {error}"))
+                Outcome::Wrong(format!("the error does not name a file: {error}"))
             };
         }
-        Ok(Err(other)) => return Outcome::Wrong(format!("not called damage: {other}")),
+        Ok(Err(other)) => return Outcome::Wrong(format!("the error is not reported as corruption: {other}")),
     };
     let (role, began) = (consensus.role(), Instant::now());
     while !role.borrow().leading
@@ -147,7 +147,7 @@ pub async fn classify(original: &Original, dir: &Path) -> Outcome {
             Outcome::Refused(error.to_string())
         }
         (_, Err(error)) => Outcome::Wrong(format!("it stopped: {error}")),
-        (false, Ok(())) => Outcome::Wrong("it neither leads nor refuses".to_owned()),
+        (false, Ok(())) => Outcome::Wrong("the coordinator neither became leader nor reported an error".to_owned()),
         (true, Ok(())) => compare(original, &consensus),
     };
     consensus.shutdown().await;

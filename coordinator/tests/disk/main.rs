@@ -105,7 +105,7 @@ async fn no_flipped_bit_is_served() {
             };
             let outcomes = each(&original, 0..flips(), damage).await;
             let refused = judge(&format!("{} {file}, any bit", original.kind), &outcomes);
-            assert!(refused > 0, "no damage was noticed at all");
+            assert!(refused > 0, "no corruption was detected in any case");
         }
     }
 }
@@ -208,7 +208,7 @@ async fn a_refusal_names_the_file_and_the_way_out() {
     let file: PathBuf = dir.path().join("log.redb");
     std::fs::write(&file, b"not a database").expect("written");
     let Outcome::Refused(why) = classify(&original, dir.path()).await else {
-        panic!("it was served");
+        panic!("the corrupted directory was not refused");
     };
     assert!(why.contains("log.redb"), "{why}");
     assert!(why.contains("damaged"), "{why}");

@@ -58,7 +58,7 @@ pub async fn coordinator(dir: &std::path::Path) -> Coordinator {
     let mut role = coordinator.role();
     let leads = role.wait_for(|role| role.leading);
     let led = tokio::time::timeout(DEADLINE, leads).await;
-    led.expect("leads in time").expect("the role is known");
+    led.expect("the coordinator becomes leader before the deadline").expect("the role channel is open");
     coordinator
 }
 
@@ -92,7 +92,7 @@ pub async fn status(admin: &mut AdminClient<Channel>, job: &str) -> JobStatus {
     let request = v1::GetJobRequest {
         job: job.to_owned(),
     };
-    let reply = admin.get_job(request).await.expect("there is such a job");
+    let reply = admin.get_job(request).await.expect("the job exists");
     proto::from_json("status", &reply.into_inner().json).expect("a JobStatus")
 }
 
@@ -320,12 +320,12 @@ fn outcome(manner: &Manner, directive: &Directive) -> Option<Outcome> {
             | TaskKind::CountRows(_)
             | TaskKind::Examine { .. }
             | TaskKind::Repair { .. } => {
-                unreachable!("the fake workers' jobs neither follow nor compare")
+                unreachable!("jobs of fake workers use neither CDC nor comparison")
             }
             TaskKind::Release => TaskResult::Done,
             TaskKind::Catalogue { .. } => TaskResult::Surveyed(Survey::default()),
             TaskKind::Inspect { slots } => {
-                assert!(*slots > 0, "the cluster's slots are filled in");
+                assert!(*slots > 0, "the inspect task must carry the cluster's slot count");
                 TaskResult::Inspected(Box::new(catalog(manner.buckets)))
             }
             TaskKind::Settle { .. } => TaskResult::Settled(Settled::Unmoved),

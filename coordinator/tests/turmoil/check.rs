@@ -27,13 +27,13 @@ impl Checker {
                 let first = self.terms.entry(role.term).or_insert_with(|| name.clone());
                 if *first != name {
                     let term = role.term;
-                    world.violation(format!("{first} and {name} lead in term {term}"));
+                    world.violation(format!("{first} and {name} are both leaders in term {term}"));
                 }
             }
             let now = *member.consensus.applied().borrow();
             let before = self.applied.insert(name.clone(), now).unwrap_or(0);
             if now < before {
-                world.violation(format!("{name} went back from {before} to {now}"));
+                world.violation(format!("the applied index of {name} decreased from {before} to {now}"));
             }
         }
     }
@@ -91,14 +91,14 @@ pub fn acknowledged(who: &str, state: &State, acks: &[Ack]) -> Vec<String> {
     let mut places = BTreeMap::new();
     for (place, (name, worker)) in order.iter().enumerate() {
         if places.insert(name, (place, *worker)).is_some() {
-            wrong.push(format!("{who}: {name} is there twice"));
+            wrong.push(format!("{who}: {name} was applied twice"));
         }
     }
     for ack in acks {
         match places.get(&ack.name) {
             None => wrong.push(format!("{who}: the acknowledged {} is lost", ack.name)),
             Some((_, worker)) if *worker != ack.worker => wrong.push(format!(
-                "{who}: {} was acknowledged as {:?}, it is {worker:?}",
+                "{who}: {} was acknowledged as {:?}, but the state has {worker:?}",
                 ack.name, ack.worker
             )),
             Some(_) => {}
@@ -113,7 +113,7 @@ pub fn acknowledged(who: &str, state: &State, acks: &[Ack]) -> Vec<String> {
         if let Some(before) = before.filter(|before| place(before) > place(later)) {
             let (a, b) = (&before.name, &later.name);
             wrong.push(format!(
-                "{who}: {b} was asked after the answer to {a}, and is before it"
+                "{who}: {b} was proposed after {a} was acknowledged, but was applied earlier"
             ));
         }
     }

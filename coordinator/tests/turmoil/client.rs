@@ -81,7 +81,7 @@ async fn propose(world: &World, history: &History) {
             asked,
             answered: turmoil::elapsed(),
         }),
-        other => world.violation(format!("{name} was answered with {other:?}")),
+        other => world.violation(format!("the proposal of {name} returned {other:?}")),
     }
 }
 

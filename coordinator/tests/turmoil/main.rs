@@ -111,13 +111,13 @@ fn nothing_acknowledged_is_lost_and_all_members_agree() {
     assert!(total.wrong.is_empty(), "{}", total.wrong.join("\n"));
     if seeds == USUAL {
         let played = total.runs.len();
-        assert_eq!(played, Scenario::ALL.len(), "a scenario had no turn");
+        assert_eq!(played, Scenario::ALL.len(), "some scenarios did not run");
     }
     if seeds.len() > 1 {
         for point in POINTS {
             assert!(
                 total.passed.contains_key(&point),
-                "{point} was never passed"
+                "fault point {point} was never reached"
             );
         }
     }

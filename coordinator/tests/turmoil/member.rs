@@ -132,7 +132,7 @@ pub async fn run(world: Arc<World>, name: String) -> turmoil::Result {
     let consensus = match Box::pin(Consensus::start(config)).await {
         Ok(consensus) => consensus,
         Err(error) => {
-            world.violation(format!("{name} does not start: {error}"));
+            world.violation(format!("{name} failed to start: {error}"));
             return Ok(());
         }
     };

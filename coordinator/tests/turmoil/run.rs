@@ -106,7 +106,7 @@ impl Run {
         let until = self.now() + time;
         let mut ended = false;
         while self.now() < until {
-            ended = self.sim.step().expect("no host fails by itself");
+            ended = self.sim.step().expect("hosts fail only when a fault is injected");
             self.steps += 1;
             if self.steps.is_multiple_of(5) {
                 self.checker.look(&self.world);
@@ -261,7 +261,7 @@ impl Run {
     pub fn follower(&mut self) -> String {
         let leader = self.leader();
         let others = self.others(&leader);
-        self.rng.pick(&others).cloned().expect("there are others")
+        self.rng.pick(&others).cloned().expect("the cluster has more than one host")
     }
 
     /// Asks the leader for a change of the membership until it is done, for a while.
@@ -353,11 +353,11 @@ impl Run {
         let goes_on = |run: &mut Run| lock(&run.history.acks).len() > acks + 5;
         if !self.pass_until(HEAL_DEADLINE, goes_on) {
             self.world
-                .violation("nothing is accepted after the heal".to_owned());
+                .violation("the cluster accepts no proposals after faults were cleared".to_owned());
         }
         self.history.stop.store(true, Ordering::Relaxed);
         if !self.pass_until(HEAL_DEADLINE, |run| run.pass(TICK)) {
-            self.world.violation("a client waits for ever".to_owned());
+            self.world.violation("a client did not finish".to_owned());
         }
         let mut members = Vec::new();
         let same = self.pass_until(HEAL_DEADLINE, |run| {
@@ -367,7 +367,7 @@ impl Run {
         if !same {
             let names: Vec<&String> = members.iter().map(|(name, _)| name).collect();
             self.world
-                .violation(format!("{names:?} do not come to the same"));
+                .violation(format!("{names:?} did not converge"));
         }
         let acks = lock(&self.history.acks).clone();
         for (name, member) in &members {

@@ -190,7 +190,7 @@ fn install_fails(run: &mut Run) {
     let points = [Fault::RaftBeforeInstall, Fault::RaftAfterInstall];
     let traps = [Trap::Stall(2_500), Trap::LoseAnswer, Trap::Crash];
     let point = *run.rng.pick(&points).expect("there are points");
-    let trap = *run.rng.pick(&traps).expect("there are traps");
+    let trap = *run.rng.pick(&traps).expect("there are fault actions");
     install(run, point, trap);
 }
 
@@ -248,7 +248,7 @@ fn newcomer(run: &mut Run) -> String {
 fn must(run: &mut Run, done: bool, what: &str) {
     if !done {
         run.world
-            .violation(format!("the membership can't be changed: {what}"));
+            .violation(format!("membership change failed: {what}"));
     }
 }
 

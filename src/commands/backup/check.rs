@@ -186,9 +186,9 @@ fn spread(all: &mut [Looked]) {
                     let why = if lost.is_some() {
                         "is damaged"
                     } else {
-                        "isn't there"
+                        "is missing"
                     };
-                    let what = format!("{}: {parent}, from which it goes on, {why}", looked.name);
+                    let what = format!("{}: its parent backup {parent} {why}", looked.name);
                     looked.found = Err(Failure::new(Code::ArchiveDamaged, what));
                 }
             }
@@ -214,7 +214,7 @@ fn is_list(damage: &Damage) -> bool {
 /// What an object was a part of.
 fn spoiled(damage: &Damage) -> &str {
     let of_all = if is_list(damage) {
-        "the list of transactions"
+        "the transaction list"
     } else {
         "the schema"
     };
@@ -246,15 +246,15 @@ fn text(all: &[Looked]) -> String {
         }
         if checked.strays > 0 {
             lines.push(format!(
-                "  {} files ({}) aren't part of it, and nothing is restored from them: `sterna backup prune` \
-                 removes them",
+                "  {} files ({}) are not in the manifest and are ignored by a restore: \
+                 `sterna backup prune` removes them",
                 checked.strays,
                 output::bytes(checked.stray_bytes)
             ));
         }
     }
     if all.is_empty() {
-        lines.push("there is no whole backup to check".to_owned());
+        lines.push("there is no complete backup to check".to_owned());
     }
     lines.join("\n")
 }
@@ -301,7 +301,7 @@ fn refusal(all: &[Looked], url: &str) -> Option<Failure> {
     let url = crate::endpoint::quote(&crate::endpoint::redact(url));
     if let Some(well) = all.iter().rev().find(|looked| looked.is_well()) {
         let way = format!(
-            "the newest whole one: sterna restore {url} TARGET --backup {}",
+            "to restore the newest intact backup: sterna restore {url} TARGET --backup {}",
             well.name
         );
         failure = failure.fix(way);
@@ -314,7 +314,8 @@ fn refusal(all: &[Looked], url: &str) -> Option<Failure> {
             .collect();
         let (name, lost) = (&first.name, lost.concat());
         let way =
-            format!("what is whole of {name}: sterna restore {url} TARGET --backup {name}{lost}");
+            format!("to restore the intact tables of {name}: sterna restore {url} TARGET --backup \
+                 {name}{lost}");
         failure = failure.fix(way);
     }
     Some(failure)
@@ -347,7 +348,7 @@ mod tests {
     fn what_is_whole_is_named_beside_what_is_damaged() {
         let all = [looked("a", None, &[]), looked("b", None, &[Some("orders")])];
         assert_eq!(all[1].usable(), ["items"]);
-        let failure = refusal(&all, "file:///srv/shop").expect("one is damaged");
+        let failure = refusal(&all, "file:///srv/shop").expect("one backup is damaged");
         assert_eq!(
             (failure.code, failure.what.as_str()),
             (Code::ArchiveDamaged, "b: orders")
@@ -366,7 +367,7 @@ mod tests {
         assert!(all[0].usable().is_empty());
         // All but the moments in it.
         let Ok(found) = &mut all[1].found else {
-            panic!("it was looked at");
+            panic!("the backup has a check result");
         };
         found.damages[0].path = "changes/transactions/1-000000.parquet".to_owned();
         spread(&mut all);

@@ -25,7 +25,7 @@ pub async fn list(args: ArchiveArgs, global: &Global) -> Result<u8> {
         return Ok(0);
     }
     if found.is_empty() {
-        output::note(global.quiet, &format!("{} holds no backup", archive.url()));
+        output::note(global.quiet, &format!("archive {} contains no backups", archive.url()));
         return Ok(0);
     }
     let mut headers = vec![
@@ -160,7 +160,7 @@ pub async fn show(args: BackupArgs, global: &Global) -> Result<u8> {
             Ok(chain) => {
                 let names = chain.iter().rev().skip(1).map(|link| link.name.as_str());
                 let names: Vec<&str> = names.collect();
-                format!("goes on   from {}", names.join(", which goes on from "))
+                format!("based on  {}", names.join(", which is based on "))
             }
             Err(error) => format!("BROKEN    {}", error.failure.what),
         });

@@ -52,8 +52,9 @@ pub fn checked_archive(url: Option<&str>) -> Result<()> {
     let Some(url) = url.filter(|url| !is_archive(url)) else {
         return Ok(());
     };
-    let what = format!("{} is no archive's URL", endpoint::redact(url));
-    let fix = "write file:///FOLDER or s3://BUCKET/FOLDER, or use `sterna clone`";
+    let what = format!("{} is not an archive URL", endpoint::redact(url));
+    let fix = "use file:///FOLDER or s3://BUCKET/FOLDER; to copy between databases, use `sterna \
+         clone`";
     Err(Failure::new(Code::Usage, what).fix(fix))
 }
 
@@ -80,7 +81,8 @@ pub fn checked_name(name: &str) -> Result<()> {
     if is_backup_name(name) {
         return Ok(());
     }
-    let what = format!("{name:?}: a backup's name is like 2026-12-18T170000Z-7f3a9c01");
+    let what = format!("{name:?} is not a valid backup name; expected a name such as \
+         2026-12-18T170000Z-7f3a9c01");
     Err(Failure::new(Code::NoSuchBackup, what))
 }
 

@@ -145,7 +145,8 @@ async fn owners(found: &[Shelved], global: &Global) -> Result<BTreeMap<String, S
         if let Some(known) = state_dir::unfinished(is_its) {
             let (source, target) = (known.source, known.target);
             let way =
-                format!("`sterna clone {source} {target}` goes on with it, --cancel gives it up");
+                format!("resume it with `sterna clone {source} {target}`, or add --cancel to \
+                     abandon it");
             owners.insert((*name).to_owned(), way);
         }
     }
@@ -162,7 +163,7 @@ async fn owners(found: &[Shelved], global: &Global) -> Result<BTreeMap<String, S
         if let Some(name) = open.iter().find(|name| is_of_job(name, &job)) {
             owners.insert(
                 (*name).to_owned(),
-                format!("job {} of the cluster makes it", line.job),
+                format!("cluster job {} is creating it", line.job),
             );
         }
     }
@@ -190,13 +191,13 @@ fn decide(
             State::Whole(summary) => {
                 let based = unreadable.filter(|other| *other > &found.name);
                 let (fate, why) = match (reasons.get(&found.name), based) {
-                    _ if keep.is_empty() => (Fate::Stays, "there is no rule".to_owned()),
+                    _ if keep.is_empty() => (Fate::Stays, "no retention rule was specified".to_owned()),
                     (Some(why), _) => (Fate::Stays, why.join(", ")),
                     (None, Some(other)) => (
                         Fate::Stays,
-                        format!("{other} can't be read and may be based on it"),
+                        format!("backup {other} is unreadable and may be based on this one"),
                     ),
-                    (None, None) => (Fate::Goes, "no rule keeps it".to_owned()),
+                    (None, None) => (Fate::Goes, "no retention rule keeps it".to_owned()),
                 };
                 (fate, why, summary.bytes)
             }
@@ -211,9 +212,9 @@ fn decide(
             State::GivenUp(at, rest) => {
                 let is_old = now.since(at.0) > NOTE_KEPT.as_millis() as u64;
                 match (rest.objects, is_old) {
-                    (0, false) => (Fate::Stays, "a note that it was given up".to_owned(), 0),
-                    (0, true) => (Fate::Goes, "a note that it was given up".to_owned(), 0),
-                    _ => (Fate::Swept, "was given up".to_owned(), rest.bytes),
+                    (0, false) => (Fate::Stays, "marker of an abandoned backup".to_owned(), 0),
+                    (0, true) => (Fate::Goes, "expired marker of an abandoned backup".to_owned(), 0),
+                    _ => (Fate::Swept, "leftover files of an abandoned backup".to_owned(), rest.bytes),
                 }
             }
         };
@@ -236,12 +237,12 @@ fn unfinished(name: &str, rest: &Remnant, now: Millis, patience_ms: u64) -> (Fat
     if now.since(written) > patience_ms {
         (
             Fate::GivenUp,
-            format!("unfinished, and last written to {ago} ago"),
+            format!("unfinished, last written to {ago} ago"),
         )
     } else {
         (
             Fate::Stays,
-            format!("unfinished, and written to {ago} ago: a job may be at work"),
+            format!("unfinished, last written to {ago} ago: a job may still be running"),
         )
     }
 }
@@ -268,7 +269,7 @@ async fn find_strays(
     let bytes: u64 = strays.iter().map(|entry| entry.bytes).sum();
     let (count, size) = (strays.len(), output::bytes(bytes));
     one.why = format!(
-        "{}; without {count} files ({size}) that aren't part of it",
+        "{}; pruning {count} stray files ({size}) that are not in its manifest",
         one.why
     );
     one.strays = strays.into_iter().map(|entry| entry.path).collect();
@@ -313,8 +314,8 @@ fn tell(decided: &[Decided], archive: &Bucket, args: &PruneArgs, global: &Global
         }));
     }
     let word = |one: &Decided| match (one.fate, args.dry_run) {
-        (Fate::Stays, _) => "stays",
-        (_, true) => "would go",
+        (Fate::Stays, _) => "kept",
+        (_, true) => "would be removed",
         (_, false) => "removed",
     };
     let rows = decided.iter().map(|one| {
@@ -328,7 +329,7 @@ fn tell(decided: &[Decided], archive: &Bucket, args: &PruneArgs, global: &Global
     let table = output::table(&["BACKUP", "", "#SIZE", "WHY"], rows.collect());
     let (count, size) = (gone.len(), output::bytes(bytes));
     let sum = if args.dry_run {
-        format!("{count} would go, {size}; nothing was removed")
+        format!("dry run: {count} would be removed, {size}; nothing was removed")
     } else {
         format!("{count} removed, {size}")
     };

@@ -111,7 +111,7 @@ impl<'a> Inventory<'a> {
                 } else {
                     let is_replaced = rivals.last().is_some_and(|last| *last > name);
                     (unexpired.remove(name).is_some() || !is_replaced)
-                        .then(|| vec!["damaged, not counted".to_owned()])
+                        .then(|| vec!["damaged; does not count towards a retention rule".to_owned()])
                 };
                 reasons.extend(why.map(|why| (name.to_owned(), why)));
             }
@@ -120,7 +120,7 @@ impl<'a> Inventory<'a> {
             if let State::Unfinished(rest) = &unfinished.state
                 && let Some(parent) = &rest.parent
             {
-                let why = format!("{} is being made from it", unfinished.name);
+                let why = format!("unfinished backup {} is based on it", unfinished.name);
                 reasons.entry(parent.clone()).or_default().push(why);
             }
         }

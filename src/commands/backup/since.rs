@@ -48,11 +48,12 @@ async fn since(asked: &str, spec: &JobSpec, secrets: &Secrets) -> Result<Since> 
         _ => error.failure,
     })?;
     let (Some(first), Some(last)) = (chain.first(), chain.last()) else {
-        return Err(Failure::new(Code::Internal, "a chain without a backup"));
+        return Err(Failure::new(Code::Internal, "the backup chain is empty"));
     };
     if parent::secured(&last.manifest).is_none() {
         let what = format!(
-            "nothing can go on from backup {}: it doesn't say where in the source's log it ends",
+            "backup {} cannot be the base of an incremental backup: it records no position in \
+             the source's change log",
             last.name
         );
         return Err(Failure::new(Code::LogUnusable, what).fix(spec.full_backup()));

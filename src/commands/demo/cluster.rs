@@ -86,7 +86,7 @@ impl Cluster {
             let mut member = members.remove(at);
             return { member.child.kill().await }.map_err(|e| io(Code::Internal, name, &e));
         }
-        let what = format!("the demo has no process {name}");
+        let what = format!("the demo has no process named {name}");
         Err(Failure::new(Code::Internal, what))
     }
 
@@ -94,7 +94,7 @@ impl Cluster {
     pub async fn end(&mut self) {
         for member in self.workers.iter_mut().chain(&mut self.coordinators) {
             if let Err(error) = member.child.kill().await {
-                tracing::warn!(%error, member = member.name, "not killed");
+                tracing::warn!(%error, member = member.name, "could not kill a demo process");
             }
         }
     }
@@ -118,7 +118,7 @@ fn spawn(name: &str, args: &[&str], dir: &Path) -> Result<Member> {
         .spawn()
         .map_err(failed)?;
     let stdout = child.stdout.take();
-    let stdout = stdout.ok_or_else(|| Failure::new(Code::Internal, "no pipe"))?;
+    let stdout = stdout.ok_or_else(|| Failure::new(Code::Internal, "the child process has no stdout pipe"))?;
     Ok(Member {
         name: name.to_owned(),
         child,
@@ -134,7 +134,7 @@ impl Member {
             return Ok(());
         }
         let log = std::fs::read_to_string(log_of(dir, &self.name)).unwrap_or_default();
-        let what = format!("{} didn't start:\n{}", self.name, log.trim_end());
+        let what = format!("demo process {} did not start:\n{}", self.name, log.trim_end());
         Err(Failure::new(Code::Internal, what))
     }
 }

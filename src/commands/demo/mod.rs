@@ -79,16 +79,16 @@ impl Demo {
     async fn play(&self, args: &DemoArgs, global: &Global) -> Result<u8> {
         let (source, target) = (self.dir.join("source.db"), self.dir.join("target.db"));
         self.say(&format!(
-            "making {} rows of sample data",
+            "generating {} rows of sample data",
             output::count(args.rows.into())
         ));
         create(&source, args.rows).await.map_err(internal)?;
-        self.say("starting 3 coordinators and 3 workers, a process each");
+        self.say("starting 3 coordinator and 3 worker processes");
         let mut cluster = Cluster::start(&self.dir).await?;
         let played = self.migrate(&mut cluster, &source, &target).await;
         cluster.end().await;
         let (status, story) = played?;
-        self.say("reading both databases with other code than the copier's");
+        self.say("comparing both databases with an independent verifier");
         let before = proof(&source).await.map_err(internal)?;
         let after = proof(&target).await.map_err(internal)?;
         self.verdict(&before, &after, &status, &story, global)
@@ -102,7 +102,7 @@ impl Demo {
     ) -> Result<(JobStatus, Story)> {
         let client = Client::new(&cluster.addresses)?;
         let leader = leader(&client, None).await?;
-        self.say(&format!("{leader} leads"));
+        self.say(&format!("{leader} is the leader"));
         let endpoint = |path: &Path| Endpoint {
             url: format!("sqlite:{}", path.display()),
             password: None,
@@ -133,7 +133,7 @@ impl Demo {
             }
             sleep(POLL).await;
         }
-        let what = format!("the job didn't end within {}", output::duration(DEADLINE));
+        let what = format!("the job did not finish within {}", output::duration(DEADLINE));
         Err(Failure::new(Code::TimedOut, what))
     }
 
@@ -153,7 +153,7 @@ impl Demo {
             };
             cluster.kill(&busy).await?;
             self.say(&format!(
-                "kill -9 {busy}, a worker that holds a partition ({} of {} committed)",
+                "kill -9 {busy}, a worker that is copying a partition ({} of {} committed)",
                 counts.committed, counts.total
             ));
             story.worker = Some(busy);
@@ -167,7 +167,7 @@ impl Demo {
             ));
             let new = leader(client, Some(&old)).await?;
             let failover = killed.elapsed();
-            self.say(&format!("{new} leads after {}", output::duration(failover)));
+            self.say(&format!("{new} became the leader after {}", output::duration(failover)));
             (story.leader, story.failover) = (Some(old), Some(failover));
         }
         Ok(())
@@ -203,10 +203,10 @@ impl Demo {
             .iter()
             .filter(|t| !before.iter().any(|b| b.table == t.table))
         {
-            output::line(&format!("{} is at the target only", extra.table))?;
+            output::line(&format!("table {} exists only on the target", extra.table))?;
         }
         if story.worker.is_none() || story.leader.is_none() {
-            self.say("the copy was too quick to be disturbed: try more --rows");
+            self.say("the copy finished before both processes could be killed: increase --rows");
         }
         let redone = status.partitions.redone;
         output::line(&if equal {
@@ -221,9 +221,9 @@ impl Demo {
 fn compared(table: &TableProof, after: &[TableProof]) -> Vec<String> {
     let copy = after.iter().find(|copy| copy.table == table.table);
     let proof = match copy {
-        None => "missing at the target".to_owned(),
+        None => "missing on the target".to_owned(),
         Some(copy) if copy == table => format!("source = target ({:016x})", table.hash),
-        Some(copy) => format!("DIFFERENT: {} rows at the target", copy.rows),
+        Some(copy) => format!("DIFFERENT: {} rows on the target", copy.rows),
     };
     vec![table.table.clone(), output::count(table.rows), proof]
 }
@@ -231,12 +231,12 @@ fn compared(table: &TableProof, after: &[TableProof]) -> Vec<String> {
 fn phase_line(status: &JobStatus) -> String {
     match status.phase {
         Phase::Copying => format!(
-            "Copying: {} partitions of {} tables, each by two-phase commit",
+            "Copying: {} partitions of {} tables, each with two-phase commit",
             status.partitions.total,
             status.tables.len()
         ),
         Phase::Completed => format!(
-            "Completed: {} rows, {} partitions redone",
+            "Completed: {} rows, {} partitions retried",
             output::count(status.rows_copied),
             status.partitions.redone
         ),
@@ -257,7 +257,7 @@ async fn leader(client: &Client, dead: Option<&str>) -> Result<String> {
         match name {
             Some(name) if Some(name) != dead => return Ok(name.to_owned()),
             _ if Instant::now() > deadline => {
-                return Err(Failure::new(Code::NoLeader, "no leader within 30 s"));
+                return Err(Failure::new(Code::NoLeader, "no leader was elected within 30 s"));
             }
             _ => sleep(POLL).await,
         }

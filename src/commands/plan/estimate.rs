@@ -44,8 +44,9 @@ impl Estimate {
     /// What the guess rests on.
     pub fn assumption() -> String {
         format!(
-            "a guess: {} to {} a second, as measured with narrow and with wide rows on two cores that \
-             ran both databases too; the size is the source's estimate",
+            "rough estimate: assumes {} to {} per second, as measured with narrow and wide \
+             rows on a two-core machine that also ran both databases; sizes are the source's \
+             estimates",
             output::bytes(SLOW_BYTES as u64),
             output::bytes(FAST_BYTES as u64),
         )

@@ -126,7 +126,7 @@ fn idle(plan: Option<&Plan>, spec: &JobSpec) -> Vec<String> {
     };
     let idle = spec.accept.iter().filter(|accepted| !is_needed(accepted));
     idle.map(|Acceptance { loss, column }| {
-        format!("{loss}:{column} was accepted, but no column of the plan needs it")
+        format!("{loss}:{column} is accepted, but no column in the plan needs it")
     })
     .collect()
 }

@@ -51,14 +51,14 @@ pub fn text(outcome: &Outcome, spec: &JobSpec, all_columns: bool) -> String {
         page.list(notes.iter().map(String::as_str));
     }
     if !outcome.warnings.is_empty() {
-        page.heading("WARNINGS: `sterna check` says what they mean, and what to do");
+        page.heading("WARNINGS: run `sterna check` for details and fixes");
         let line =
             |check: &Check| format!("{} ({}): {}", check.name, check.end.word(), check.found);
         let lines: Vec<String> = outcome.warnings.iter().map(line).collect();
         page.list(lines.iter().map(String::as_str));
     }
     if let Some(check) = &outcome.way_back {
-        page.heading("AFTER A CUTOVER: the way back to the source");
+        page.heading("AFTER A CUTOVER: reverse replication and failback to the source");
         let lines = [&check.found, &check.means].into_iter().chain(&check.fixes);
         page.list(lines.filter(|line| !line.is_empty()).map(String::as_str));
     }
@@ -90,20 +90,21 @@ fn end(endpoint: &Endpoint, facts: &EndpointFacts) -> String {
 /// What becomes of rows that are written while the job runs.
 fn changes(plan: &Plan) -> &'static str {
     match plan.follow {
-        _ if plan.snapshot => "snapshot mode: the copy is consistent and lacks later changes",
-        FollowMode::Auto | FollowMode::Off => "not replayed: the source must not be written to",
-        FollowMode::PointInTime => "replayed from the source's log: the copy shows one moment",
-        FollowMode::Live => "applied from the source's log, until `sterna complete`",
+        _ if plan.snapshot => "snapshot mode: the copy is consistent but does not include later changes",
+        FollowMode::Auto | FollowMode::Off => "not replayed: the source must not be written to during the copy",
+        FollowMode::PointInTime => "replayed from the source's change log: the copy is consistent at one point in time",
+        FollowMode::Live => "replicated continuously (CDC) until `sterna complete`",
     }
 }
 
 /// What two-phase commit means at this target.
 fn transactions(target: &EndpointFacts) -> String {
     if target.durable_prepare {
-        return "a prepared transaction survives its worker and the server".to_owned();
+        return "prepared transactions survive a worker crash or a server restart".to_owned();
     }
     let held =
-        "a transaction is held open until the decision, and lost and copied again with its worker";
+        "each transaction stays open until the commit decision; if its worker fails, the \
+         partition is copied again";
     match target.engine.facts().why_held {
         Some(why) => format!("{why}: {held}"),
         None => held.to_owned(),
@@ -152,7 +153,7 @@ fn columns(plan: &Plan, all: bool, page: &mut Page) {
     let counts = counts.iter().filter(|(count, _)| *count > 0);
     let counts: Vec<String> = counts.map(|(n, word)| format!("{n} {word}")).collect();
     let hidden = if !all && of(Verdict::Exact) > 0 {
-        " (--all-columns lists the exact ones too)"
+        " (--all-columns also lists the exact columns)"
     } else {
         ""
     };
@@ -188,12 +189,13 @@ fn columns(plan: &Plan, all: bool, page: &mut Page) {
     let mut legend = Loss::ALL.iter().filter(|loss| possible(loss)).peekable();
     if legend.peek().is_some() {
         page.heading(
-            "POSSIBLE LOSSES: such a value stops the job, unless --accept CODE:TABLE.COLUMN",
+            "POSSIBLE LOSSES: these values stop the job unless you pass --accept \
+             CODE:TABLE.COLUMN",
         );
     }
     for loss in legend {
         let (values, then) = (loss.title(), loss.accepted());
-        page.wrap(2, &format!("{loss}: {values}; accepted: {then}"));
+        page.wrap(2, &format!("{loss}: {values}; if accepted: {then}"));
     }
 }
 

@@ -75,7 +75,8 @@ async fn side_that_is_fed(client: &Client, of: &JobStatus) -> Result<(JobStatus,
     let cutover = of.cutover.as_ref();
     let Some(stream) = cutover.and_then(|cutover| cutover.reverse.as_ref()) else {
         let what = format!(
-            "{} was cut over without a way back: its source stands still since, and differs",
+            "job {} was cut over without reverse replication, so its source is no longer \
+             updated and is expected to differ",
             of.job
         );
         return Err(Failure::new(Code::WrongState, what).fix("sterna verify SOURCE TARGET"));
@@ -95,13 +96,13 @@ async fn side_that_is_fed(client: &Client, of: &JobStatus) -> Result<(JobStatus,
 fn derived(of: &JobStatus, spec: JobSpec, args: &VerifyArgs, led: bool) -> Result<JobSpec> {
     let following = of.phase == Phase::Following;
     if !following && !of.phase.is_ended() {
-        let what = format!("{} is {}: its target is not whole yet", of.job, of.phase);
+        let what = format!("job {} is in phase {}: its target is not ready to be verified", of.job, of.phase);
         let fix = format!("sterna wait -j {}", of.job);
         return Err(Failure::new(Code::WrongState, what).fix(fix));
     }
     if following && of.intent == Intent::Pause {
         let what = format!(
-            "{} is paused: its target stands still, its source doesn't",
+            "job {} is paused, so its target is not receiving the source's changes",
             of.job
         );
         let fix = format!("sterna resume -j {}", of.job);
@@ -132,7 +133,7 @@ async fn begin(
         let there = client.spec(&latest).await?;
         spec.name = latest;
         if there == spec {
-            progress.say(&format!("{} is going on already", spec.name));
+            progress.say(&format!("verification job {} is already running", spec.name));
             return Ok(spec);
         }
     }
@@ -148,7 +149,7 @@ async fn begin(
             }
         }
     }
-    let what = format!("{}: and the names before it", spec.name);
+    let what = format!("job name {} and the preceding numbered names are already in use", spec.name);
     Err(Failure::new(Code::JobExists, what))
 }
 
@@ -190,8 +191,8 @@ async fn watch(
             Err(failure) => return Err(failure),
         }
         if Instant::now() >= deadline {
-            let what = format!("{name} has not ended");
-            let fix = format!("the job goes on: sterna verify -j {name} waits for it");
+            let what = format!("timed out waiting for job {name}");
+            let fix = format!("the job is still running; to keep waiting: sterna verify -j {name}");
             return Err(Failure::new(Code::TimedOut, what).fix(fix));
         }
         sleep(POLL).await;
@@ -200,9 +201,9 @@ async fn watch(
 
 /// The cluster goes on: says how to see its end, and how to end it.
 fn left(name: &str, stop: Stop, global: &Global) -> u8 {
-    let failure = Failure::new(Code::Interrupted, format!("{name} goes on in the cluster"))
-        .fix(format!("to see its end: sterna verify -j {name}"))
-        .fix(format!("to end it: sterna cancel -j {name}"));
+    let failure = Failure::new(Code::Interrupted, format!("job {name} continues to run on the cluster"))
+        .fix(format!("to wait for the result: sterna verify -j {name}"))
+        .fix(format!("to cancel the job: sterna cancel -j {name}"));
     let color = crate::telemetry::color(global);
     error::report(&failure, stop.exit(), global.output, color);
     stop.exit()

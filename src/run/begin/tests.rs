@@ -111,7 +111,7 @@ fn the_same_command_again_resumes() {
 fn other_options_never_touch_a_half_done_target_unasked() {
     let failed = status(Phase::Failed, Intent::Run, false);
     let next = decide(Some(&failed), None, &spec(TargetMode::RequireEmpty));
-    assert_eq!(next, Next::Replace, "nothing was changed yet");
+    assert_eq!(next, Next::Replace, "the previous job did not change the target");
     let half = status(Phase::Copying, Intent::Run, true);
     let refused = decide(Some(&half), None, &spec(TargetMode::Append));
     assert!(matches!(refused, Next::Refuse(f) if f.code == Code::WrongState));

@@ -83,7 +83,7 @@ impl Application {
         self.shared.rests.store(false, SeqCst);
         self.shared.does.store(does as u8, SeqCst);
         if does == Does::Nothing {
-            until("an application to rest", secs(60), || async {
+            until("the application to become idle", secs(60), || async {
                 self.shared.rests.load(SeqCst).then_some(())
             })
             .await;
@@ -94,9 +94,9 @@ impl Application {
     pub async fn until_told(&self, may: bool) {
         let now = Instant::now();
         let what = if may {
-            "writes at the side with the authority"
+            "an accepted write on the active side"
         } else {
-            "refusals at the other side"
+            "a rejected write on the inactive side"
         };
         until(what, secs(60), || async {
             let seen = self.shared.seen.lock().expect("never held across a panic");

@@ -255,11 +255,11 @@ impl Scene {
             let is_over = is_over && self.reached().is_none();
             if is_over && cutover["round"].as_u64() > before {
                 let missed: Vec<Fault> = self.pending.iter().map(|one| one.point).collect();
-                assert!(missed.is_empty(), "it never came to {missed:?}: {last:#}");
+                assert!(missed.is_empty(), "fault points {missed:?} were never reached: {last:#}");
                 return last;
             }
         }
-        panic!("not over, {:?} is to come: {last:#}", self.pending);
+        panic!("the attempt timed out with {:?} still pending: {last:#}", self.pending);
     }
 
     /// A blow whose point somebody has reached, and who.
@@ -295,18 +295,18 @@ impl Scene {
         if stands {
             self.process(who).signal("STOP");
         }
-        std::fs::remove_file(hold(&self.cluster.dir, planned.point)).expect("it is there");
+        std::fs::remove_file(hold(&self.cluster.dir, planned.point)).expect("the hold file exists");
         if !stands {
             return;
         }
         match planned.blow {
             Blow::SourceKilled | Blow::TargetKilled => {
                 let at = usize::from(planned.blow == Blow::TargetKilled);
-                let server = self.servers[at].as_mut().expect("asked only of servers");
+                let server = self.servers[at].as_mut().expect("the engine has a server");
                 server.kill();
                 self.process(who).signal("CONT");
                 // Whoever goes on finds nobody there.
-                let server = self.servers[at].as_mut().expect("asked only of servers");
+                let server = self.servers[at].as_mut().expect("the engine has a server");
                 server.run().await;
             }
             Blow::WorkerKilled => {
@@ -336,7 +336,7 @@ impl Scene {
             Some(at) => at,
             None => {
                 let name = self.cluster.leader().await;
-                self.cluster.index_of(&name).expect("one of ours")
+                self.cluster.index_of(&name).expect("the leader is a known coordinator")
             }
         };
         let process = self.cluster.coordinators[leader].process.take();
@@ -417,7 +417,7 @@ impl Scene {
         let rows = format!("SELECT {rows} FROM entry ORDER BY id");
         let total = format!("SELECT {total} FROM total");
         let content = async |side| (texts(side, &rows).await, texts(side, &total).await);
-        let (all, total) = until("both sides to hold the same", secs(60), || async {
+        let (all, total) = until("source and target to be equal", secs(60), || async {
             let (one, other) = (content(&self.sides[0]).await, content(&self.sides[1]).await);
             (one == other).then_some(one)
         })

@@ -36,7 +36,7 @@ pub struct Load {
 
 fn now_ms() -> i64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    i64::try_from(now.expect("after 1970").as_millis()).expect("not so late")
+    i64::try_from(now.expect("after 1970").as_millis()).expect("the time fits in i64")
 }
 
 impl Load {

@@ -28,7 +28,7 @@ async fn end_with_tables(engine: Engine, is_source: bool) -> (Server, Database) 
 }
 
 async fn arrived(load: &Load, target: &Database, transactions: u64) {
-    until("the replica to have it all", DEADLINE, || async {
+    until("the replica to catch up", DEADLINE, || async {
         (load.seen_at(target).await? == transactions).then_some(())
     })
     .await;
@@ -42,7 +42,7 @@ pub async fn replica(transactions: u64) -> Duration {
         .query_first("SHOW MASTER STATUS")
         .await
         .expect("a position");
-    let status = status.expect("the log is on");
+    let status = status.expect("the binlog is enabled");
     let (file, offset): (String, u64) = (
         status.get(0).expect("a file"),
         status.get(1).expect("an offset"),

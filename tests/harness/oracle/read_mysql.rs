@@ -85,7 +85,7 @@ pub async fn rows(database: &Database, table: &Table, view: View) -> Vec<Row> {
     let mut conn = mysql(&database.url).await;
     let rows: Vec<mysql_async::Row> = match conn.exec(&query, ()).await {
         Ok(rows) => rows,
-        Err(error) => panic!("the judge reads {}: {error}", table.name),
+        Err(error) => panic!("the oracle cannot read {}: {error}", table.name),
     };
     let _ = conn.disconnect().await;
     rows.into_iter().map(|row| cells(row, table)).collect()
@@ -101,7 +101,7 @@ fn cells(row: mysql_async::Row, table: &Table) -> Row {
             Ok(text) => Some(Cell::new("", text)),
             Err(_) => panic!("{}.{} isn't UTF-8", table.name, column.name),
         },
-        other => panic!("{}.{} is read as {other:?}", table.name, column.name),
+        other => panic!("{}.{} has an unexpected value: {other:?}", table.name, column.name),
     });
     cells.collect()
 }

@@ -138,7 +138,7 @@ pub async fn rows(database: &Database, table: &Table, view: View) -> Vec<Row> {
     let rows = sqlx::query(sqlx::AssertSqlSafe(query))
         .fetch_all(&mut conn)
         .await;
-    let rows = rows.unwrap_or_else(|error| panic!("the judge reads {}: {error}", table.name));
+    let rows = rows.unwrap_or_else(|error| panic!("the oracle cannot read {}: {error}", table.name));
     let _ = conn.close().await;
     let cells = |row: &sqlx::postgres::PgRow| -> Row {
         (0..table.columns.len())

@@ -78,7 +78,7 @@ pub async fn rows(database: &Database, table: &Table) -> Vec<Row> {
     let rows = sqlx::query(sqlx::AssertSqlSafe(query))
         .fetch_all(&mut conn)
         .await
-        .unwrap_or_else(|error| panic!("the judge reads {}: {error}", table.name));
+        .unwrap_or_else(|error| panic!("the oracle cannot read {}: {error}", table.name));
     let _ = conn.close().await;
     rows.iter().map(|row| cells(row, &table.columns)).collect()
 }

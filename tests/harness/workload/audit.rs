@@ -74,7 +74,7 @@ async fn read(link: &mut Link) -> Result<Look, String> {
     }
     let off = link.numbers(ACCOUNTS_OFF).await?[0][0];
     if off != 0 {
-        violations.push(format!("I2: {off} accounts are not what the ledger says"));
+        violations.push(format!("I2: {off} accounts do not match the ledger"));
     }
     let (moved, counted) = (
         link.numbers(MOVED).await?[0][0],
@@ -87,7 +87,7 @@ async fn read(link: &mut Link) -> Result<Look, String> {
     let half = link.numbers(HALF_BIG).await?[0][0];
     let unique = link.numbers(UNIQUE).await?.remove(0);
     if temporary + half != 0 {
-        let what = format!("I5: {temporary} temporary rows, {half} rows of half a transaction");
+        let what = format!("I5: {temporary} temporary rows, {half} rows of a partially applied transaction");
         violations.push(what);
     }
     if unique != [UNIQUES, UNIQUES, 0, UNIQUES - 1] {
@@ -100,10 +100,10 @@ async fn read(link: &mut Link) -> Result<Look, String> {
 
 /// Asserts that one look finds nothing wrong; what it saw.
 pub async fn assert_whole(database: &Database) -> Look {
-    let mut link = Link::open(database).await.expect("the database answers");
+    let mut link = Link::open(database).await.expect("the database accepts connections");
     let looked = look(&mut link)
         .await
-        .expect("the workload's tables are there");
+        .expect("the workload tables exist");
     link.close().await;
     let violations = &looked.violations;
     assert!(violations.is_empty(), "{}", violations.join("\n"));
@@ -142,7 +142,7 @@ impl Auditor {
 
     /// Looks at least `looks_min` times, however fast the test was, stops, and asserts that nothing was found.
     pub async fn assert_clean(self, looks_min: u64) -> Findings {
-        until("the auditor to look", LEAST, || async {
+        until("the auditor to finish enough checks", LEAST, || async {
             (self.looks.load(Ordering::SeqCst) >= looks_min).then_some(())
         })
         .await;
@@ -159,8 +159,8 @@ impl Auditor {
 
     pub async fn stop(mut self) -> Findings {
         self.stop.store(true, Ordering::SeqCst);
-        let found = self.task.join_next().await.expect("it was spawned");
-        found.expect("the auditor doesn't panic")
+        let found = self.task.join_next().await.expect("the auditor task was spawned");
+        found.expect("the auditor does not panic")
     }
 }
 

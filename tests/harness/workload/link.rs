@@ -89,7 +89,7 @@ impl Link {
                     if raw.is_null() {
                         0
                     } else {
-                        number(raw.as_str().expect("the simple protocol's text"))
+                        number(raw.as_str().expect("the simple query protocol returns text"))
                     }
                 };
                 let row =
@@ -128,7 +128,7 @@ fn number(text: &str) -> i64 {
     let whole = text.split('.').next().unwrap_or_default();
     match whole.parse() {
         Ok(number) => number,
-        Err(_) => panic!("{text:?} is no number"),
+        Err(_) => panic!("{text:?} is not a number"),
     }
 }
 

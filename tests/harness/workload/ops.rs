@@ -92,7 +92,7 @@ impl Ops {
                 false
             }
         });
-        let (op, _) = chosen.expect("below their sum");
+        let (op, _) = chosen.expect("the random value is below the sum of the weights");
         Ok(match op {
             Op::Transfer => ("transfer", self.transfer()),
             Op::Swap => ("swap", self.swap(link).await?),

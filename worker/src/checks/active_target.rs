@@ -125,7 +125,7 @@ fn evaluate(
         }
         Gates::Unknown(why) if has_rows => {
             let found = format!(
-                "cannot tell whether a cutover made the target the active side: {}",
+                "cannot determine whether a cutover made the target the active side: {}",
                 why.what
             );
             let fix = "-- or grant the account SELECT on the whole target database";
@@ -143,7 +143,7 @@ fn evaluate(
         }),
         // Table-level privileges must suffice to read a source.
         Gates::Unknown(why) => {
-            let means = "cannot tell whether a completed cutover retired this source";
+            let means = "cannot determine whether a completed cutover retired this source";
             Some(Check::warning(NAME, End::Source, why.code, why.what).means(means))
         }
     }

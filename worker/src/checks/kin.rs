@@ -70,7 +70,7 @@ pub async fn check(
     tables: &[TableSchema],
 ) -> Check {
     match refuse(source, target, spec, tables).await {
-        Ok(()) => Check::passed(NAME, End::Both, "the target is another database"),
+        Ok(()) => Check::passed(NAME, End::Both, "source and target are different databases"),
         Err(error) => super::failed(NAME, End::Both, &error),
     }
 }
@@ -136,26 +136,27 @@ fn told(kin: Kin, spec: &JobSpec, engine: Engine) -> Error {
     let (source, target) = (&spec.source.url, &spec.target.url);
     let (what, fix) = match kin {
         Kin::None | Kin::Same => (
-            format!("{target} leads to the same data as {source}"),
-            "name another database as the target",
+            format!("target {target} is the same database as source {source}"),
+            "use a different database as the target",
         ),
         Kin::SourceCopies => (
             format!(
-                "{source} is a replica of {target}: what is written there, or dropped, reaches \
-                 the source"
+                "source {source} is a replica of target {target}: writes and dropped tables \
+                 on the target would replicate to the source"
             ),
             if engine.facts().replicates_whole {
-                "name the primary as the source, and another database as the target"
+                "use the primary as the source, and a different database as the target"
             } else {
-                "name another database as the target, or stop the source's replication first"
+                "use a different database as the target, or first stop replication on the \
+                 source"
             },
         ),
         Kin::TargetCopies => (
             format!(
-                "{target} is a replica of {source}: it has the rows already, and what is written \
-                 there breaks its replication"
+                "target {target} is a replica of source {source}: it already has the rows, \
+                 and writing to it would break its replication"
             ),
-            "name another server as the target, or end the target's replication first",
+            "use a different server as the target, or first stop replication on the target",
         ),
     };
     let mut error = Error::permanent(Code::TargetIsSource, what);

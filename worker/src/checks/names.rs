@@ -35,7 +35,7 @@ pub async fn check(
         Ok(inspection) => inspection.tables,
         Err(error) => {
             let subject = format!("the definitions of other tables ({})", error.failure.what);
-            let unknown = Unknown::new(subject, "-- grant SELECT on them to the target account");
+            let unknown = Unknown::new(subject, "-- grant the target account SELECT on the other tables of the target");
             let means = "a duplicate index or foreign key name is found only after the copy";
             return Some(unknown.warning(NAME, End::Target, means));
         }
@@ -56,7 +56,8 @@ pub async fn check(
                 let table = table.full_name();
                 holders.insert(other.clone());
                 found.push(format!(
-                    "{table} is to get the {kind} {name}, and {other} has one of that name"
+                    "table {table} needs the {kind} name {name}, which table {other} already \
+                     uses"
                 ));
             }
         }
@@ -65,14 +66,16 @@ pub async fn check(
         return Some(Check::passed(
             NAME,
             End::Target,
-            "other tables have no name that the job's need",
+            "no index or foreign key name conflicts with other tables on the target",
         ));
     }
     let check = Check::failed(NAME, End::Target, Code::TargetNotEmpty, listed(&found));
     let check =
-        check.means("a schema has such a name once: the job would stop when all rows are copied");
+        check.means("these names must be unique within a schema, so the job would fail after copying \
+             all rows");
     let check = check.fix(
-        "-- give those of the other tables other names, or copy to another database or schema",
+        "-- rename the conflicting indexes or foreign keys on the target, or copy to a \
+         different database or schema",
     );
     if spec.target_mode != TargetMode::Recreate || spec.include.is_empty() {
         return Some(check);
@@ -82,7 +85,7 @@ pub async fn check(
     holders.extend(tables.iter().map(TableSchema::full_name));
     let together = since::again(&Vec::from_iter(holders).join(","), spec, false);
     Some(check.fix(format!(
-        "-- or, where those are older copies of the source's tables, {together}"
+        "-- or, if the conflicting tables are older copies of source tables, {together}"
     )))
 }
 

@@ -43,8 +43,9 @@ pub fn clock_difference(source: &Result<Asked>, target: &Result<Asked>) -> Check
         return Check::passed(NAME, End::Both, found);
     }
     Check::warning(NAME, End::Both, Code::CheckFound, found)
-        .means("lag is wrong by so much, and so is what either server calls now; rows are not")
-        .fix("-- let both machines take their time from one server: timedatectl set-ntp true")
+        .means("reported lag and now() are off by this clock difference; copied rows are not \
+             affected")
+        .fix("-- synchronize the clocks of both hosts with NTP: timedatectl set-ntp true")
 }
 
 fn now_us() -> i64 {
@@ -66,20 +67,21 @@ pub fn space(target: &Result<Asked>, endpoint: &Endpoint, tables: &[TableSchema]
     let directory = directory.filter(|_| is_here(endpoint));
     let stat = directory.and_then(|at| Some((rustix::fs::statvfs(at).ok()?, at)));
     let Some((stat, directory)) = stat else {
-        let found = format!("about {wanted_mib} MiB are needed; what is free can't be asked here");
+        let found = format!("about {wanted_mib} MiB of disk space are needed; free space on the target cannot \
+             be measured from this host");
         return Some(Check::passed(NAME, End::Target, found));
     };
     let free_mib = stat.f_bavail.saturating_mul(stat.f_frsize) >> 20;
-    let found = format!("{free_mib} MiB are free in {directory}, about {wanted_mib} are needed");
+    let found = format!("{free_mib} MiB are free in {directory}; about {wanted_mib} MiB are needed");
     if free_mib >= wanted_mib {
         return Some(Check::passed(NAME, End::Target, found));
     }
     let check = Check::warning(NAME, End::Target, Code::TargetFull, found);
-    let means = "rows, indexes and the server's log may not fit: the job would stop at a full disk";
+    let means = "rows, indexes and the transaction log may not fit; the job fails if the disk fills up";
     Some(
         check
             .means(means)
-            .fix(format!("-- make {wanted_mib} MiB free in {directory}")),
+            .fix(format!("-- provide at least {wanted_mib} MiB of free space in {directory}")),
     )
 }
 

@@ -44,14 +44,15 @@ pub async fn check(target: &dyn Connector, spec: &JobSpec, catalog: &Catalog) ->
     let (from, to) = (&plan.source, &plan.target);
     if rehearsed.refused.is_empty() {
         let found = match rehearsed.untried {
-            None => format!("{to} refuses no definition of {from} (tried)"),
-            Some(why) => format!("{to} refuses none that was tried, but not all were: {why}"),
+            None => format!("{to} accepted all definitions from {from} in a DDL dry run"),
+            Some(why) => format!("{to} accepted the definitions that were tested, but not all could be tested: \
+                 {why}"),
         };
         return Some(Check::passed(NAME, End::Target, found));
     }
     let found = Vec::from_iter(rehearsed.refused.iter().map(|one| one.what.clone()));
     let check = Check::failed(NAME, End::Target, Code::CheckFound, listed(&found));
-    let check = check.means(format!("{to} doesn't take these as {from} has them"));
+    let check = check.means(format!("{to} rejects these definitions from {from}"));
     Some(with_fixes(check, fixes(&rehearsed.refused)))
 }
 
@@ -66,9 +67,9 @@ fn fixes(refused: &[Refused]) -> Vec<String> {
             add(&mut fixes, format!("-- {fix}"));
         }
     }
-    fixes.push("-- change them at the source, so that the target takes them".to_owned());
+    fixes.push("-- change these definitions on the source so that the target accepts them".to_owned());
     fixes.push(format!(
-        "-- or leave them out, and make them at the target yourself: {}",
+        "-- or exclude these objects and create them at the target manually: {}",
         left_out.join(" ")
     ));
     fixes

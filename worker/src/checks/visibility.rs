@@ -23,7 +23,7 @@ pub async fn check(
     };
     let subjects = Vec::from_iter(hidden.iter().map(|one| one.subject.as_str())).join(", ");
     let mut fixes = hidden.into_iter().map(|one| one.fix);
-    let means = "what is hidden is neither copied nor compared";
+    let means = "objects that the account cannot see are neither copied nor compared";
     let check = Unknown::new(subjects, fixes.next()?).warning(NAME, end, means);
     Some(with_fixes(check, fixes))
 }

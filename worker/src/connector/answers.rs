@@ -14,7 +14,7 @@ pub fn unasked(name: &str, end: End, error: Error) -> Check {
         code, what, fixes, ..
     } = error.failure;
     let mut check = Check::failed(name, end, code, what);
-    check.means = "this could not be asked, so nothing is known about it".to_owned();
+    check.means = "this check could not be run, so its result is unknown".to_owned();
     check.fixes = fixes;
     check
 }
@@ -28,7 +28,7 @@ pub fn in_the_way(error: Error) -> Result<Check, Error> {
     if error.class != ErrorClass::Permanent {
         return Err(error);
     }
-    Ok(unasked("objects", End::Target, error).means("the source's own can't be made"))
+    Ok(unasked("objects", End::Target, error).means("the source's objects with these names cannot be created on the target"))
 }
 
 /// The first of the names, and how many more there are.

@@ -7,10 +7,11 @@ use super::counting::{self, Counter, Question, Words};
 
 const WORDS: Words = Words {
     name: "broken-rows",
-    verb: "break",
-    none: "no row was found that breaks a foreign key or CHECK",
-    means: "rows that break a foreign key are copied, and the key holds for new rows only; a server that gets a \
-            CHECK refuses those that break it, and the job stops: mend them first, or leave the table out with -x",
+    verb: "violate",
+    none: "found no row that violates a foreign key or CHECK constraint",
+    means: "rows that violate a foreign key are copied, and the target enforces that key only \
+         for new rows; rows that violate a migrated CHECK constraint are rejected, and the \
+         job fails: fix the rows first, or exclude the table with -x",
 };
 
 /// The check of that name, about the foreign keys among `tables` and their CHECKs.
@@ -26,7 +27,7 @@ fn questions(counter: &dyn Counter, tables: &[TableSchema]) -> Vec<Question> {
         for check in &table.checks {
             questions.push(Question {
                 rows: format!("FROM {from} WHERE NOT ({})", check.expression),
-                what: format!("the CHECK ({}) of {name}", check.expression),
+                what: format!("the constraint CHECK ({}) of table {name}", check.expression),
                 size: table.bytes_estimate,
             });
         }
@@ -38,7 +39,7 @@ fn questions(counter: &dyn Counter, tables: &[TableSchema]) -> Vec<Question> {
             if let Some(parent) = tables.iter().find(is_parent) {
                 questions.push(Question {
                     rows: format!("FROM {from} c WHERE {}", orphan(counter, key, parent)),
-                    what: format!("the foreign key {} of {name}", key.name),
+                    what: format!("foreign key {} of table {name}", key.name),
                     size: table.bytes_estimate,
                 });
             }

@@ -187,7 +187,7 @@ pub struct Marks {
 /// A mark as it stands in the target.
 pub fn mark_of(text: &str) -> Result<Mark> {
     serde_json::from_str(text).map_err(|error| {
-        let what = format!("the target's mark can't be read: {error}");
+        let what = format!("cannot parse the CDC checkpoint stored on the target: {error}");
         Error::permanent(Code::Internal, what)
     })
 }
@@ -208,7 +208,7 @@ pub trait TargetApplier: Send {
         let _ = search;
         Err(Error::permanent(
             Code::NotBuilt,
-            "rows of this target by their values",
+            "this target does not support searching rows by column value",
         ))
     }
 

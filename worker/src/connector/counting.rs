@@ -65,7 +65,7 @@ pub async fn check(counter: &mut dyn Counter, mut questions: Vec<Question>, word
             Some(0) => {}
             Some(count) => {
                 found.push(format!("{count} rows {} {what}", words.verb));
-                fixes.push(format!("-- these are the rows: SELECT * {rows}"));
+                fixes.push(format!("-- to list these rows: SELECT * {rows}"));
             }
             None => unknown.push(what),
         }
@@ -73,7 +73,7 @@ pub async fn check(counter: &mut dyn Counter, mut questions: Vec<Question>, word
     let unknown = match unknown.as_slice() {
         [] => String::new(),
         some => format!(
-            "; not looked through within {LOOKED_FOR:?}: {}",
+            "; not scanned within the time limit of {LOOKED_FOR:?}: {}",
             listed(some)
         ),
     };

@@ -106,7 +106,7 @@ pub fn date_from_unix_days(day: i64) -> (u32, u32, u32) {
 #[inline(always)]
 pub fn print_day(out: &mut Vec<u8>, day: i64) -> Result<(), String> {
     if !DAYS.contains(&day) {
-        return Err("has a day that no database has".to_owned());
+        return Err("has a date outside the years 1 to 9999".to_owned());
     }
     let (year, month, of_month) = date_from_unix_days(day);
     let ([y1, y2], [y3, y4]) = (paired((year / 100).into()), paired((year % 100).into()));
@@ -130,7 +130,7 @@ mod tests {
         for no in near.chain(far).chain([*DAYS.start(), *DAYS.end()]) {
             let date = Date::constant(1970, 1, 1) + no.days();
             let mut text = Vec::new();
-            print_day(&mut text, no).expect("it is within");
+            print_day(&mut text, no).expect("the date is in the supported range");
             assert_eq!(String::from_utf8_lossy(&text), date.to_string());
             assert_eq!(day(&text), Some(no));
         }

@@ -52,7 +52,8 @@ impl Error {
 
     /// A newer owner raised the fence.
     pub fn fenced(held: Epoch, presented: Epoch) -> Error {
-        let what = format!("the fence stands at {held}, this worker holds {presented}");
+        let what = format!("a newer owner took over this work unit: the target's fence is at epoch {held}, \
+             but this worker has epoch {presented}");
         Error {
             class: ErrorClass::Fenced,
             failure: Failure::new(Code::Internal, what),

@@ -37,7 +37,7 @@ pub trait Followable: Send + Sync {
         let _ = (request, columns, values);
         Err(Error::permanent(
             Code::NotBuilt,
-            "rows of this source by their values",
+            "this source does not support searching rows by column value",
         ))
     }
 

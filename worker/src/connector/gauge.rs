@@ -47,7 +47,7 @@ pub fn is_query(name: &str) -> bool {
 /// A figure as the server prints it.
 pub fn level(what: &str, cell: Option<String>) -> Result<Level> {
     let wrong = |what: String| Error::permanent(Code::Usage, what);
-    let cell = cell.ok_or_else(|| wrong(format!("{what} gives nothing")))?;
+    let cell = cell.ok_or_else(|| wrong(format!("{what} returned no value")))?;
     cell.parse()
         .map_err(|error| wrong(format!("{what}: {error}")))
 }

@@ -44,7 +44,7 @@ pub trait Guardable: Send + Sync {
     /// The gates that cutovers of any job have left in this database. Changes nothing.
     async fn gates(&self, role: Role) -> Result<Gates> {
         let _ = role;
-        let what = "this engine cannot list its cutover gates";
+        let what = "this engine cannot list its cutover write blocks";
         Ok(Gates::Unknown(Failure::new(Code::NotBuilt, what)))
     }
 
@@ -105,7 +105,7 @@ pub trait Guardable: Send + Sync {
     /// Who has written to the tables since then, before their gate was closed.
     async fn others(&self, work: &GuardWork) -> Result<Others> {
         let _ = work;
-        Ok(Others::Unknown("this engine doesn't tell".to_owned()))
+        Ok(Others::Unknown("this engine cannot detect writes by other clients".to_owned()))
     }
 }
 
@@ -182,23 +182,25 @@ impl GuardWork {
         let past = match self.stop {
             Stop::Triggers => triggers,
             Stop::ReadOnly => read_only,
-            Stop::ByHand | Stop::Hook(_) => "whoever isn't stopped by it",
+            Stop::ByHand | Stop::Hook(_) => "clients that your hook or manual procedure does not stop",
         };
-        format!("past it gets only {past}, which the log tells of")
+        format!("only {past} can bypass the write block; such writes are detected in the change log")
     }
 
     /// This kind of database can't be closed as a whole.
     pub fn never_read_only(&self, why: &str, means: &str) -> Check {
-        let fix = "stop = \"triggers\" below [cutover] in the job file, or a hook of yours; then `sterna apply -f` it";
+        let fix = "set stop = \"triggers\", or configure a hook, under [cutover] in the job file; \
+             then apply the file with `sterna apply -f`";
         Check::failed("write-stop-rights", self.end, Code::CutoverRefused, why)
-            .means(format!("with stop = \"read-only\" {means}"))
+            .means(format!("with stop = \"read-only\", {means}"))
             .fix(fix)
     }
 
     /// The gate was moved by a later turn.
     pub fn passed(&self, held: &str) -> Error {
         let what = format!(
-            "the gate of job {} was moved by turn {held}, this worker has turn {}",
+            "a newer cutover step changed the write block of job {}: its fencing token is \
+             {held}, but this worker has {}",
             self.name, self.turn
         );
         Error {
@@ -210,7 +212,7 @@ impl GuardWork {
     /// Something was removed that must stand.
     pub fn unguarded(&self) -> Error {
         let what = format!(
-            "job {} has no gate in its {}: somebody removed it",
+            "the write block of job {} is missing on the {}: it was removed outside this job",
             self.name,
             self.end.word()
         );
@@ -220,11 +222,11 @@ impl GuardWork {
     /// Nobody was in time; `who` = as far as it is known, what is in the way.
     pub fn in_the_way(&self, doing: &str, who: &[String]) -> Error {
         let who = if who.is_empty() {
-            "whoever writes there, it doesn't say who".to_owned()
+            "write transactions that the server does not identify".to_owned()
         } else {
             super::answers::listed(who)
         };
-        let what = format!("{doing} at the {} waits for {who}", self.end.word());
+        let what = format!("{doing} on the {} timed out waiting for {who}", self.end.word());
         Error::transient(Code::OpenTransaction, what)
     }
 }

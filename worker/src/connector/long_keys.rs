@@ -9,10 +9,11 @@ use super::counting::{self, Counter, Question, Words};
 const WORDS: Words = Words {
     name: "long-keys",
     verb: "may be too long for",
-    none: "no row was found that is too long for an index of the target",
-    means: "the target takes such values into an index only if it can compress them; else the job stops when the rows \
-            are copied, until that index is made by hand over their hashes, which a primary key can't be: shorten \
-            them first, or leave the table out with -x",
+    none: "found no row that exceeds the target's maximum index entry size",
+    means: "the target can index such values only if it can compress them; otherwise the job \
+         fails after the copy until you create the index on a hash of the values, which is \
+         not possible for a primary key: shorten the values first, or exclude the table with \
+         -x",
 };
 /// What a value of a fixed length takes at most, and a text beside its bytes.
 const VALUE_BYTES: u64 = 8;

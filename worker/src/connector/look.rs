@@ -94,7 +94,7 @@ pub trait Connector: Send + Sync {
     async fn snapshot(&self, _: &SnapshotRequest) -> Result<Box<dyn Snapshot>> {
         Err(Error::permanent(
             Code::NotBuilt,
-            "a database of this kind has no snapshots",
+            "this engine does not support snapshots",
         ))
     }
 
@@ -165,7 +165,7 @@ pub trait Connector: Send + Sync {
 
     /// What tells how busy its server is, by a session of its own.
     async fn gauge(&self) -> Result<Box<dyn Gauge>> {
-        let what = "a database of this kind has no server that could be busy";
+        let what = "this engine has no server whose load can be measured";
         Err(Error::permanent(Code::NotBuilt, what))
     }
 
@@ -184,19 +184,19 @@ pub trait Connector: Send + Sync {
 
     /// What writes to it; an engine that is only read has no such part.
     fn writable(&self) -> Result<&dyn Writable> {
-        let what = "a database of this kind can't be a target";
+        let what = "this engine cannot be used as a target";
         Err(Error::permanent(Code::NotBuilt, what))
     }
 
     /// What follows its changes; an engine that keeps no log has no such part.
     fn followable(&self) -> Result<&dyn Followable> {
-        let what = "a database of this kind keeps no log of changes";
+        let what = "this engine has no change log, so it does not support CDC";
         Err(Error::permanent(Code::NotBuilt, what))
     }
 
     /// What stops its writers; an engine that nobody can be kept out of has no such part.
     fn guardable(&self) -> Result<&dyn Guardable> {
-        let what = "writers of a database of this kind can't be stopped";
+        let what = "this engine does not support blocking writes for a cutover";
         Err(Error::permanent(Code::NotBuilt, what))
     }
 }

@@ -51,7 +51,7 @@ impl Obstacles {
         self.what.truncate(NAMED_MAX);
         let mut what = self.what.join("; ");
         if more > 0 {
-            what.push_str(&format!("; and {more} more of the kind"));
+            what.push_str(&format!("; and {more} more problems"));
         }
         let mut failure = Failure::new(Code::LogUnusable, what);
         failure.fixes = self.fixes;
@@ -62,12 +62,12 @@ impl Obstacles {
                 "-- or "
             };
             let them = if self.left_out.len() > 1 {
-                "them"
+                "these tables"
             } else {
-                "it"
+                "this table"
             };
             let options = self.left_out.join(" ");
-            let exclude = format!("{or}follow without {them}: {options}");
+            let exclude = format!("{or}exclude {them} from the job: {options}");
             failure = failure.remedy(Remedy::new(StepKind::ExcludeTable, exclude));
         }
         Some(failure)

@@ -34,15 +34,15 @@ pub fn judged(end: End, job: &str, found: Others, proven: Proven) -> Check {
     let compare = format!("sterna verify -j {job}");
     match found {
         Others::Shut => {
-            let what = "only Sterna can write to the tables: their gate has been closed";
+            let what = "only Sterna can write to the tables, because the write block is enabled";
             Check::passed(name, end, what)
         }
         Others::Nobody(by) => {
-            let what = format!("nobody but Sterna has written to the tables, {by}");
+            let what = format!("only Sterna has written to the tables, {by}");
             Check::passed(name, end, what)
         }
         Others::Lately(by, ago_ms) => {
-            let what = format!("nobody but Sterna has written to the tables, {by}");
+            let what = format!("only Sterna has written to the tables, {by}");
             let is_seen = match proven {
                 Proven::Never => false,
                 Proven::Before(ms) => ms < ago_ms,
@@ -51,20 +51,21 @@ pub fn judged(end: End, job: &str, found: Others, proven: Proven) -> Check {
             if is_seen {
                 return Check::passed(name, end, what);
             }
-            let means = "who had written to them before that isn't known any more: rows of others are seen where \
-                         tables are compared, and only there";
+            let means = "earlier writes by other clients can no longer be ruled out; only \
+                 verification would detect them";
             warning(what).means(means).fix(compare)
         }
         Others::Unknown(why) if proven == Proven::Meanwhile => {
             let what = format!(
-                "who has written to the tables isn't known ({why}): all of them are compared while writes stand"
+                "cannot determine whether other clients wrote to the tables ({why}); all \
+                 tables will be verified while writes are blocked"
             );
             Check::passed(name, end, what)
         }
         Others::Unknown(why) => {
-            let what = format!("who has written to the tables isn't known: {why}");
+            let what = format!("cannot determine whether other clients wrote to the tables: {why}");
             let means =
-                "rows that others wrote there are seen where tables are compared, and only there";
+                "only verification would detect rows that other clients wrote";
             warning(what).means(means).fix(compare)
         }
         Others::Wrote { what, ago_ms, sure } => {
@@ -73,11 +74,12 @@ pub fn judged(end: End, job: &str, found: Others, proven: Proven) -> Check {
                 _ => false,
             };
             if is_seen {
-                let what = format!("{what}; all rows were compared after it");
+                let what = format!("{what}; all rows were verified after these writes");
                 return Check::passed(name, end, what);
             }
             if proven == Proven::Meanwhile {
-                let means = "all tables are compared while writes stand: a difference would undo the cutover";
+                let means = "all tables will be verified while writes are blocked, and any difference \
+                     aborts the cutover";
                 return warning(what).means(means).fix(compare);
             }
             let is_late = ago_ms.is_some() || proven == Proven::Never;
@@ -87,10 +89,11 @@ pub fn judged(end: End, job: &str, found: Others, proven: Proven) -> Check {
                 warning(what)
             };
             let means = if is_late {
-                "rows that others write there make the two sides differ, and nobody has compared them since"
+                "writes by other clients make source and target differ, and no verification \
+                 has run since these writes"
             } else {
-                "rows that others write there make the two sides differ, and whether the last comparison has seen \
-                 these isn't known: the server doesn't say when they were written"
+                "writes by other clients make source and target differ; the server does not \
+                 report when they happened, so the last verification may have missed them"
             };
             check.means(means).fix(compare)
         }

@@ -231,7 +231,8 @@ async fn take_over<S: Server>(
         match cleared.raised {
             Some(Raised::Gone) => return Err(books::gone()),
             Some(_) => break,
-            None => look_again(deadline, || format!("{txn} waits for an older one")).await?,
+            None => look_again(deadline, || format!("transaction {txn} timed out waiting for an older transaction of the same \
+                 partition to end")).await?,
         }
     }
     let recovered = match books.committed(server, txn).await? {
@@ -264,7 +265,7 @@ async fn finish<S: Server>(server: &mut S, books: &Books, txn: &TxnId) -> Result
         } else {
             nowhere += 1;
         }
-        look_again(deadline, || format!("{txn} can't be committed")).await?;
+        look_again(deadline, || format!("timed out committing prepared transaction {txn}")).await?;
     }
     Ok(false)
 }
@@ -280,7 +281,7 @@ async fn undo<S: Server>(server: &mut S, at_work: Option<SessionId>, txn: &TxnId
             return Ok(());
         }
         server.end(txn, Decision::Abort).await?;
-        look_again(deadline, || format!("{txn} can't be rolled back")).await?;
+        look_again(deadline, || format!("timed out rolling back prepared transaction {txn}")).await?;
     }
 }
 
@@ -293,7 +294,8 @@ pub async fn register<S: Server>(server: &mut S, books: &Books, work: &DefineWor
     let enrolled = enroll(server, books, &work.job, &unit, work.epoch, creates).await?;
     let again = enrolled.ok_or_else(books::gone)?;
     if creates && books.has_partitions(server, &work.job).await? {
-        let what = "partitions of the job have begun at the target: its tables are made";
+        let what = "this create task is stale: the job has already created its tables and started \
+             copying rows";
         return Err(Error {
             class: ErrorClass::Fenced,
             failure: Failure::new(Code::Internal, what),
@@ -320,7 +322,7 @@ async fn enroll<S: Server>(
         Raised::Gone => return Ok(None),
         Raised::Higher(held) => return Err(Error::fenced(held, epoch)),
         Raised::Waits => {
-            let what = format!("the fence of {unit} is locked by another session");
+            let what = format!("the fence row of work unit {unit} on the target is locked by another session");
             return Err(Error::transient(Code::TargetRejected, what));
         }
     }

@@ -19,8 +19,8 @@ pub fn refusal(others: &[&SchemaObject]) -> Error {
     let shown = shown.map(|object| format!("{} {}", object.kind, object.name));
     let mut what = shown.collect::<Vec<_>>().join(", ");
     what.push_str(match others {
-        [_] => " is at the target already, and is another one",
-        _ => " are at the target already, and are others",
+        [_] => " already exists on the target with a different definition",
+        _ => " already exist on the target with different definitions",
     });
     if others.len() > NAMES_SHOWN_MAX {
         what.push_str(&format!(" (and {} more)", others.len() - NAMES_SHOWN_MAX));
@@ -30,7 +30,8 @@ pub fn refusal(others: &[&SchemaObject]) -> Error {
     let fixes = drops.flat_map(|object| object.undo.iter().cloned());
     error.failure.fixes.extend(fixes);
     let recreate =
-        "--target-mode recreate: drop them, and the tables, and make them as at the source";
+        "--target-mode recreate: drops these objects and the job's tables, and recreates them \
+         from the source";
     error.failure = error
         .failure
         .remedy(Remedy::new(StepKind::RecreateTables, recreate));
@@ -98,12 +99,12 @@ pub fn refuse_namesakes(found: &[Namesake<'_>]) -> Result<()> {
     let left_out: Vec<String> = found.iter().map(left_out).collect();
     error.failure.add_remedies([
         Remedy::on_target(format!(
-            "-- if nobody needs what the target has, there: {}",
+            "-- if these objects and their rows are no longer needed, run on the target: {}",
             removals.join("; ")
         )),
         Remedy::new(
             StepKind::ExcludeTable,
-            format!("-- or leave the source's out: {}", left_out.join(" ")),
+            format!("-- or exclude the source objects: {}", left_out.join(" ")),
         ),
     ]);
     Err(error)

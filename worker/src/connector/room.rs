@@ -80,7 +80,8 @@ impl Room {
         taken.bytes = match taken.permit {
             Some(_) => bytes,
             None => {
-                tracing::warn!(bytes, "a long row is read beside others, in more memory");
+                tracing::warn!(bytes, "timed out waiting for memory; reading a large row in excess of the \
+                     memory budget");
                 limits::LONG_ROWS_BYTES
             }
         };

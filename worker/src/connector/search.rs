@@ -38,7 +38,7 @@ pub enum Among {
 
 /// A table among those of a job.
 pub fn planned(tables: &[TablePlan], no: TableNo) -> Result<&TablePlan> {
-    let missing = || Error::permanent(Code::Internal, format!("the plan has no {no}"));
+    let missing = || Error::permanent(Code::Internal, format!("table {no} is not in the job's plan"));
     tables.get(no.0 as usize).ok_or_else(missing)
 }
 

@@ -68,7 +68,7 @@ pub trait Writable: Send + Sync {
         let _ = (work, outdated, rows);
         Err(Error::permanent(
             Code::NotBuilt,
-            "a target of this kind cannot discard partitions",
+            "this target does not support deleting copied partitions",
         ))
     }
 

@@ -37,11 +37,11 @@ async fn a_program_is_told_where_clients_go_and_its_last_words_are_kept() {
     assert_eq!(error.class, ErrorClass::Permanent);
     assert_eq!(
         error.failure.what,
-        "hook switch (sh) of job shop ended with status 3: switch to target, ::1 5433 my shop"
+        "hook switch (sh) of job shop exited with status 3: switch to target, ::1 5433 my shop"
     );
     let refused = run(&shell("exit 0", 10_000), &call(), false, &ours).await;
-    let refused = refused.expect_err("no programs here").failure.what;
-    assert!(refused.contains("runs none that a job names"), "{refused}");
+    let refused = refused.expect_err("programs are not allowed").failure.what;
+    assert!(refused.contains("is not allowed to run programs"), "{refused}");
 }
 
 #[tokio::test]
@@ -50,7 +50,7 @@ async fn a_program_that_asks_for_it_is_tried_again() {
     let mark = folder.path().join("tried");
     let script = format!("test -e {0} && exit 0; touch {0}; exit 75", mark.display());
     let done = run(&shell(&script, 60_000), &call(), true, &Current::always()).await;
-    done.expect("the second time");
+    done.expect("the second attempt succeeds");
 }
 
 #[tokio::test]
@@ -61,7 +61,7 @@ async fn one_that_hangs_is_named_and_ended_with_all_that_it_started() {
     let error = run(&shell(&script, 5_000), &call(), true, &Current::always()).await;
     let what = error.expect_err("it hangs").failure.what;
     assert!(
-        what.ends_with("didn't end within 5 s and was killed"),
+        what.ends_with("did not exit within 5 s and was killed"),
         "{what}"
     );
     let pid = std::fs::read_to_string(file).expect("it began");
@@ -116,12 +116,12 @@ async fn a_server_is_told_the_same_and_asked_again_when_it_is_busy() {
     };
     let ours = Current::always();
     let done = run(&hook, &call(), false, &ours).await;
-    done.expect("the second time");
+    done.expect("the second attempt succeeds");
     let error = run(&hook, &call(), false, &ours).await;
     let error = error.expect_err("refused");
     let what = error.failure.what;
     assert!(what.contains("409") && !what.contains("s3cret"), "{what}");
     let bodies = served.join().expect("it ends");
-    let told: HookCall = serde_json::from_str(&bodies[0]).expect("as it was sent");
+    let told: HookCall = serde_json::from_str(&bodies[0]).expect("the request body is a valid hook call");
     assert_eq!((told, bodies.len()), (call(), 3));
 }

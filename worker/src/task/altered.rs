@@ -41,10 +41,10 @@ pub async fn if_changed(
         && declares_alike(&plan.source, &plan.target);
     let what = match tables.find(|table| table.full_name() == name) {
         Some(now) if !declares_alike(now, &plan.source) => "was altered",
-        Some(now) if now.primary_key != plan.source.primary_key => "got another primary key",
-        Some(_) if has_moved => "gave a unique value to another row",
+        Some(now) if now.primary_key != plan.source.primary_key => "had its primary key changed",
+        Some(_) if has_moved => "had a unique value moved to another row",
         Some(_) => return error,
-        None => "was dropped, or got another name,",
+        None => "was dropped or renamed",
     };
     let mut what = format!(
         "table {name} {what} after the job was planned: {}",
@@ -53,7 +53,7 @@ pub async fn if_changed(
     let failure = if follows {
         let others = others_changed(ctx, &name, &seen.tables);
         if !others.is_empty() {
-            what += &format!("; not as planned either: {}", others.join(", "));
+            what += &format!("; these tables also differ from the plan: {}", others.join(", "));
         }
         let all = [vec![name.clone()], others].concat().join(",");
         let mut failure = Failure::new(Code::SchemaDrift, what)
@@ -134,7 +134,8 @@ pub fn refuse_other_columns(
         };
         if !fits {
             let what = format!(
-                "table {} was altered at the source while it was copied: its columns are not those of the plan",
+                "table {} was altered on the source during the copy: its columns differ from \
+                 the plan",
                 planned.full_name()
             );
             return Err(Error::permanent(Code::SourceChanged, what));
@@ -186,8 +187,8 @@ fn retyped<'a>(
         };
         let column = &plan.source.copied_columns().find(is_other)?.name;
         let what = format!(
-            "column {name}.{column} got another type or character set after the job was planned: what is copied of \
-             it may be wrong"
+            "the type or character set of column {name}.{column} changed after the job was \
+             planned: its copied values may be wrong"
         );
         Some((name, what))
     })

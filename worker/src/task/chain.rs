@@ -53,7 +53,7 @@ pub fn checked(ctx: &TaskContext, followed: Result<TaskResult>) -> Result<TaskRe
             .map(String::as_str)
             .collect();
         let what = format!(
-            "tables came to the source that the backup before doesn't have: {}",
+            "the source has new tables that the previous backup does not contain: {}",
             newcomers.join(", ")
         );
         return Err(advised(ctx, Error::permanent(Code::SchemaDrift, what)));
@@ -112,7 +112,7 @@ pub async fn let_go(ctx: &TaskContext) {
         let past = keepers.past(&jobs, Millis(now_ms())).await?;
         for kept in kept {
             if kept.job != *own && past.contains(&kept.job) {
-                tracing::info!(lease = %ctx.lease, name = %kept.name, "let go of");
+                tracing::info!(lease = %ctx.lease, name = %kept.name, "released the change log retained for a superseded backup");
                 log.release(&kept.job).await?;
                 keepers.forget(&kept.job).await?;
             }
@@ -120,6 +120,6 @@ pub async fn let_go(ctx: &TaskContext) {
         Ok::<(), Error>(())
     };
     if let Err(error) = letting_go.await {
-        tracing::warn!(lease = %ctx.lease, %error, "the source keeps its log for older backups too");
+        tracing::warn!(lease = %ctx.lease, %error, "cannot release the change log that the source retains for older backups");
     }
 }

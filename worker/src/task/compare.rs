@@ -43,7 +43,7 @@ pub async fn run(
     if !mark.altered.is_empty() {
         update_plans(tables.to_mut(), &mark);
     }
-    let missing = || Error::permanent(Code::Internal, format!("the plan has no {no}"));
+    let missing = || Error::permanent(Code::Internal, format!("table {no} is not in the job's plan"));
     let table = tables.get(no.0 as usize).cloned().ok_or_else(missing)?;
     let stand = Stand {
         at,

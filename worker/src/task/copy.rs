@@ -82,7 +82,7 @@ async fn give_up(ctx: &TaskContext, writer: &mut dyn TargetWriter, error: Error)
 /// Commits what an earlier run of this lease prepared and left.
 pub async fn finish(ctx: &TaskContext) -> Ended {
     let Unit::Partition(no) = ctx.lease.unit else {
-        let what = format!("{} is no partition", ctx.lease.unit);
+        let what = format!("cannot commit work unit {}: it is not a partition", ctx.lease.unit);
         return failed(Error::permanent(Code::Internal, what));
     };
     // To end a transaction takes its name, not its table.
@@ -188,7 +188,7 @@ async fn load(
             }
             Ok(Some(loaded))
         }
-        _ => Err(Error::transient(Code::Internal, "the reader was cut short")),
+        _ => Err(Error::transient(Code::Internal, "the source reader panicked or was cancelled")),
     }
 }
 
@@ -275,7 +275,7 @@ async fn read(
             worked,
         };
         if batches.send(read).await.is_err() {
-            let what = "the loader ended before the reader";
+            let what = "the target writer stopped before all source rows were read";
             return Err(Error::transient(Code::Internal, what));
         }
         faults::point(Fault::WorkerMidRead).await?;
@@ -342,7 +342,7 @@ async fn commit(ctx: &TaskContext, writer: &mut dyn TargetWriter) -> Ended {
         if error.class != ErrorClass::Transient || lost || Instant::now() + wait > deadline {
             return failed(error);
         }
-        tracing::info!(lease = %ctx.lease, attempt, %error, "commit is tried again");
+        tracing::info!(lease = %ctx.lease, attempt, %error, "retrying the commit");
         tokio::select! {
             biased;
             () = stopped(&mut word) => return failed(error),

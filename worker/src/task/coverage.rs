@@ -17,7 +17,7 @@ pub async fn run(ctx: &TaskContext, count: CountRows) -> Result<TaskResult> {
     let Some(spec) = count.spec else {
         return Err(Error::permanent(
             Code::Internal,
-            "a row count was ordered without ranges",
+            "the row count task has no key ranges",
         ));
     };
     let table = ctx.table(count.table)?;

@@ -67,7 +67,8 @@ async fn take(ctx: &TaskContext, step: Move) -> Result<TaskResult> {
             old.arm(ctx, &step, false).await?;
             // Writers will stand for those alone that give out numbers from here on.
             if let Err(error) = bring_counters(ctx, &step, &old, &new).await {
-                tracing::info!(lease = %ctx.lease, %error, "counters are raised later");
+                tracing::info!(lease = %ctx.lease, %error, "cannot synchronize sequence values in advance; this will be done while \
+                     writes are blocked");
             }
             TaskResult::Done
         }
@@ -158,9 +159,9 @@ async fn closed_together(ctx: &TaskContext, old: &End, new: &End) -> Result<Vec<
     }
     let together = kin::are_closed_together(&*old.connector, &*new.connector).await?;
     let refused = together.then(|| {
-        let why = "source and target are on one server, or in one database";
+        let why = "source and target are on the same server or in the same database";
         old.work
-            .never_read_only(why, "applications couldn't write at the target")
+            .never_read_only(why, "applications could not write to the target either")
     });
     Ok(refused.into_iter().collect())
 }
@@ -283,7 +284,7 @@ async fn left_behind(ctx: &TaskContext, step: &Move, old: &End) -> Vec<Check> {
         Ok(seen) => seen,
         Err(error) => {
             // No reason to keep applications where they are.
-            let means = "tables that were made since the last cutover couldn't be looked for";
+            let means = "could not check for tables created since the last cutover";
             return vec![warning(error.failure.code, error.failure.what).means(means)];
         }
     };
@@ -299,10 +300,10 @@ async fn left_behind(ctx: &TaskContext, step: &Move, old: &End) -> Vec<Check> {
         return Vec::new();
     }
     let shown = new[..new.len().min(NAMES_SHOWN_MAX)].join(", ");
-    let found = format!("{} not followed: {shown}", new.len());
+    let found = format!("tables that are not replicated ({}): {shown}", new.len());
     let means = format!(
-        "made since the last cutover, or never part of the job: they stay at the {}, so copy what \
-         applications need of them to the {} by a job of its own",
+        "these tables were created after the last cutover or were never part of the job, and \
+         remain on the {}; copy any that applications need to the {} with a separate job",
         step.to.other(),
         step.to
     );

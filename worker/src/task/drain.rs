@@ -46,7 +46,7 @@ pub async fn run(ctx: &TaskContext, drain: Drain) -> Result<TaskResult> {
         mark
     };
     if order(&mark) < end {
-        let what = "the target stands for less than it did a moment ago";
+        let what = "the target's CDC checkpoint moved backward during the cutover";
         return Err(Error::transient(Code::Internal, what));
     }
     faults::point(if drain.seal {

@@ -11,18 +11,18 @@ use crate::unit::TaskContext;
 
 pub async fn run(ctx: &TaskContext, table: TableNo) -> Result<TaskResult> {
     let plan = ctx.plan()?.tables.get(table.0 as usize);
-    let missing = || Error::permanent(Code::Internal, format!("the plan has no {table}"));
+    let missing = || Error::permanent(Code::Internal, format!("table {table} is not in the job's plan"));
     let planned = &plan.ok_or_else(missing)?.source;
     let name = planned.full_name();
     let source = ctx.source()?;
     let looking = source.inspect(Role::Source, &ctx.job.spec);
     let seen = ctx.meter.timed(Wait::Source, looking).await?;
     let stays = |why: &str| {
-        let note = format!("{name} stays at the target, though the source has dropped it: {why}");
+        let note = format!("table {name} was dropped on the source but is kept on the target: {why}");
         Ok(TaskResult::Noted(vec![note]))
     };
     if seen.tables.iter().any(|table| table.full_name() == name) {
-        return stays("the source has a table of that name again");
+        return stays("a table with this name exists on the source again");
     }
     let place = planned.place();
     let asking = source.confirm_gone(&place);

@@ -29,7 +29,7 @@ pub async fn run(
     pace: Option<u64>,
 ) -> Result<TaskResult> {
     let Some(spec) = spec else {
-        let what = "a range without bounds was ordered to be examined";
+        let what = "the range comparison task has no key range";
         return Err(Error::permanent(Code::Internal, what));
     };
     let table = ctx.table(spec.table)?;

@@ -45,7 +45,7 @@ impl Fingerprint {
     pub async fn add(mut self, batch: RowBatch) -> Result<(Fingerprint, RowBatch)> {
         if batch.columns() != self.columns.len() {
             let what = format!(
-                "a reader yields {} columns where the plan has {}",
+                "the reader returned {} columns, but the plan has {}",
                 batch.columns(),
                 self.columns.len()
             );
@@ -62,7 +62,7 @@ impl Fingerprint {
         hashed.await.map_err(|_| {
             Error::transient(
                 common::code::Code::Internal,
-                "hashing a batch was cut short",
+                "the task that hashes a row batch panicked or was cancelled",
             )
         })
     }

@@ -172,7 +172,7 @@ impl<'a> Follow<'a> {
                 return Err(error);
             }
             attempt = if self.moved > began { 1 } else { attempt + 1 };
-            tracing::warn!(lease = %self.ctx.lease, attempt, %error, "following is taken up again");
+            tracing::warn!(lease = %self.ctx.lease, attempt, %error, "CDC failed with a transient error; resuming from the checkpoint");
             self.show.warn(Some(error.failure.what.clone()));
             sleep(Duration::from_millis(retry::wait_ms(
                 attempt,
@@ -313,7 +313,7 @@ impl<'a> Follow<'a> {
             self.look_at_tables(&mut buffer).await
         };
         looked.await.unwrap_or_else(|error| {
-            tracing::warn!(lease = %self.ctx.lease, %error, "the source's tables can't be looked at");
+            tracing::warn!(lease = %self.ctx.lease, %error, "cannot inspect the source's table definitions");
             false
         })
     }
@@ -496,7 +496,7 @@ impl<'a> Follow<'a> {
         let settled = drift::settle(self.ctx, &*self.source, buffer, drift).await?;
         let before = buffer.checkpoint().position.clone();
         if matches!(settled, Settled::Passed) && drift.position.order <= before.order {
-            let why = "what it changed isn't seen in the columns it has now";
+            let why = "the statement's effect cannot be determined from the table's current columns";
             return Err(drift::stop(self.ctx, drift, why));
         }
         if let Settled::Strangers(names) = &settled {

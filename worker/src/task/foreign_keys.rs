@@ -75,7 +75,8 @@ fn cut(table: &mut TablePlan, left: &[&TableSchema]) -> Vec<String> {
     let name = table.target.full_name();
     let told = |key: ForeignKey| {
         format!(
-            "the foreign key {} of {name} references {}, which is gone or left out: the target may lack it",
+            "foreign key {} of {name} references {}, which was dropped or is no longer \
+             replicated: the foreign key may be missing on the target",
             key.name, key.references_table
         )
     };

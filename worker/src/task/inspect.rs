@@ -234,7 +234,7 @@ fn only_reads(spec: &JobSpec) -> bool {
 fn both(mut first: Error, second: Error) -> Error {
     let fixes = second.failure.remedies();
     let Failure { code, what, .. } = second.failure;
-    let other = format!("\nand at the target: {}: {what}", code.title());
+    let other = format!("\nthe target also failed: {}: {what}", code.title());
     first.failure.what.push_str(&other);
     if !fixes.is_empty() && first.failure.fixes.is_empty() {
         first.failure.add_remedies([first.failure.code.remedy()]);
@@ -353,10 +353,12 @@ fn refuse_occupied(names: &[String], occupied: &[Occupied]) -> Option<Failure> {
         .all(|(_, occupied)| *occupied == Occupied::Empty)
     {
         failure = failure
-            .fix("--target-mode truncate: keep the empty tables as they are and fill them")
+            .fix("--target-mode truncate: keeps the definitions of the empty tables and loads \
+                 rows into them")
             .remedy(Remedy::new(
                 StepKind::RecreateTables,
-                "--target-mode recreate: drop them and make them as at the source",
+                "--target-mode recreate: drops the tables and recreates them from the \
+                 source's definitions",
             ));
     }
     Some(failure)

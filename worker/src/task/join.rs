@@ -82,7 +82,7 @@ pub async fn run(ctx: &TaskContext, join: Join) -> Result<TaskResult> {
 }
 
 fn planned(job: &JobContext) -> Result<&Plan> {
-    let missing = || Error::transient(Code::Internal, "the copy has no plan");
+    let missing = || Error::transient(Code::Internal, "the reload job has no plan");
     job.plan.as_ref().ok_or_else(missing)
 }
 
@@ -129,7 +129,7 @@ fn watched(
 /// of the job it is for, which nobody moves any more.
 async fn replay(ctx: &TaskContext, join: &Join, job: &Arc<JobContext>) -> Result<Position> {
     let Unit::Task(own) = ctx.lease.unit else {
-        return Err(Error::permanent(Code::Internal, "joining is a task"));
+        return Err(Error::permanent(Code::Internal, "a table swap requires a task lease, but the work unit is a partition"));
     };
     let copy = TaskContext {
         lease: Lease {
@@ -151,7 +151,7 @@ async fn replay(ctx: &TaskContext, join: &Join, job: &Arc<JobContext>) -> Result
     match replaying.await? {
         TaskResult::Followed(mark) => Ok(mark.position),
         other => {
-            let what = format!("following ended with {other:?}");
+            let what = format!("CDC for the staging tables returned an unexpected result: {other:?}");
             Err(Error::permanent(Code::Internal, what))
         }
     }
@@ -163,7 +163,8 @@ async fn replay(ctx: &TaskContext, join: &Join, job: &Arc<JobContext>) -> Result
 async fn meet(ctx: &TaskContext, join: &Join, at: Position) {
     let met = follow::up_to(ctx, join.from.clone(), join.apart.clone(), at);
     if let Err(error) = met.await {
-        tracing::warn!(lease = %ctx.lease, %error, "the copy is ahead of the other tables");
+        tracing::warn!(lease = %ctx.lease, %error, "the other tables could not catch up before the swap, so the reloaded tables are \
+             temporarily ahead of them");
     }
 }
 
@@ -172,7 +173,7 @@ fn exchanges(
     joining: &Joining,
     left: &Arc<[TableSchema]>,
 ) -> Result<Vec<Exchange>> {
-    let missing = || Error::permanent(Code::Internal, "the copy is none of other tables");
+    let missing = || Error::permanent(Code::Internal, "the reload job has no staging table for a table to be swapped");
     let reload = job.spec.reload.as_ref().ok_or_else(missing)?;
     let aside = connector::beside(planned(job)?, reload);
     let pair = |table: &TablePlan| {

@@ -24,7 +24,7 @@ pub async fn run(ctx: &TaskContext, last: bool) -> Result<TaskResult> {
             return Ok(TaskResult::Done);
         }
     }
-    let what = "large objects of the source were written to again and again while they were copied";
+    let what = "large objects on the source kept changing during every attempt to copy them";
     Err(Error::permanent(Code::SourceChanged, what))
 }
 

@@ -28,7 +28,7 @@ pub async fn run(
     spec: Option<Box<TableRange>>,
 ) -> Result<TaskResult> {
     let (Some(spec), Purpose::Repair(options)) = (spec, &ctx.job.spec.purpose) else {
-        let what = "a range without bounds was ordered to be repaired";
+        let what = "the repair task has no key range";
         return Err(Error::permanent(Code::Internal, what));
     };
     let no = table_of(ctx, &spec.table)?;
@@ -82,7 +82,7 @@ fn table_of(ctx: &TaskContext, name: &str) -> Result<TableNo> {
     let mut tables = (0u32..).zip(&ctx.plan()?.tables);
     let found = tables.find(|(_, table)| table.source.full_name() == name);
     found.map(|(no, _)| TableNo(no)).ok_or_else(|| {
-        let what = format!("table {name} is not at both ends");
+        let what = format!("table {name} is missing on the source or on the target");
         Error::permanent(Code::RepairPlan, what)
     })
 }

@@ -16,7 +16,7 @@ pub async fn run(
     completes: bool,
 ) -> Result<TaskResult> {
     let Unit::Task(task) = ctx.lease.unit else {
-        let what = format!("{} was ordered to resolve", ctx.lease.unit);
+        let what = format!("resolving transactions requires a task lease, but work unit {} is a partition", ctx.lease.unit);
         return Err(Error::permanent(Code::Internal, what));
     };
     let work = ResolveWork {

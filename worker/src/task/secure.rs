@@ -53,7 +53,7 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
     };
     if ctx.job.spec.reload.is_some() {
         let name = ctx.plan()?.table(*first).source.full_name();
-        let what = format!("table {name} was altered after its new copy was planned");
+        let what = format!("table {name} was altered after its reload was planned");
         return Err(Error::permanent(Code::SchemaDrift, what));
     }
     Ok(TaskResult::SecuredLate {
@@ -83,7 +83,7 @@ async fn if_changed(ctx: &TaskContext, source: &dyn Connector, error: Error) -> 
     let Some(gone) = gone else {
         return error;
     };
-    let what = format!("{gone} was dropped, or got another name, after the job was planned");
+    let what = format!("{gone} was dropped or renamed after the job was planned");
     if spec.reload.is_some() {
         return Error::permanent(Code::SchemaDrift, what);
     }

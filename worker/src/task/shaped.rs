@@ -40,11 +40,11 @@ pub fn salts(rule: &TableRule, secrets: &Secrets) -> Result<BTreeMap<String, Vec
         };
         let (table, column) = (&rule.table, &change.column);
         let found = secrets.find(salt).map_err(|error| {
-            let what = format!("the salt of {table}.{column}: {}", error.failure.what);
+            let what = format!("cannot read the masking salt of column {table}.{column}: {}", error.failure.what);
             Error::permanent(error.failure.code, what)
         })?;
         if found.expose_secret().is_empty() {
-            let what = format!("the salt of {table}.{column} is empty");
+            let what = format!("the masking salt of column {table}.{column} is empty");
             return Err(Error::permanent(Code::AccessDenied, what));
         }
         salts.insert(column.clone(), found.expose_secret().as_bytes().to_vec());
@@ -156,7 +156,7 @@ impl SourceReader for Shaped {
             return Ok(None);
         };
         let Some(mut transform) = self.transform.take() else {
-            let what = "rows were asked for after a rule had failed";
+            let what = "cannot read more rows after a transformation rule failed";
             return Err(Error::permanent(Code::Internal, what));
         };
         let (before, read) = (transform.left_out(), batch.bytes());
@@ -167,7 +167,7 @@ impl SourceReader for Shaped {
         });
         let (transform, batch) = work
             .await
-            .map_err(|_| Error::transient(Code::Internal, "a rule was cut short"))?;
+            .map_err(|_| Error::transient(Code::Internal, "the task that applies transformation rules panicked or was cancelled"))?;
         let rows = transform.left_out() - before;
         self.transform = Some(transform);
         let batch = batch.map_err(Error::refused)?;

@@ -114,7 +114,7 @@ async fn answer(asking: impl Future<Output = Result<Level>>) -> Answer {
     match timeout(DEADLINE, asking).await {
         Ok(Ok(level)) => Answer::Level(level),
         Ok(Err(error)) => Answer::None(error.failure.what),
-        Err(_) => Answer::None("no answer within 3 s".to_owned()),
+        Err(_) => Answer::None("no response within 3 s".to_owned()),
     }
 }
 
@@ -178,7 +178,8 @@ async fn ask_command(command: String, allowed: bool, answers: Arc<Answers>) {
         let said = if allowed {
             run(&command).await
         } else {
-            let why = "this worker runs no commands of jobs: start it with --allow-commands";
+            let why = "this worker is not allowed to run throttle commands: start it with \
+                 --allow-commands";
             Answer::None(why.to_owned())
         };
         answers.say(&Subject::Command, said);
@@ -198,7 +199,7 @@ async fn run(command: &str) -> Answer {
         Ok(Ok(status)) if status.success() => Answer::Yes,
         Ok(Ok(status)) => Answer::No(status.to_string()),
         Ok(Err(error)) => Answer::None(error.to_string()),
-        Err(_) => Answer::None("it didn't end within 3 s".to_owned()),
+        Err(_) => Answer::None("the command did not exit within 3 s".to_owned()),
     }
 }
 
@@ -233,7 +234,7 @@ async fn time_reads(server: Server, table: Option<TableRef>, answers: Arc<Answer
     loop {
         let read = async { read_on(server.gauge().await?, table.as_ref(), &answers).await };
         if let Err(error) = read.await {
-            tracing::debug!(%error, "small reads at the source aren't timed");
+            tracing::debug!(%error, "cannot measure read latency on the source; retrying");
         }
         answers.times(None);
         sleep(AGAIN).await;
@@ -365,7 +366,7 @@ mod tests {
         let reading = read_on(Box::new(Locked { reads: 0 }), None, &answers);
         // It reads until it is dropped.
         assert!(timeout(LOCKED_FOR * 3, reading).await.is_err());
-        let (probe, _) = locked(&answers.probe).expect("it has told");
+        let (probe, _) = locked(&answers.probe).expect("a latency measurement was recorded");
         assert!(
             u128::from(probe.read_us) < LOCKED_FOR.as_micros() / 2,
             "{probe:?}"

@@ -15,19 +15,19 @@ async fn keeps_objects(archive: &Bucket) {
     archive
         .reach(Role::Target)
         .await
-        .expect("it can be reached");
+        .expect("the store should be reachable");
     assert_eq!(archive.folders().await.expect("listed"), [""; 0]);
     assert_eq!(archive.get("a/x").await.expect("asked"), None);
     let first = archive.create("a/x", text("one")).await;
     assert_eq!(first.expect("created"), Created::New);
     let again = archive.create("a/x", text("one")).await;
-    assert_eq!(again.expect("it is our own"), Created::New);
+    assert_eq!(again.expect("creating identical content again should succeed"), Created::New);
     let other = archive.create("a/x", text("two")).await;
     assert_eq!(other.expect("left alone"), Created::There(text("one")));
     archive
         .prove_create("probe")
         .await
-        .expect("creates are honest");
+        .expect("the store should support conditional creation");
 
     let within = archive.within("a");
     let stored = within.write("deep/y", text("rows")).await.expect("written");
@@ -72,7 +72,7 @@ async fn a_folder_keeps_objects() {
     let error = lost
         .reach(Role::Target)
         .await
-        .expect_err("nor is what is around it");
+        .expect_err("the parent directory does not exist");
     assert!(error.failure.what.contains("there is no folder"), "{error}");
 }
 
@@ -114,7 +114,7 @@ async fn what_a_line_loses_is_found_again() {
     line.delay(Duration::from_millis(40));
     let created = archive.create("answer", text("two")).await;
     assert_eq!(
-        created.expect("slow is no error"),
+        created.expect("latency should not cause an error"),
         Created::There(text("one"))
     );
 }
@@ -129,7 +129,7 @@ async fn a_wrong_key_is_told_by_name() {
     let error = archive
         .get("x")
         .await
-        .expect_err("the secret is another one");
+        .expect_err("the secret key is wrong");
     assert_eq!(error.failure.code, Code::AccessDenied, "{error}");
     assert_eq!(error.class, ErrorClass::Permanent);
 }

@@ -75,7 +75,7 @@ fn folder(path: &Path) -> Bucket {
 async fn the_newest_whole_backup_is_what_an_archive_means() {
     let place = tempfile::tempdir().expect("a folder");
     let archive = folder(place.path());
-    let nothing = shelf::choose(&archive).await.expect_err("it is empty");
+    let nothing = shelf::choose(&archive).await.expect_err("the archive is empty");
     assert_eq!(nothing.failure.code, Code::NoSuchBackup);
     for day in 1..=3 {
         let (backup, manifest) = written(&archive, day).await;
@@ -87,15 +87,15 @@ async fn the_newest_whole_backup_is_what_an_archive_means() {
         }
     }
     std::fs::create_dir(place.path().join("lost+found")).expect("made");
-    let (_, newest, manifest) = shelf::choose(&archive).await.expect("there are two");
+    let (_, newest, manifest) = shelf::choose(&archive).await.expect("two backups are complete");
     assert_eq!((newest, manifest.rows()), (name(2), 2));
     let (_, said, _) = shelf::choose(&archive.within(&name(1)))
         .await
-        .expect("it is whole");
+        .expect("the backup is complete");
     assert_eq!(said, name(1));
     // As of a moment that an earlier backup holds than the URL leads to.
     let beside = shelf::chain(&archive.within(&name(2)), &name(1)).await;
-    assert_eq!(beside.expect("it is whole")[0].name, name(1));
+    assert_eq!(beside.expect("the backup is complete")[0].name, name(1));
     let open = shelf::choose(&archive.within(&name(3)))
         .await
         .expect_err("it isn't");
@@ -119,14 +119,14 @@ async fn the_newest_backup_is_the_one_with_the_latest_changes() {
         manifest.ended = Moment(Millis(ended * DAY));
         shelf::publish(&backup, &manifest).await.expect("whole");
     }
-    let (_, newest, _) = shelf::choose(&archive).await.expect("there are some");
+    let (_, newest, _) = shelf::choose(&archive).await.expect("complete backups exist");
     assert_eq!(newest, name(2));
     // One that goes on from there has more, also if its machine's clock is behind.
     let (backup, mut manifest) = written(&archive, 4).await;
     manifest.began = Moment(Millis(8 * DAY));
     (manifest.kind, manifest.parent) = (Kind::Incremental, Some(name(2)));
     shelf::publish(&backup, &manifest).await.expect("whole");
-    let (_, newest, _) = shelf::choose(&archive).await.expect("there are some");
+    let (_, newest, _) = shelf::choose(&archive).await.expect("complete backups exist");
     assert_eq!(newest, name(4));
 }
 
@@ -152,7 +152,7 @@ async fn a_backup_is_finished_or_given_up_never_both() {
     shelf::sweep(&archive, &name(1)).await.expect("removed");
     let late = shelf::publish(&backup, &manifest)
         .await
-        .expect_err("nothing is left");
+        .expect_err("the backup's objects were deleted");
     assert_eq!(late.failure.code, Code::ArchiveDamaged);
 
     let (backup, manifest) = written(&archive, 2).await;
@@ -180,7 +180,7 @@ async fn a_flipped_bit_and_a_missing_object_are_found() {
     let sizes = check(&backup, &manifest, Depth::default())
         .await
         .expect("looked at");
-    assert!(sizes.damages.is_empty(), "its size is right");
+    assert!(sizes.damages.is_empty(), "the object's size is unchanged");
     let all = Depth {
         permille: 1_000,
         seed: 1,

@@ -23,9 +23,9 @@ fn table(groups: &[Group]) -> String {
 
 /// `by` is the file that has them.
 pub fn assert_written(by: &str, groups: &[Group]) {
-    let page = std::fs::read_to_string(PAGE).expect("it is there");
+    let page = std::fs::read_to_string(PAGE).expect("the page should exist");
     let begin = format!("<!-- written by worker/tests/{by} -->\n");
-    let (before, rest) = page.split_once(&begin).expect("a place for the table");
+    let (before, rest) = page.split_once(&begin).expect("the page should contain the marker for generated tables");
     let (_, after) = rest.split_once(END).expect("its end");
     let wanted = format!("{before}{begin}{}\n{END}{after}", table(groups));
     if std::env::var_os("UPDATE").is_some() {

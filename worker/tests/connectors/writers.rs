@@ -75,7 +75,7 @@ impl Writers {
                 }
             }
         };
-        timeout(PATIENCE, waiting).await.expect("writers go on");
+        timeout(PATIENCE, waiting).await.expect("every writer should make progress");
     }
 
     pub fn end(&self) {

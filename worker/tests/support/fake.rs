@@ -70,7 +70,7 @@ impl Fake {
             sessions: 0,
         }));
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-        let address = listener.local_addr().expect("it is bound");
+        let address = listener.local_addr().expect("the listener should be bound");
         let service = WorkerServer::new(Service(Arc::clone(&inner)));
         let mut server = JoinSet::new();
         server.spawn(async move {
@@ -78,7 +78,7 @@ impl Fake {
             let served = Server::builder()
                 .add_service(service)
                 .serve_with_incoming(incoming);
-            served.await.expect("the fake serves");
+            served.await.expect("the fake coordinator should keep serving");
         });
         Fake {
             inner,
@@ -96,7 +96,7 @@ impl Fake {
             &mut self
                 .inner
                 .lock()
-                .expect("no test panics while it holds this"),
+                .expect("the mutex should not be poisoned"),
         );
     }
 
@@ -153,7 +153,7 @@ impl Fake {
         };
         let what = format!("an ack of {lease}");
         let report = self.report(&what, |report| said(report).is_some()).await;
-        said(&report).expect("it was asked for")
+        said(&report).expect("the report was selected for containing this acknowledgment")
     }
 }
 
@@ -164,7 +164,7 @@ pub async fn until<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
         if let Some(answer) = ask() {
             return answer;
         }
-        assert!(Instant::now() < deadline, "waited in vain for {what}");
+        assert!(Instant::now() < deadline, "timed out waiting for {what}");
         sleep(Duration::from_millis(5)).await;
     }
 }
@@ -187,7 +187,7 @@ impl Worker for Service {
         &self,
         request: Request<Streaming<v1::Report>>,
     ) -> Result<Response<DirectiveStream>, Status> {
-        let mut inner = self.0.lock().expect("no test panics while it holds this");
+        let mut inner = self.0.lock().expect("the mutex should not be poisoned");
         if let Role::Follows(leader) = &inner.role {
             return Err(refusal(leader.as_deref()));
         }
@@ -204,7 +204,7 @@ impl Worker for Service {
         &self,
         _: Request<v1::FetchJobRequest>,
     ) -> Result<Response<v1::FetchJobReply>, Status> {
-        let inner = self.0.lock().expect("no test panics while it holds this");
+        let inner = self.0.lock().expect("the mutex should not be poisoned");
         match &inner.context {
             Some(context) => Ok(Response::new(v1::FetchJobReply {
                 context: proto::to_json(context),
@@ -234,7 +234,7 @@ async fn next(mut at: Attending) -> Option<(Result<v1::Directives, Status>, Atte
         tokio::select! {
             heard = at.reports.message() => {
                 let Ok(Some(report)) = heard else { return None };
-                let report: Report = report.try_into().expect("a report that can be read");
+                let report: Report = report.try_into().expect("the report should be valid");
                 let mut inner = at.inner.lock().expect("as above");
                 if !inner.deaf {
                     inner.heard = report.seq;

@@ -86,20 +86,20 @@ fn apply(rows: &mut Rows, net: &NetChanges) -> Vec<u8> {
     }
     for key in net.deletes.cells() {
         let gone = rows.remove(&key.expect("a key")[0]);
-        assert!(gone.is_some() || !net.strict, "a delete finds its row");
+        assert!(gone.is_some() || !net.strict, "a deleted row must exist");
     }
     let cells: Vec<u8> = net.inserts.cells().map(|c| c.expect("a cell")[0]).collect();
     for new in cells.chunks(3) {
         let was = rows.insert(new[0], (new[1], new[2]));
         assert!(
             was.is_none(),
-            "an insert finds no row: the keys are deleted before"
+            "an inserted key must have been deleted first"
         );
     }
     let mut missed = Vec::new();
     for patch in &net.patches {
         let Some((mut a, mut b)) = rows.remove(&patch.key[0][0]) else {
-            assert!(!net.strict, "a patch finds its row");
+            assert!(!net.strict, "a patched row must exist");
             missed.push(patch.key[0][0]);
             continue;
         };
@@ -112,7 +112,7 @@ fn apply(rows: &mut Rows, net: &NetChanges) -> Vec<u8> {
             }
         }
         let was = rows.insert(key, (a, b));
-        assert!(was.is_none(), "a patch moves onto no row");
+        assert!(was.is_none(), "the new key of a patch must be unused");
     }
     missed
 }
@@ -202,10 +202,10 @@ impl Replay {
 #[test]
 fn a_value_read_at_another_moment_is_noticed() {
     let planted: [(&str, Reads); 3] = [
-        ("as it is now, beyond the position", |states, _| {
+        ("from the latest state", |states, _| {
             states.last()
         }),
-        ("as it was before", |states, kept| states.get(kept / 2)),
+        ("from an earlier state", |states, kept| states.get(kept / 2)),
         ("not at all", |_, _| None),
     ];
     for (bug, reads) in planted {
@@ -217,7 +217,7 @@ fn a_value_read_at_another_moment_is_noticed() {
         };
         let mut runner = proptest::test_runner::TestRunner::new(config);
         let found = runner.run(&replay(), |replay| replay.run(reads));
-        assert!(found.is_err(), "nobody noticed a row read {bug}");
+        assert!(found.is_err(), "undetected bug: row read {bug}");
     }
 }
 
@@ -290,7 +290,7 @@ fn apply_uniquely(rows: &mut Rows, mut set: NetChanges) {
     let mut check = |set: &NetChanges| {
         apply(rows, set);
         let values: std::collections::BTreeSet<u8> = rows.values().map(|row| row.0).collect();
-        assert_eq!(values.len(), rows.len(), "a unique value is there twice");
+        assert_eq!(values.len(), rows.len(), "duplicate value in the unique column");
     };
     check(&set);
     for patch in patches {
@@ -308,7 +308,7 @@ fn what_can_not_follow_is_a_contradiction() {
     let twice = net.add(Op::Insert, None, Some(row(1, 2, 2)), &[]);
     assert_eq!(twice.expect_err("there already").what, "a second insert");
     net.add(Op::Delete, Some(row(1, 1, 1)), None, &[])
-        .expect("it is there");
+        .expect("the row exists");
     let gone = net.add(Op::Delete, Some(row(1, 1, 1)), None, &[]);
     assert_eq!(gone.expect_err("gone already").what, "a second delete");
 }

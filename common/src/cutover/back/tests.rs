@@ -101,7 +101,7 @@ fn with(spec: &JobSpec, more: Vec<Column>) -> Plan {
         notes: Vec::new(),
         servers: None,
     };
-    plan::plan(catalog, spec, 0, 1).expect("it can be planned")
+    plan::plan(catalog, spec, 0, 1).expect("planning succeeds")
 }
 
 pub fn plan(spec: &JobSpec) -> Plan {
@@ -156,7 +156,7 @@ fn what_is_lost_on_the_way_there_is_named() {
     };
     assert_eq!(closed_by(|_| {}), None);
     let found = closed_by(|rule| rule.filter = Some("id > 1".to_owned()));
-    assert_eq!(found.as_deref(), Some("customer has a filter"));
+    assert_eq!(found.as_deref(), Some("customer has a row filter"));
     let found = closed_by(|rule| {
         rule.columns.push(ColumnRule {
             column: "name".to_owned(),
@@ -164,7 +164,7 @@ fn what_is_lost_on_the_way_there_is_named() {
             ..ColumnRule::default()
         });
     });
-    assert_eq!(found.as_deref(), Some("customer.name is left out"));
+    assert_eq!(found.as_deref(), Some("customer.name is not copied"));
 }
 
 /// Losses that were accepted are at the source still, and nobody takes them for differences.

@@ -51,7 +51,7 @@ impl Until {
                 }
             };
             if until.replace(found).is_some() {
-                return Err(format!("use {TIME} or {POSITION}, and once"));
+                return Err(format!("specify only one {TIME} or {POSITION} option in the archive URL"));
             }
         }
         let url = if others.is_empty() {
@@ -80,7 +80,7 @@ pub fn time(text: &str, zone: &str) -> Result<Moment, String> {
         Err(_) if text.ends_with('Z') => return text.parse(),
         Err(_) => {
             let clocks = text.parse::<Moment>()?.utc();
-            let unknown = |_| format!("{text:?} needs a time zone: write 2026-12-18T17:00:00Z");
+            let unknown = |_| format!("{text:?} needs a time zone, as in 2026-12-18T17:00:00Z");
             let zone = TimeZoneDatabase::bundled().get(zone).map_err(unknown)?;
             zone.to_timestamp(clocks).map_err(unknown)?
         }

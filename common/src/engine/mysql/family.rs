@@ -36,7 +36,7 @@ pub fn translate(
         .iter()
         .filter(|one| one.copied_columns().next().is_none())
     {
-        let what = "has only generated columns, so that no row can be written";
+        let what = "has only generated columns, so its rows cannot be inserted";
         mapping.refuse_table(&table.full_name(), what);
     }
     if is_mariadb(&source.version) == to_mariadb {
@@ -53,7 +53,8 @@ pub fn translate(
         let name = table.full_name();
         if !to_mariadb && table.columns.iter().any(is_row_time) {
             mapping.tables.push(format!(
-                "{name} shows the times of its rows' versions, which MySQL doesn't keep"
+                "{name} has ROW START or ROW END columns for system versioning, which MySQL \
+                 does not support"
             ));
         }
         for column in &mut table.columns {
@@ -62,7 +63,8 @@ pub fn translate(
         let kept = |index: &Index| is_known(index, to_mariadb);
         for index in table.indexes.iter().filter(|index| !kept(index)) {
             mapping.notes.push(format!(
-                "{name}: the index {} is of a kind the target doesn't have: it is left out",
+                "{name}: index {} is not created, because the target does not support this \
+                 kind of index",
                 index.name
             ));
         }
@@ -102,7 +104,7 @@ fn translate_column(
     }
     if column.charset.as_deref() == Some("gb18030") && to_mariadb {
         mapping.types.push(format!(
-            "{name}.{} has the character set gb18030, which MariaDB doesn't know",
+            "{name}.{} uses the character set gb18030, which MariaDB does not support",
             column.name
         ));
     }
@@ -110,8 +112,8 @@ fn translate_column(
         let other = collation_of(collation, to_mariadb, target);
         if other != *collation {
             mapping.notes.push(format!(
-                "{name}.{}: the collation {collation} becomes {other}, which may order or \
-                         equate some texts differently",
+                "{name}.{}: collation {collation} becomes {other}, which may sort or compare \
+                 some strings differently",
                 column.name
             ));
             column.collation = Some(other);
@@ -119,7 +121,8 @@ fn translate_column(
     }
     if column.canonical == CanonicalType::Json && column.native_type == "longtext" {
         mapping.notes.push(format!(
-            "{name}.{} takes any text in the target: the two servers don't agree on what is JSON",
+            "{name}.{} is not validated as JSON on the target, because MySQL and MariaDB \
+             differ in what they accept as JSON",
             column.name
         ));
     }
@@ -143,7 +146,8 @@ fn hash_long_keys(table: &mut TableSchema, target: &EndpointFacts, mapping: &mut
         }
         if !at_least(target, 8, 0) {
             mapping.tables.push(format!(
-                "{name}: the unique key {} is longer than MySQL's keys can be",
+                "{name}: unique key {} exceeds MySQL's key length limit of {MYSQL_KEY_BYTES} \
+                 bytes",
                 index.name
             ));
             continue;
@@ -162,7 +166,8 @@ fn hash_long_keys(table: &mut TableSchema, target: &EndpointFacts, mapping: &mut
         let parts = parts.collect::<Vec<_>>().join(", ");
         index.native = Some(format!("UNIQUE KEY {} ({parts})", quoted(&index.name)));
         mapping.notes.push(format!(
-            "{name}: the unique key {} is longer than MySQL's keys can be: it is made over hashes",
+            "{name}: unique key {} exceeds MySQL's key length limit, so it is created on \
+             hashes of its columns",
             index.name
         ));
     }
@@ -202,7 +207,7 @@ fn key_anew(table: &mut TableSchema, mapping: &mut Mapping) {
     };
     if table.indexes.iter().any(is_key) {
         mapping.notes.push(format!(
-            "{}: the primary key, over the beginnings of texts, becomes a unique key",
+            "{}: the primary key uses column prefixes and becomes a unique key on the target",
             table.full_name()
         ));
         table.primary_key.clear();

@@ -27,9 +27,9 @@ pub fn fit_parts(table: &mut TableSchema, is_mariadb: bool, mapping: &mut Mappin
             return true;
         }
         let is_kept = !index.unique && index.native.is_none();
-        let what = if is_kept { "is shorter" } else { "is not made" };
+        let what = if is_kept { "is truncated" } else { "is not created" };
         mapping.notes.push(format!(
-            "index {} of {name} {what}: an index of the target has {most} columns at most",
+            "index {} of {name} {what}: the target allows at most {most} columns per index",
             index.name
         ));
         index.columns.truncate(most);
@@ -67,7 +67,7 @@ pub fn from_abroad(tables: &mut [TableSchema], is_mariadb: bool, mapping: &mut M
             return None;
         }
         let columns = key.references_columns.join(", ");
-        Some(format!("{} has no key on {columns}", parent.name))
+        Some(format!("the referenced table {} has no index on {columns}", parent.name))
     });
     for table in tables {
         name_apart(table);
@@ -121,11 +121,11 @@ fn keep_those(
 fn misformed(key: &ForeignKey, is_own: bool, is_mariadb: bool) -> Option<String> {
     let most = parts_max(is_mariadb);
     if key.columns.len() > most {
-        Some(format!("a key of the target has {most} columns at most"))
+        Some(format!("the target allows at most {most} columns per key"))
     } else if BTreeSet::from_iter(&key.columns).len() < key.columns.len() {
-        Some("it has one column twice".to_owned())
+        Some("it lists the same column twice".to_owned())
     } else if is_own && !is_mariadb && key.columns == key.references_columns {
-        Some("by it each row refers to itself".to_owned())
+        Some("its columns reference themselves".to_owned())
     } else {
         None
     }
@@ -206,7 +206,8 @@ fn limit_indexes(table: &mut TableSchema, mapping: &mut Mapping) {
             return;
         };
         mapping.notes.push(format!(
-            "index {} of {} is not made: a table of the target has {INDEXES_MAX} at most",
+            "index {} of {} is not created: the target allows at most {INDEXES_MAX} indexes \
+             per table",
             table.indexes.remove(at).name,
             table.full_name()
         ));
@@ -218,7 +219,7 @@ fn obstacle(one: &Column, two: &Column) -> Option<String> {
     let is_virtual = |column: &&Column| column.generated.as_ref().is_some_and(|one| !one.stored);
     if let Some(column) = [one, two].into_iter().find(is_virtual) {
         return Some(format!(
-            "MySQL has none with a virtual column, as {} is",
+            "MySQL does not allow the virtual column {} in a foreign key",
             column.name
         ));
     }
@@ -229,7 +230,7 @@ fn obstacle(one: &Column, two: &Column) -> Option<String> {
         _ => (is_text(one) && is_bytes(two)) || (is_bytes(one) && is_text(two)),
     };
     let (one, two) = (&one.name, &two.name);
-    differ.then(|| format!("{one} and {two} are of types that MySQL doesn't compare in a key"))
+    differ.then(|| format!("columns {one} and {two} have types that MySQL does not allow together in a foreign key"))
 }
 
 /// MySQL lets no foreign key change a column that a stored one is generated from.
@@ -251,8 +252,9 @@ fn spare_stored(table: &mut TableSchema, mapping: &mut Mapping) {
         ] {
             if ["CASCADE", "SET NULL"].contains(&action.as_str()) {
                 mapping.notes.push(format!(
-                    "the foreign key {} of {name}: ON {event} {action} becomes NO ACTION, as MySQL wants where {} is \
-                     generated from its column",
+                    "foreign key {} of {name}: ON {event} {action} becomes NO ACTION, which \
+                     MySQL requires because the stored column {} is generated from a column \
+                     of the key",
                     key.name, stored.name
                 ));
                 *action = "NO ACTION".into();

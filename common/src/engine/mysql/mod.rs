@@ -25,7 +25,7 @@ const FACTS: Facts = Facts {
     title: "MySQL",
     schemes: &["mysql", "mariadb"],
     aliases: &["mysql2", "mysqlgis", "pymysql", "trilogy"],
-    url_form: "mysql://USER@HOST:PORT/DB, mariadb://… (the same)",
+    url_form: "mysql://USER@HOST:PORT/DB, mariadb://USER@HOST:PORT/DB",
     is_file: false,
     page: ("MySQL and MariaDB", "mariadb", "mysql://u@h/d"),
     flavours: &[
@@ -177,7 +177,7 @@ impl Dialect for Mysql {
         let padded = columns.filter(|column| column.native_type.contains("zerofill"));
         for column in padded {
             mapping.notes.push(format!(
-                "{}.{}: ZEROFILL isn't carried, its numbers have no zeros before them in the target",
+                "{}.{}: ZEROFILL is not migrated, so values have no leading zeros on the target",
                 table.full_name(),
                 column.name
             ));

@@ -76,8 +76,9 @@ pub fn finish(
     let is_ours = |column: &Column| column.collation.as_deref() == Some(collation);
     if tables.iter().any(|table| table.columns.iter().any(is_ours)) {
         mapping.notes.push(format!(
-            "texts get the collation {collation}: =, LIKE and unique keys tell upper from lower case. An application \
-             that counts on MySQL's usual ones needs a cast with COLLATE, or tables of its own making"
+            "text columns get the collation {collation}: =, LIKE and unique keys are \
+             case-sensitive. If the application relies on MySQL's case-insensitive default, \
+             add a cast with COLLATE or create the target tables yourself"
         ));
     }
     widths::agree(tables, true);
@@ -140,8 +141,8 @@ fn counting(table: &mut TableSchema, mapping: &mut Mapping) {
         }
         column.auto_increment = false;
         mapping.notes.push(format!(
-            "{}.{} doesn't count up by itself in the target: MySQL wants one whole number at the \
-             beginning of a key",
+            "{}.{} is not AUTO_INCREMENT on the target: MySQL allows only one such column, \
+             which must be an integer and the first column of an index",
             table.name, column.name
         ));
     }

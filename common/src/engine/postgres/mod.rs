@@ -92,7 +92,7 @@ const FACTS: Facts = Facts {
     folds_rows: true,
     folds_cheaply: true,
     why_held: Some("max_prepared_transactions is 0"),
-    kept: Some("keeps its log for it (replication slot sterna_UID)"),
+    kept: Some("retains WAL for the job (replication slot sterna_UID)"),
     is_cut_over: true,
     replicates_whole: true,
     lists_lags: true,
@@ -253,18 +253,18 @@ impl Dialect for Postgres {
         let native = target.native_type.to_ascii_lowercase();
         match (&source.canonical, &target.canonical) {
             (T::Json, T::Json) if native == "jsonb" => Some(
-                "jsonb keeps what the document means, not its spelling: no white space, no order of keys",
+                "jsonb does not preserve white space or key order",
             ),
-            (T::Enum { .. }, _) => Some("the list becomes a CHECK constraint"),
+            (T::Enum { .. }, _) => Some("the enum values become a CHECK constraint"),
             (
                 T::Int {
                     bits: 64,
                     unsigned: true,
                 },
                 T::Int { .. },
-            ) if source.auto_increment => Some("it counts up: a numeric couldn't"),
+            ) if source.auto_increment => Some("mapped to bigint because a numeric column cannot auto-increment"),
             (T::Time { .. }, _) if native.starts_with("interval") => {
-                Some("an interval: times may go beyond a day")
+                Some("mapped to interval because values can exceed 24 hours")
             }
             _ => None,
         }
@@ -411,7 +411,7 @@ impl Dialect for Postgres {
     }
 
     fn snapshot_cost(&self) -> &'static str {
-        "all workers share it; until the copy ends, VACUUM cannot remove newer dead rows, and a standby needs \
-         hot_standby_feedback = on"
+        "all workers share the snapshot; until the copy ends, VACUUM cannot remove newer dead \
+         rows, and a standby needs hot_standby_feedback = on"
     }
 }

@@ -223,10 +223,10 @@ pub fn refuse(map: &[(String, String)], (source, target): (&str, &str)) -> Resul
             _ => continue,
         };
         let what = format!(
-            "--map-schema {from}={to} is about a default schema, which the URLs choose between two PostgreSQL \
-             databases"
+            "--map-schema {from}={to} involves a default schema; between two PostgreSQL \
+             databases, the URLs must select the default schemas"
         );
-        let fix = format!("?schema={name} in the {end}'s URL, in place of that");
+        let fix = format!("remove this --map-schema option and add ?schema={name} to the {end} URL");
         return Err(Failure::new(Code::Usage, what).fix(fix));
     }
     Ok(())

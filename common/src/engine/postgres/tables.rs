@@ -105,7 +105,8 @@ fn counting(table: &str, column: &mut Column, mapping: &mut Mapping) {
     if column.auto_increment && !counts {
         column.auto_increment = false;
         mapping.notes.push(format!(
-            "{table}.{} ({}) doesn't count up by itself in the target; with a cast to bigint it does",
+            "{table}.{} ({}) does not auto-increment on the target; cast it to bigint to keep \
+             auto-increment",
             column.name, column.native_type
         ));
     }
@@ -128,8 +129,8 @@ fn drop_long_prefixes(source: &TableSchema, table: &mut TableSchema, mapping: &m
         let kept = { prefixed }.all(|part| fits(&part.name));
         if !kept {
             mapping.notes.push(format!(
-                "index {} of {} is not made: it is about the beginning of long values, which \
-                 PostgreSQL's keys can't hold whole",
+                "index {} of {} is not created: PostgreSQL has no prefix indexes, and the \
+                 full values may exceed its index entry size limit",
                 index.name, source.name
             ));
         }

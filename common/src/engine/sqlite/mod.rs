@@ -82,7 +82,7 @@ const FACTS: Facts = Facts {
     folds_rows: false,
     folds_cheaply: false,
     why_held: None,
-    kept: Some("logs its changes for it, by triggers"),
+    kept: Some("keeps recording changes for the job through triggers"),
     is_cut_over: true,
     replicates_whole: false,
     lists_lags: false,
@@ -180,7 +180,7 @@ impl Dialect for Sqlite {
 
     fn remark(&self, source: &Column, _: &Column) -> Option<&'static str> {
         let is_list = matches!(source.canonical, CanonicalType::Enum { .. });
-        is_list.then_some("any text: the list isn't checked")
+        is_list.then_some("stored as text; the enum values are not enforced")
     }
 
     /// Any column may hold any kind of value, but the rowid and those of a STRICT table.

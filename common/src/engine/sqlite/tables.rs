@@ -72,7 +72,8 @@ fn counting(table: &str, column: &mut Column, rowid_key: Option<&str>, mapping: 
     if column.auto_increment && rowid_key != Some(&column.name) {
         column.auto_increment = false;
         mapping.notes.push(format!(
-            "{table}.{} doesn't count up by itself in the target: it isn't the whole primary key",
+            "{table}.{} does not auto-increment on the target: SQLite requires it to be a \
+             single-column integer primary key",
             column.name
         ));
     }
@@ -81,7 +82,8 @@ fn counting(table: &str, column: &mut Column, rowid_key: Option<&str>, mapping: 
         column.default = None;
     } else if rowid_key == Some(&column.name) && column.default.take().is_some() {
         mapping.notes.push(format!(
-            "{table}.{}: the default is left out: in the target a row without a key gets the next number",
+            "{table}.{}: the default is not migrated, because SQLite assigns the next rowid \
+             when the key is omitted",
             column.name
         ));
     }

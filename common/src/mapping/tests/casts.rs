@@ -207,9 +207,9 @@ fn acceptances_that_concern_nothing_are_named() {
         accept(Loss::ZeroDate, "t.d"),
         accept(Loss::NotANumber, "*"),
     ]);
-    let failure = failure.expect_err("two in vain");
+    let failure = failure.expect_err("two acceptances are unused");
     assert!(
-        failure.what.contains("zero-date:t.nope fits no column"),
+        failure.what.contains("zero-date:t.nope matches no column"),
         "{failure}"
     );
     assert!(failure.what.contains("zero-date:t.s: "), "{failure}");
@@ -221,7 +221,7 @@ fn acceptances_that_concern_nothing_are_named() {
         accept(Loss::ZeroDate, "shop.t.?"),
         accept(Loss::NulInText, "*"),
     ]);
-    let verdicts = mapped.expect("both concern something").tables.remove(0).1;
+    let verdicts = mapped.expect("both acceptances match").tables.remove(0).1;
     assert!(verdicts.iter().all(|column| column.losses[0].accepted));
 }
 

@@ -143,7 +143,7 @@ fn sqlite_types_become_mysql_types() {
     source.indexes = vec![index("by_text", false, &["t", "n"])];
     let (mapped, notes) = to_mysql(&[&source]);
     assert!(
-        matches!(&notes[..], [one] if one.contains("tell upper from lower case")),
+        matches!(&notes[..], [one] if one.contains("are case-sensitive")),
         "{notes:?}"
     );
     assert_eq!(
@@ -209,7 +209,7 @@ fn everything_that_cannot_be_mapped_is_named_at_once() {
     let mysql = facts(Engine::Mysql, "8.4.1");
     let failure = map_tables(&[&source], &sqlite, &mysql).expect_err("two reasons");
     assert_eq!(failure.code, Code::UnsupportedType);
-    for named in ["t.x", "t.n (STUFF)", "\"\" is no name"] {
+    for named in ["t.x", "t.n (STUFF)", "\"\" is not a valid"] {
         assert!(failure.what.contains(named), "{named}: {}", failure.what);
     }
 }

@@ -311,9 +311,9 @@ fn keys_that_the_target_can_not_have_are_noted() {
         "by_prefix",
         "words",
         "whole values",
-        "byte by byte",
+        "bytewise",
         "unique keys on short",
-        "CHECK constraints that aren't enforced",
+        "NOT ENFORCED CHECK constraints",
     ] {
         assert!(
             mapped.notes.iter().any(|note| note.contains(said)),

@@ -80,7 +80,7 @@ fn mapped_schemas_carry_their_keys() {
     );
     assert_eq!((key.on_delete.as_str(), &key.native), ("NO ACTION", &None));
     assert_eq!(mapped.tables[1].0.full_name(), "people");
-    for said in ["SET DEFAULT becomes NO ACTION", "checked at once"] {
+    for said in ["SET DEFAULT becomes NO ACTION", "checked immediately"] {
         assert!(
             mapped.notes.iter().any(|note| note.contains(said)),
             "{:?}",
@@ -101,8 +101,8 @@ fn a_map_of_what_is_not_there_is_named() {
         spec.schema_map = map
     });
     let failure = failure.expect_err("two mistakes");
-    assert!(failure.what.contains("no schema but main"), "{failure}");
-    assert!(failure.what.contains("in a schema nope"), "{failure}");
+    assert!(failure.what.contains("has only the schema main"), "{failure}");
+    assert!(failure.what.contains("in schema nope"), "{failure}");
     assert!(!failure.what.contains("public"), "{failure}");
 }
 
@@ -149,10 +149,10 @@ fn names_are_kept_or_refused() {
     ];
     let source = table(&long, columns, &[]);
     let failure = map_with(&[&source], Engine::Postgres, Engine::Mysql, |_| {}).expect_err("A, a");
-    assert!(failure.what.contains("A and a are one name"), "{failure}");
+    assert!(failure.what.contains("A and a collide"), "{failure}");
     let failure =
         map_with(&[&source], Engine::Mysql, Engine::Postgres, |_| {}).expect_err("too long");
-    assert!(failure.what.matches("is no name").count() == 2, "{failure}");
+    assert!(failure.what.matches("is not a valid").count() == 2, "{failure}");
     assert_eq!(failure.fixes.len(), 2);
 }
 

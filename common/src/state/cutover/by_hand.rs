@@ -11,8 +11,8 @@ impl State {
         let job = self.job_mut(id)?;
         let by_hand = job.is_stopped_by_hand();
         let Some(cutover) = job.cutover.as_deref_mut().filter(|_| by_hand) else {
-            let what = "no cutover of the job waits for that: it has another `stop` below [cutover], or none has \
-                        begun";
+            let what = "no cutover is waiting for this confirmation: none has started, or `stop` \
+                 under [cutover] is not \"by-hand\"";
             return Err(wrong(what));
         };
         cutover.stopped_by_hand = true;
@@ -48,7 +48,8 @@ impl Job {
         let cutover = self.cutover.as_deref()?;
         if self.waits_for_hand() {
             let what = format!(
-                "stop all who write at the source, but not Sterna; then: sterna cutover stopped -j {name}"
+                "stop all writers on the source except Sterna, then run: sterna cutover \
+                 stopped -j {name}"
             );
             return Some(what);
         }
@@ -62,4 +63,4 @@ impl Job {
 }
 
 /// Of those who were stopped by hand.
-pub(super) const LET_GO_ON: &str = "let those who write at the source go on";
+pub(super) const LET_GO_ON: &str = "resume the writers that you stopped on the source";

@@ -16,7 +16,7 @@ impl State {
             return;
         }
         self.end_following(id);
-        let job = self.jobs.get_mut(&id).expect("callers hold the id");
+        let job = self.jobs.get_mut(&id).expect("the caller checked that the job exists");
         job.add_follow(FollowTo::BeforeCutover);
     }
 }

@@ -29,7 +29,7 @@ impl State {
     /// of them answers.
     pub(super) fn turn_back(&mut self, id: JobId) {
         let now = self.now;
-        let job = self.jobs.get_mut(&id).expect("callers hold the id");
+        let job = self.jobs.get_mut(&id).expect("the caller checked that the job exists");
         let Some(before) = job.cutover.take() else {
             return;
         };

@@ -21,27 +21,27 @@ impl State {
         // Whose tables are compared while writes stand.
         let stream = self.stream_of(id).map_or(job, |(_, stream)| stream);
         if let Some(all) = stream.tables_to_prove() {
-            let found = format!("all {} tables are compared while writes stand", all.len());
+            let found = format!("all tables ({}) will be verified while writes are blocked", all.len());
             return Check::passed(name, both, found);
         }
         let Some(max_ms) = job.spec.cutover.max_proof_age_ms else {
-            return Check::passed(name, both, "none is asked for (max_proof_age)");
+            return Check::passed(name, both, "no verification is required (max_proof_age)");
         };
         let fix = format!("sterna verify -j {}", job.spec.name);
         let failed =
             |found: String| Check::failed(name, both, Code::CutoverRefused, found).fix(fix.clone());
         let Some(proof) = self.last_proof_of(id) else {
-            return failed("the two ends were never compared".to_owned());
+            return failed("source and target have not been verified".to_owned());
         };
         if let Some(flaw) = proof.flaw_for(job) {
-            return failed(format!("the last comparison found {flaw}"));
+            return failed(format!("the last verification found {flaw}"));
         }
         let age_ms = self.now.since(proof.ended_at.unwrap_or_default());
         let minutes = age_ms / 60_000;
         if age_ms <= max_ms {
-            Check::passed(name, both, format!("equal {minutes} min ago"))
+            Check::passed(name, both, format!("source and target were verified as equal {minutes} min ago"))
         } else {
-            failed(format!("the last comparison is {minutes} min old"))
+            failed(format!("the last verification is {minutes} min old, which exceeds max_proof_age"))
         }
     }
 
@@ -54,7 +54,7 @@ impl State {
             return;
         }
         let proven = self.proven(id);
-        let job = self.jobs.get_mut(&id).expect("it has the task");
+        let job = self.jobs.get_mut(&id).expect("the job of the task exists");
         if let TaskKind::Cutover(step) = &mut job.tasks[no.0 as usize].kind {
             step.proven = proven;
         }
@@ -100,11 +100,11 @@ impl Job {
         };
         let schema = self.plan.iter().flat_map(|plan| &plan.schema_differences);
         let found = [
-            (rows.differing(), "rows that differ"),
-            (rows.in_flight, "rows that changed whenever it looked"),
+            (rows.differing(), "differing rows"),
+            (rows.in_flight, "rows that kept changing and could not be verified"),
             (
                 schema.filter(|one| !is_made(one)).count() as u64,
-                "differences of the schemas",
+                "schema differences",
             ),
         ];
         let mut found = found.into_iter().filter(|(count, _)| *count > 0);

@@ -37,18 +37,20 @@ impl State {
                 let failure = job.failure.as_ref();
                 let why = failure.map_or(String::new(), |why| format!(" ({why})"));
                 let next = if failure.is_some_and(Failure::names_a_value) {
-                    "copy it anew by another job".to_owned()
+                    "copy the data again with a new job".to_owned()
                 } else {
-                    format!("sterna resume -j {name}")
+                    format!("run `sterna resume -j {name}`")
                 };
                 let what = format!(
-                    "the other side isn't fed, {} is {}{why}: {next}",
+                    "replication to the inactive side has stopped, because job {} is {}{why}: \
+                     {next}",
                     job.spec.name, job.phase
                 );
                 Err(wrong(what))
             }
             None => Err(wrong(
-                "no changes went to the other side since the last cutover: copy it anew by another job",
+                "the inactive side has received no changes since the last cutover: copy the \
+                 data again with a new job",
             )),
         }
     }
@@ -79,7 +81,7 @@ impl State {
     pub(super) fn begin_reverse(&mut self, id: JobId) {
         let number = self.next_job + 1;
         let now = self.now;
-        let job = self.jobs.get_mut(&id).expect("callers hold the id");
+        let job = self.jobs.get_mut(&id).expect("the caller checked that the job exists");
         let Some(cutover) = job.cutover.as_deref_mut() else {
             return;
         };
@@ -106,7 +108,7 @@ impl State {
                 continue;
             };
             let spec = self.jobs[&id].reverse_spec(reverse);
-            let stream = self.jobs.get_mut(&no).expect("it is listed");
+            let stream = self.jobs.get_mut(&no).expect("the reverse job was just listed");
             let spec = JobSpec {
                 include: stream.spec.include.clone(),
                 schema_map: stream.spec.schema_map.clone(),
@@ -145,13 +147,13 @@ impl State {
     ) {
         if old == id {
             // The job itself goes on to say who has the authority; its source needn't keep the log.
-            let job = self.jobs.get_mut(&id).expect("callers hold the id");
+            let job = self.jobs.get_mut(&id).expect("the caller checked that the job exists");
             job.add_task(TaskKind::Release);
         } else {
             self.end(old, Ending::Completed);
         }
         let Some(new) = new else { return };
-        let stream = self.jobs.get_mut(&new).expect("it was ready");
+        let stream = self.jobs.get_mut(&new).expect("the reverse job was ready before the commit point");
         if let (Some(secured), Some(place)) = (&mut stream.secured, place) {
             secured.position = place;
         }
@@ -168,7 +170,7 @@ impl Job {
 
     /// The job that feeds one of its sides, for the tables that it has by now.
     fn reverse_spec(&self, reverse: Reverse) -> JobSpec {
-        let plan = self.plan.as_deref().expect("it has followed");
+        let plan = self.plan.as_deref().expect("a replicating job has a plan");
         let is_kept = |no: TableNo| !self.apart.aside.contains_key(&no);
         back::stream(&self.spec, plan, is_kept, reverse)
     }

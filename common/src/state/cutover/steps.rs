@@ -31,7 +31,7 @@ impl State {
             return self.undo_cutover(id, failure);
         }
         while let Some(next) = self.next_step(id) {
-            let job = self.jobs.get_mut(&id).expect("it has a round");
+            let job = self.jobs.get_mut(&id).expect("the job of a cutover exists");
             if job.add_rest_of_step(self.now) {
                 return;
             }
@@ -64,8 +64,8 @@ impl State {
             let closed = job.one_way(cutover.to)?;
             return Some(refusal(&[closed]));
         }
-        let what = "`reverse = true` was applied after the cutover had begun without a way back: begin it \
-                    again";
+        let what = "`reverse = true` was set after the cutover had started without reverse \
+             replication; start the cutover again";
         Some(Failure::new(Code::CutoverAborted, what))
     }
 
@@ -130,7 +130,7 @@ impl State {
     /// Notes the step, and adds its tasks.
     pub(super) fn begin_step(&mut self, id: JobId, step: Step) {
         let now = self.now;
-        let job = self.jobs.get_mut(&id).expect("callers hold the id");
+        let job = self.jobs.get_mut(&id).expect("the caller checked that the job exists");
         let Some(cutover) = job.cutover.as_deref_mut() else {
             return;
         };
@@ -172,7 +172,7 @@ impl State {
 
     /// While the application works on: gates, what the new side needs beside its rows, the way back.
     fn arm(&mut self, id: JobId, stream: JobId) {
-        let job = self.jobs.get_mut(&id).expect("callers hold the id");
+        let job = self.jobs.get_mut(&id).expect("the caller checked that the job exists");
         job.add_move(Act::Arm);
         if job.phase == Phase::Following && !job.has_firing_triggers() {
             job.add_last_objects();
@@ -180,7 +180,7 @@ impl State {
         let reverse = job.spec.cutover.reverse;
         // So that its position is noted as soon as nothing is left to apply.
         self.end_following(stream);
-        let stream = self.jobs.get_mut(&stream).expect("a round has a stream");
+        let stream = self.jobs.get_mut(&stream).expect("a cutover has a replication job");
         stream.closely = true;
         stream.add_follow(FollowTo::Open);
         if reverse {
@@ -189,8 +189,8 @@ impl State {
     }
 
     fn drain(&mut self, stream: JobId, to: DrainTo) {
-        let stream = self.jobs.get_mut(&stream).expect("a round has a stream");
-        let from = stream.secured.clone().expect("it has followed");
+        let stream = self.jobs.get_mut(&stream).expect("a cutover has a replication job");
+        let from = stream.secured.clone().expect("a replicating job has a start position");
         stream.add_task(TaskKind::Drain(Box::new(Drain {
             from,
             seal: to == DrainTo::Seal,
@@ -201,7 +201,7 @@ impl State {
     /// The stream's target stands where the closed source's log ended, and nobody may apply more.
     pub(in crate::state) fn sealed(&mut self, stream: JobId) {
         self.end_following(stream);
-        let job = self.jobs.get_mut(&stream).expect("callers hold the id");
+        let job = self.jobs.get_mut(&stream).expect("the caller checked that the job exists");
         (job.waits, job.closely) = (true, false);
     }
 
@@ -212,7 +212,7 @@ impl State {
             return false;
         };
         self.end_following(stream);
-        let job = self.jobs.get_mut(&stream).expect("callers hold the id");
+        let job = self.jobs.get_mut(&stream).expect("the caller checked that the job exists");
         job.drop_steps();
         job.add_follow(FollowTo::Open);
         self.begin_step(id, Step::Draining);
@@ -220,12 +220,12 @@ impl State {
     }
 
     fn prove(&mut self, id: JobId, stream: JobId) {
-        let job = self.jobs.get_mut(&id).expect("callers hold the id");
+        let job = self.jobs.get_mut(&id).expect("the caller checked that the job exists");
         if job.phase == Phase::Following && job.has_firing_triggers() {
             job.add_last_objects();
         }
         let were_compared = job.spec.cutover.max_proof_age_ms.is_some();
-        let stream = self.jobs.get_mut(&stream).expect("a round has a stream");
+        let stream = self.jobs.get_mut(&stream).expect("a cutover has a replication job");
         if stream.spec.large_objects {
             stream.add_task(TaskKind::LargeObjects { last: true });
         }
@@ -263,7 +263,7 @@ impl Job {
     ) -> Result<Result<(), Failure>, Rejected> {
         let round = self.cutover.as_deref_mut();
         let Some(cutover) = round.filter(|cutover| cutover.round == step.round) else {
-            return Err(wrong("that cutover is over"));
+            return Err(wrong("that cutover attempt has already ended"));
         };
         match (&step.act, result) {
             (Act::Look, TaskResult::Checked(found)) => {
@@ -285,7 +285,7 @@ impl Job {
                 TaskResult::Done,
             ) => {}
             (act, result) => {
-                let what = format!("{result:?} is no answer to {}", act.name());
+                let what = format!("unexpected result {result:?} for cutover action {}", act.name());
                 return Err(wrong(what));
             }
         }

@@ -24,10 +24,10 @@ impl State {
         let job = self.job_mut(id)?;
         let active = { job.cutover.as_deref() }.filter(|cutover| !cutover.step.is_over());
         let Some(cutover) = active else {
-            return Err(wrong("no cutover of the job is under way"));
+            return Err(wrong("no cutover of the job is in progress"));
         };
         if round.is_some_and(|round| round != cutover.round) {
-            return Err(wrong("that cutover is over"));
+            return Err(wrong("that cutover attempt has already ended"));
         }
         match cutover.step {
             step if step.is_before_commit() => self.undo_cutover(id, failure),
@@ -37,7 +37,8 @@ impl State {
             Step::Undoing | Step::Resuming | Step::Disarming => {}
             _ => {
                 let what = format!(
-                    "it is past its commit point, the {} has the authority: `sterna reverse` leads back",
+                    "the cutover is past its commit point and the {} is the active side; use \
+                     `sterna reverse` to fail back",
                     job.authority
                 );
                 return Err(wrong(what));
@@ -49,7 +50,7 @@ impl State {
     /// The user's word once more: an end that hasn't answered for minutes may be gone for good, and its job
     /// goes on without it. What may be left there is said.
     fn leave_behind(&mut self, id: JobId) {
-        let job = self.jobs.get_mut(&id).expect("callers hold the id");
+        let job = self.jobs.get_mut(&id).expect("the caller checked that the job exists");
         let mut left = Vec::new();
         for no in job.index.tasks.iter().collect::<Vec<_>>() {
             let task = &job.tasks[no.0 as usize];
@@ -63,10 +64,11 @@ impl State {
             left.push(match &step.act {
                 Act::Open { side } | Act::Disarm { side } => left_there(*side, &why.what),
                 Act::TakeBack => format!(
-                    "the source's triggers and events may be at the target, where they must not act: drop them ({})",
+                    "triggers and events copied from the source may still exist on the target \
+                     and would act on replicated changes; drop them manually ({})",
                     why.what
                 ),
-                act => format!("{} was given up ({})", act.name(), why.what),
+                act => format!("the cutover action {} was abandoned ({})", act.name(), why.what),
             });
             job.restage_task(no, TaskStage::Dropped);
         }
@@ -83,7 +85,7 @@ impl State {
 
     /// Everything becomes as it was: the old side takes writes, and is followed.
     pub(super) fn undo_cutover(&mut self, id: JobId, mut failure: Failure) {
-        let job = self.jobs.get_mut(&id).expect("callers hold the id");
+        let job = self.jobs.get_mut(&id).expect("the caller checked that the job exists");
         let mut once_more = job.left_at_work();
         // Nobody follows until that is gone.
         let acts_at_target = job.has_made_what_acts();
@@ -121,7 +123,7 @@ impl State {
         if next == Step::Undoing || acts_at_target {
             self.end_following(stream);
         }
-        let fed = self.jobs.get_mut(&stream).expect("a round has a stream");
+        let fed = self.jobs.get_mut(&stream).expect("a cutover has a replication job");
         if stream != id {
             fed.drop_steps();
         }
@@ -167,8 +169,8 @@ impl State {
 /// Of a server that may be gone: only its administrator can do something about its gate.
 fn left_there(side: Side, why: &str) -> String {
     format!(
-        "the gate at the {side} is left as it is, open or closed, and docs/cutover.md says how to open and \
-         remove it by hand ({why})"
+        "the write block on the {side} could not be changed and may or may not be active; \
+         docs/guides/cutover-failback.md explains how to remove it manually ({why})"
     )
 }
 
@@ -314,7 +316,7 @@ impl Job {
             if !lift && matches!(task.kind, TaskKind::Cutover(_)) {
                 // Of a side that is gone: nobody closes it any more, should it come back.
                 let why = task.last_failure.as_ref();
-                let why = why.map_or("it was gone", |why| why.what.as_str());
+                let why = why.map_or("the server was unreachable", |why| why.what.as_str());
                 let left = left_there(self.authority.other(), why);
                 self.left.push(left);
             }

@@ -75,7 +75,7 @@ impl State {
         let (worker, is_new) = match (&task.stage, task.kind.snapshot()) {
             (TaskStage::Leased { worker }, Some(SnapshotTask::Take(_))) => (*worker, true),
             (TaskStage::Leased { worker }, Some(SnapshotTask::Import(_))) => (*worker, false),
-            _ => return Err(Rejected::WrongState(format!("{no} opens no snapshot"))),
+            _ => return Err(Rejected::WrongState(format!("task {no} does not open a snapshot"))),
         };
         if is_new {
             let snapshot = &mut job.snapshot;

@@ -36,7 +36,7 @@ fn finds(loss: Loss, source: &CanonicalType, target: &CanonicalType, fit: &str, 
         let (value, becomes) = pair.split_once('>').expect("a pair");
         let failure = made(false).apply(batch(1, &[value])).expect_err(value);
         assert_eq!(failure.code, Code::NotRepresentable, "{loss} {value}");
-        assert!(failure.what.contains("t.v holds the value"), "{failure}");
+        assert!(failure.what.contains("t.v contains the value"), "{failure}");
         let fix = format!("--accept {loss}:t.v");
         assert!(failure.fixes[0].starts_with(&fix), "{:?}", failure.fixes);
         let out = made(true).apply(batch(1, &[value])).expect("accepted");

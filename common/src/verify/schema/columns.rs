@@ -95,9 +95,9 @@ fn of_column(
     if is_own && column.auto_increment != there.auto_increment {
         let said = |column: &Column| {
             if column.auto_increment {
-                "numbers itself"
+                "auto-increment"
             } else {
-                "doesn't number itself"
+                "no auto-increment"
             }
         };
         let (one, two) = (said(column).to_owned(), said(there).to_owned());

@@ -48,7 +48,7 @@ impl World {
                 let left = self.model.state.job(JOB).map(|job| job.left.join("; "));
                 let left = left.unwrap_or_default();
                 let told = left.contains("the gate at the target is left as it is");
-                return (!told).then(|| format!("it says of what it left: {left:?}"));
+                return (!told).then(|| format!("the job reports these leftovers: {left:?}"));
             }
             self.model.view.now = self.model.view.now.plus(10_000);
             self.tick();
@@ -78,7 +78,7 @@ impl World {
             return Some(format!("refused {refused} times, then {is:?}"));
         }
         // It had opened its gate, and nobody heard of it.
-        self.target.gate.as_mut().expect("it was armed").closed = false;
+        self.target.gate.as_mut().expect("the write block is installed").closed = false;
         self.target.away = false;
         for _ in 0..1_000 {
             self.model.view.now = self.model.view.now.plus(TICK_MS);
@@ -87,7 +87,7 @@ impl World {
             self.units();
         }
         if self.target.takes_writes() {
-            return Some("the target takes writes".to_owned());
+            return Some("the target accepts writes".to_owned());
         }
         let (job, lift) = (JOB, false);
         drop(self.model.apply(Command::Complete { job, lift }));
@@ -123,7 +123,7 @@ impl World {
         self.until_over();
         let (job, lift) = (JOB, false);
         let asked = self.model.apply(Command::Complete { job, lift });
-        asked.expect("no cutover is under way");
+        asked.expect("no cutover is in progress");
         let job = self.model.state.job(JOB);
         job.map(|job| job.left.join("; ")).unwrap_or_default()
     }

@@ -34,7 +34,7 @@ impl World {
                 return self.lose(work.worker);
             }
         }
-        panic!("nobody took that step");
+        panic!("the step was not assigned to any worker");
     }
 
     /// Whoever has a program of the user's hold clients dies, another goes on, and the program is done when they were
@@ -63,7 +63,7 @@ impl World {
             round: None,
             failure: Failure::new(Code::CutoverAborted, "by its user"),
         });
-        aborted.expect("it is before its commit point");
+        aborted.expect("the cutover has not reached its commit point");
         let mut is_closed = false;
         for _ in 0..4_000 {
             let cutover = { self.model.state.job(JOB) }.and_then(|job| job.cutover.as_deref());

@@ -12,7 +12,7 @@ use crate::model::JOB;
 
 impl World {
     fn amend(&mut self, change: impl Fn(&mut JobSpec)) {
-        let job = self.model.state.job(JOB).expect("it is there");
+        let job = self.model.state.job(JOB).expect("the job exists");
         let mut spec = job.spec.clone();
         change(&mut spec);
         let amend = Command::AmendJob {
@@ -20,7 +20,7 @@ impl World {
             spec: Box::new(spec),
             before: None,
         };
-        self.model.apply(amend).expect("options that it takes");
+        self.model.apply(amend).expect("the options are accepted");
     }
 
     /// Whoever writes at the source is stopped like this.
@@ -36,7 +36,7 @@ impl World {
                 .model
                 .state
                 .job(JOB)
-                .expect("it is there")
+                .expect("the job exists")
                 .spec
                 .clone();
             spec.cutover.stop = match spec.cutover.stop {
@@ -71,11 +71,11 @@ impl World {
         }
         let (job, to, dry_run) = (JOB, Side::Target, false);
         let asked = self.model.apply(Command::CutOver { job, to, dry_run });
-        asked.expect("nothing is in the way");
+        asked.expect("the cutover is accepted");
         self.amend(|spec| spec.cutover.reverse = true);
         let job = self.model.state.job(JOB);
         let cutover = job.and_then(|job| job.cutover.as_deref());
-        let cutover = cutover.expect("there is a round");
+        let cutover = cutover.expect("a cutover attempt exists");
         (cutover.step, format!("{:?}", cutover.failure))
     }
 
@@ -90,7 +90,7 @@ impl World {
             self.tick();
         }
         let cutover = { self.model.state.job(JOB) }.and_then(|job| job.cutover.as_deref());
-        let cutover = cutover.expect("there is a round");
+        let cutover = cutover.expect("a cutover attempt exists");
         (cutover.step, format!("{:?}", cutover.failure))
     }
 
@@ -136,7 +136,7 @@ impl World {
             round: None,
             failure: Failure::new(Code::CutoverAborted, "by its user"),
         });
-        aborted.expect("it is before its commit point");
+        aborted.expect("the cutover has not reached its commit point");
         self.until_over();
         (held, self.held)
     }

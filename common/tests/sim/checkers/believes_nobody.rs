@@ -30,6 +30,7 @@ pub fn check(world: &World) -> Option<String> {
     let stale = world.log.is_stale(read_at, asked_at);
     stale.then(|| {
         let at = world.log.silent_at;
-        format!("believes_nobody: a row changed at {at:?} is verified as it was at {read_at:?}")
+        format!("believes_nobody: a row changed at {at:?}, but its copy from {read_at:?} passed \
+             verification")
     })
 }

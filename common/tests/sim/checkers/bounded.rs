@@ -12,6 +12,6 @@ pub fn check(world: &World) -> Option<String> {
     let crowded = processes.find(|process| working(process) > SLOTS as usize);
     crowded.map(|process| {
         let name = &process.name;
-        format!("bounded: {name} works on more units than it has slots")
+        format!("bounded: {name} runs more work units than it has slots")
     })
 }

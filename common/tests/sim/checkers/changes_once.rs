@@ -14,7 +14,7 @@ pub fn check(world: &World) -> Option<String> {
     if let (Some(mark), Some(last)) = (world.target.mark, changes.last())
         && mark != *last
     {
-        let what = format!("the mark is {mark}, {last} is the last change");
+        let what = format!("the checkpoint is {mark}, but the last applied change is {last}");
         return Some(format!("position_monotonic: {what}"));
     }
     None
@@ -33,6 +33,6 @@ pub fn at_the_end(world: &World) -> Option<String> {
     let same = world.target.changes.iter().copied().eq(wanted.clone());
     (!same).then(|| {
         let found = (world.target.changes.first(), world.target.changes.last());
-        format!("changes_once: {wanted:?} should be there, {found:?} is")
+        format!("changes_once: expected changes {wanted:?}, found {found:?}")
     })
 }

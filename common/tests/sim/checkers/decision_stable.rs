@@ -12,13 +12,13 @@ pub fn check(world: &World) -> Vec<String> {
     let mut broken = Vec::new();
     for (txn, decision, before) in &world.memory.fresh {
         if before.is_some_and(|before| before != *decision) {
-            broken.push(line(*txn, "was decided both ways"));
+            broken.push(line(*txn, "has both a Commit and an Abort decision"));
         }
         if *decision == Decision::Commit
             && world.target.dialect.is_durable()
             && !is_prepared(world, *txn)
         {
-            broken.push(line(*txn, "was decided Commit and isn't prepared"));
+            broken.push(line(*txn, "has a Commit decision but is not prepared"));
         }
     }
     broken
@@ -41,7 +41,7 @@ pub fn commits(world: &World, new: &[Txn]) -> Vec<String> {
             other.0 == txn.0 && other.1 != txn.1 && *decision == Decision::Commit
         };
         if world.target.dialect.is_durable() && world.memory.decided.iter().any(other) {
-            broken.push(line(*txn, "is committed, another epoch was decided Commit"));
+            broken.push(line(*txn, "is committed, but Commit was decided for another epoch"));
         }
     }
     broken
@@ -55,7 +55,7 @@ pub fn rollbacks(world: &World) -> Vec<String> {
             || world.target.commits.contains(txn)
     });
     wrong
-        .map(|txn| line(*txn, "was decided Commit and rolled back"))
+        .map(|txn| line(*txn, "was rolled back despite a Commit decision"))
         .collect()
 }
 

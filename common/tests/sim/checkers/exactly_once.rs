@@ -45,7 +45,7 @@ pub fn wrong_rows(world: &World) -> Option<String> {
         let missing = counts.iter().filter(|count| **count == 0).count();
         let double = counts.iter().filter(|count| **count > 1).count();
         (missing + double > 0)
-            .then(|| format!("table {table} misses {missing} rows and has {double} twice"))
+            .then(|| format!("table {table} has {missing} missing and {double} duplicate rows"))
     };
     let all = counts.iter().enumerate().find_map(wrong);
     all.map(|wrong| format!("{wrong}: {:?}", loads(world)))

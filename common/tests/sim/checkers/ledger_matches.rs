@@ -17,7 +17,8 @@ pub fn check(world: &World) -> Vec<String> {
             && there.map(|load| load.0) != Some(*txn)
         {
             broken.push(format!(
-                "ledger_matches: {no} is committed by {txn} in the log, {there:?} in the target"
+                "ledger_matches: {no} is committed by {txn} in the Raft log, but by {there:?} \
+                 in the target"
             ));
         }
         let row = world.target.ledger.get(&no);

@@ -12,14 +12,14 @@ pub fn check(world: &World) -> Vec<String> {
         ));
     }
     if world.target.books {
-        broken.push("no_orphans: fence and ledger are left".to_owned());
+        broken.push("no_orphans: the fence and ledger tables still exist".to_owned());
     }
     if world.log.kept {
-        broken.push("no_orphans: the source still keeps its log".to_owned());
+        broken.push("no_orphans: the source still retains its change log".to_owned());
     }
     if world.target.sessions() > 0 {
         broken.push(format!(
-            "no_orphans: {} sessions are left",
+            "no_orphans: {} sessions are still open",
             world.target.sessions()
         ));
     }

@@ -9,5 +9,5 @@ pub fn check(world: &World) -> Option<String> {
     for entry in &world.cluster.log {
         state.apply_entry(entry.clone());
     }
-    (state != world.cluster.state).then(|| "replay: the log gives another state".to_owned())
+    (state != world.cluster.state).then(|| "replay: replaying the Raft log produces a different state".to_owned())
 }

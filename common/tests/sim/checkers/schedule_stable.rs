@@ -19,5 +19,5 @@ pub fn check(world: &World) -> Option<String> {
         commands: first,
     });
     let second = schedule(&state);
-    (!second.is_empty()).then(|| format!("schedule_stable: a second call plans {second:?}"))
+    (!second.is_empty()).then(|| format!("schedule_stable: a second call returns {second:?}"))
 }

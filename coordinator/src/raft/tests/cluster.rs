@@ -76,7 +76,7 @@ async fn a_killed_leader_is_replaced_and_nothing_acknowledged_is_lost() {
     assert_eq!(
         nodes[leading].workers(),
         13,
-        "a leader that lacks acknowledged entries"
+        "the leader lacks acknowledged entries"
     );
     end(nodes).await;
 }
@@ -89,7 +89,7 @@ async fn one_member_is_a_cluster_and_resumes() {
         register(&nodes, no).await;
     }
     // Beside the proposals, in its own time.
-    until("a snapshot, and a log that is cut", async || {
+    until("a snapshot exists and the log is compacted", async || {
         let figures = nodes[0].consensus.figures();
         let cut = figures.snapshot_bytes > 0 && figures.log_entries < 60;
         (figures.is_leader && cut).then_some(())
@@ -209,12 +209,12 @@ async fn the_leadership_is_handed_over() {
     let name = nodes[target].name().to_owned();
     let started = Instant::now();
     hand_over(&nodes, Some(&name)).await;
-    until("the named one leads", async || {
+    until("the named member is the leader", async || {
         nodes[target].leads().then_some(())
     })
     .await;
     println!("transferred in {:?}", started.elapsed());
-    until("the old one knows it", async || {
+    until("the old leader has stepped down", async || {
         (!nodes[old].leads()).then_some(())
     })
     .await;
@@ -228,7 +228,7 @@ async fn the_leadership_is_handed_over() {
         println!("shut down in {:?}", started.elapsed());
         leader(&nodes).await;
         fastest = fastest.min(started.elapsed());
-        println!("a successor leads after {:?}", started.elapsed());
+        println!("successor elected after {:?}", started.elapsed());
         nodes.push(Node::restart(config).await);
         all_have(&nodes, 2).await;
         if fastest < Duration::from_secs(2) {
@@ -255,11 +255,11 @@ async fn a_member_that_lost_its_disk_gets_everything_again() {
     let wiped = Node::restart(config).await;
     assert!(
         !wiped.consensus.inner.franchise.may_vote(),
-        "it may have voted before"
+        "a wiped member must not vote before it has caught up"
     );
     nodes.push(wiped);
     all_have(&nodes, 60).await;
-    until("it votes again", async || {
+    until("the wiped member may vote again", async || {
         nodes[2].consensus.inner.franchise.may_vote().then_some(())
     })
     .await;
@@ -298,13 +298,13 @@ async fn an_entry_larger_than_a_heartbeat_arrives() {
     let dir = TempDir::new().expect("temp dir");
     let nodes = cluster(&dir, 3, 5_000).await;
     let Command::SubmitJob { uid, mut spec } = submit("shop") else {
-        panic!("not a job");
+        panic!("expected a SubmitJob command");
     };
     spec.include = (0..40_000)
         .map(|no| format!("a_table_with_a_name_{no}"))
         .collect();
     let command = Command::SubmitJob { uid, spec };
-    until("a leader takes it", async || {
+    until("a leader accepts the entry", async || {
         let node = nodes.iter().find(|node| node.leads())?;
         let proposed = node
             .consensus
@@ -313,7 +313,7 @@ async fn an_entry_larger_than_a_heartbeat_arrives() {
         proposed.ok().map(|answers| assert!(answers[0].is_ok()))
     })
     .await;
-    until("all members have it", async || {
+    until("all members have applied the entry", async || {
         let has = |node: &Node| node.consensus.with_state(|state| state.jobs().count()) == 1;
         nodes.iter().all(has).then_some(())
     })
@@ -331,7 +331,7 @@ async fn without_a_quorum_nobody_leads_and_nothing_is_promised() {
     for other in nodes {
         configs.push(other.kill().await);
     }
-    until("it no longer leads", async || (!node.leads()).then_some(())).await;
+    until("the leader has stepped down", async || (!node.leads()).then_some(())).await;
     let confirmed = node.consensus.confirm_leadership().await;
     assert!(
         matches!(confirmed, Err(ProposeError::NotLeader(_))),
@@ -412,7 +412,7 @@ async fn a_directory_of_another_cluster_is_named() {
         std::fs::copy(from, config.data_dir.join(file)).expect("copied");
     }
     let misplaced = Node::restart(config).await;
-    until("it says so", async || {
+    until("the member reports the wrong cluster", async || {
         let stopped = misplaced.consensus.check_running().err()?;
         assert!(stopped.to_string().contains("another cluster"), "{stopped}");
         Some(())

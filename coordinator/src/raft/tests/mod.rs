@@ -161,7 +161,7 @@ fn hello(no: usize) -> Command {
 
 /// Asks whoever leads to hand over until it is done: on a busy machine a successor may be too late.
 async fn hand_over(nodes: &[Node], to: Option<&str>) {
-    until("the leadership is handed over", async || {
+    until("leadership is transferred", async || {
         let leader = nodes.iter().find(|node| node.leads())?;
         leader.consensus.transfer_leader(to).await.ok()
     })

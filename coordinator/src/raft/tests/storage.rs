@@ -245,7 +245,7 @@ fn a_full_disk_poisons_all_files() {
     full.store(false, Ordering::Relaxed);
     assert!(
         matches!(write(3), Err(DiskError::Full(_))),
-        "a later success would be a lie"
+        "writes must keep failing after a failed write"
     );
     assert!(matches!(poison.get(), Some(DiskError::Full(_))));
 }
@@ -267,5 +267,5 @@ async fn a_failed_disk_ends_the_leadership() {
         matches!(error, Err(super::ProposeError::StorageFull(_))),
         "{error:?}"
     );
-    until("it no longer leads", async || (!node.leads()).then_some(())).await;
+    until("the leader has stepped down", async || (!node.leads()).then_some(())).await;
 }

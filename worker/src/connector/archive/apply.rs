@@ -82,7 +82,7 @@ async fn commit(books: &Books, no: u32) -> Result<Option<Commit>> {
 /// One that must be there.
 async fn known(books: &Books, no: u32) -> Result<Commit> {
     commit(books, no).await?.ok_or_else(|| {
-        let what = format!("{}/{} is missing", books.0.url(), commit_no(no));
+        let what = format!("commit record {}/{} is missing", books.0.url(), commit_no(no));
         Error::permanent(Code::ArchiveDamaged, what)
     })
 }
@@ -125,7 +125,7 @@ pub async fn each(
             let mut rest = &data[..];
             while !rest.is_empty() {
                 let found = changes::read(&mut rest).ok_or_else(|| {
-                    let what = format!("{} holds no changes", piece.stored.path);
+                    let what = format!("cannot decode the staged changes in {}", piece.stored.path);
                     Error::permanent(Code::ArchiveDamaged, what)
                 })?;
                 if found.table == table {
@@ -203,7 +203,7 @@ impl Applier {
             return Err(Error::fenced(other.by, own.by));
         }
         // An older owner was woken. What it has written is right, and is what goes on from.
-        let what = "another worker has replayed further meanwhile";
+        let what = "another worker committed changes to the backup concurrently";
         Err(Error::transient(Code::TargetRejected, what))
     }
 
@@ -297,7 +297,7 @@ impl TargetApplier for Applier {
         };
         faults::point(Fault::TargetBeforeBooks).await?;
         let Some((_, mark)) = marks.first() else {
-            return Err(Error::permanent(Code::Internal, "a commit without a mark"));
+            return Err(Error::permanent(Code::Internal, "cannot commit changes without a checkpoint"));
         };
         let own = Commit {
             by: self.work.fence(),
@@ -319,14 +319,14 @@ impl TargetApplier for Applier {
 
     async fn alter(&mut self, _: Option<&TablePlan>, table: &TablePlan) -> Result<()> {
         let table = table.source.full_name();
-        let what = format!("{table} was altered while it was copied into an archive");
+        let what = format!("table {table} was altered on the source during the backup");
         let mut error = Error::permanent(Code::SchemaDrift, what);
-        error.failure = error.failure.fix("make a new backup");
+        error.failure = error.failure.fix("create a new backup");
         Err(error)
     }
 
     async fn exchange(&mut self, _: &[Exchange]) -> Result<()> {
-        let what = "tables of an archive aren't exchanged";
+        let what = "table swaps are not supported in an archive";
         Err(Error::permanent(Code::NotBuilt, what))
     }
 }
@@ -367,16 +367,16 @@ mod tests {
         };
         books.open(&opened).await.expect("noted");
         let (mut old, mut new) = (applier(&books, 1), applier(&books, 2));
-        let marks = old.begin().await.expect("it is the first");
+        let marks = old.begin().await.expect("the first applier starts");
         assert!(marks.lanes.is_empty());
         assert!(mark(&books).await.expect("read").is_none());
         let text = serde_json::to_string(&Mark::default()).expect("a text");
         let marked = [(0, text.clone())];
         old.commit(&marked).await.expect("committed");
-        let marks = new.begin().await.expect("it is later");
+        let marks = new.begin().await.expect("the newer applier takes over");
         assert_eq!(marks.lanes.get(&0), Some(&text));
         // The new one has nothing to commit, and the old one wakes up.
-        let late = old.commit(&marked).await.expect_err("it was replaced");
+        let late = old.commit(&marked).await.expect_err("the old applier is fenced");
         assert_eq!(late.class, ErrorClass::Fenced);
     }
 

@@ -74,7 +74,7 @@ impl Backup {
         }
         let mut links = shelf::chain(archive, backup).await?.into_iter();
         let Some(full) = links.next() else {
-            return Err(Error::permanent(Code::Internal, "a chain without a backup"));
+            return Err(Error::permanent(Code::Internal, "the backup chain is empty"));
         };
         let later: Vec<Link> = links.collect();
         let last = later.last().unwrap_or(&full);
@@ -139,11 +139,11 @@ impl Backup {
     pub fn note(&self) -> Option<String> {
         let full = self.folder.name().filter(|_| !self.later.is_empty())?;
         let others = match self.later.len() {
-            1 => "an incremental one".to_owned(),
-            count => format!("{count} incremental ones"),
+            1 => "1 incremental backup".to_owned(),
+            count => format!("{count} incremental backups"),
         };
         Some(format!(
-            "{}: the rows of the full backup {full}, with the changes of {others} behind it",
+            "{} consists of the full backup {full} plus the changes in {others}",
             archive::shown(&self.name)
         ))
     }

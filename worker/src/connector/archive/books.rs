@@ -106,7 +106,7 @@ fn written<T: Serialize>(note: &T) -> Result<Bytes> {
 impl Books {
     fn parsed<T: DeserializeOwned>(&self, path: &str, text: &[u8]) -> Result<T> {
         serde_json::from_slice(text).map_err(|error| {
-            let what = format!("{}/{path} can't be read: {error}", self.0.url());
+            let what = format!("cannot parse job record {}/{path}: {error}", self.0.url());
             Error::permanent(Code::ArchiveDamaged, what)
         })
     }
@@ -149,7 +149,8 @@ impl Books {
     pub async fn at_work(&self) -> Result<Opened> {
         self.opened().await?.ok_or_else(|| {
             let what = format!(
-                "{} isn't being written any more: it was pruned or removed, or its job has ended",
+                "backup {} is no longer in progress: it was pruned or deleted, or its job has \
+                 ended",
                 self.0.url()
             );
             Error::permanent(Code::NoSuchBackup, what)
@@ -178,9 +179,9 @@ impl Books {
         let ended: Option<End> = self.get(&ended(partition, epoch)).await?;
         ended.ok_or_else(|| {
             let what = format!(
-                "{}/{path} is gone, which lists the committed rows of {partition}: without them the backup \
-                 isn't whole, and it isn't finished. Look for a rule of the bucket that expires objects, \
-                 then cancel this job and make a new backup",
+                "cannot complete the backup: job record {}/{path}, which lists the committed \
+                 files of {partition}, is missing. Check the bucket for a lifecycle rule that \
+                 expires objects, then cancel this job and create a new backup",
                 self.0.url()
             );
             Error::permanent(Code::ArchiveDamaged, what)
@@ -252,7 +253,8 @@ impl Books {
             Some(End::GivenUp) => Err(Error::fenced(epoch.next(), epoch)),
             None => {
                 let what = format!(
-                    "{partition} of {epoch} was never prepared in {}",
+                    "cannot commit {partition} at {epoch}: backup {} has no prepare record \
+                     for it",
                     self.0.url()
                 );
                 Err(Error::permanent(Code::InDoubt, what))
@@ -378,12 +380,12 @@ mod tests {
         let note = vec![prepared(no, first)];
         books.0.remove(note).await.expect("removed");
         let lost = books.close_before(no, next, Some(first)).await;
-        let lost = lost.expect_err("its rows would be missing");
+        let lost = lost.expect_err("the partition's rows would be lost");
         assert_eq!(lost.failure.code, Code::ArchiveDamaged);
         let again = books.prepare(no, first, &record).await;
-        again.expect("nothing was settled about it");
+        again.expect("no outcome was recorded");
         let closed = books.close_before(no, next, Some(first)).await;
-        assert_eq!(closed.expect("the note is back"), Some(first));
+        assert_eq!(closed.expect("the prepare record exists again"), Some(first));
     }
 
     #[test]

@@ -139,7 +139,7 @@ impl Bucket {
             Created::New => Ok(stored),
             Created::There(_) => {
                 let place = self.shown(&self.at(path));
-                let what = format!("{place}: another object is there already");
+                let what = format!("cannot write {place}: an object with different content already exists");
                 Err(Error::permanent(Code::TargetRejected, what))
             }
         }
@@ -165,12 +165,12 @@ impl Bucket {
             return Err(damaged("is missing".to_owned()));
         };
         if data.len() as u64 != wanted.bytes {
-            let what = format!("has {} bytes, not {}", data.len(), wanted.bytes);
+            let what = format!("has {} bytes, expected {}", data.len(), wanted.bytes);
             return Err(damaged(what));
         }
         if stored(&wanted.path, data.clone()).await? != *wanted {
             return Err(damaged(
-                "isn't as it was written: its digest differs".to_owned(),
+                "is corrupt or was modified: its checksum does not match".to_owned(),
             ));
         }
         Ok(data)
@@ -183,7 +183,8 @@ impl Bucket {
             (Some(keys), true) => keys.seal(&data),
             (Some(keys), false) => keys.open(&path, &data),
             (None, _) => {
-                let what = format!("{path} is encrypted: name the key in the URL, ?age=FILE");
+                let what = format!("{path} is encrypted: add ?age=FILE to the archive URL to specify the key \
+                     file");
                 Err(Error::permanent(Code::ArchiveKey, what))
             }
         });
@@ -212,7 +213,8 @@ impl Bucket {
                 (Ok(None), None) => tokio::time::sleep(CREATE_PAUSE).await,
             }
         }
-        let what = format!("{}: others go on creating it and failing", self.shown(&at));
+        let what = format!("cannot create {}: every attempt conflicted with a concurrent write that did not \
+             complete", self.shown(&at));
         Err(Error::transient(Code::TargetRejected, what))
     }
 
@@ -321,7 +323,7 @@ impl Bucket {
         let folder = below.fold(root.clone(), |path, part| path.join(part));
         match tokio::fs::remove_dir_all(&folder).await {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                let what = format!("{}: {error} (removing)", folder.display());
+                let what = format!("cannot remove directory {}: {error}", folder.display());
                 Err(Error::permanent(Code::TargetRejected, what))
             }
             _ => Ok(()),
@@ -341,7 +343,7 @@ impl Bucket {
         match tokio::fs::metadata(wanted).await {
             Ok(found) if found.is_dir() => Ok(()),
             _ => {
-                let what = format!("there is no folder {}", wanted.display());
+                let what = format!("directory {} does not exist or is not accessible", wanted.display());
                 Err(Error::permanent(Code::NoSuchDatabase, what))
             }
         }
@@ -357,8 +359,8 @@ impl Bucket {
             (Created::New, Created::There(found)) if found == "first" => Ok(()),
             _ => {
                 let what = format!(
-                    "{}: this store overwrites objects that were to be created only where there is none \
-                     (If-None-Match), so that two workers could spoil each other's",
+                    "{}: the object store ignores conditional writes (If-None-Match), which \
+                     Sterna requires to prevent workers from overwriting each other's files",
                     self.url()
                 );
                 Err(Error::permanent(Code::TargetRejected, what))
@@ -376,7 +378,7 @@ impl Bucket {
             url: url.to_string(),
             password: None,
         };
-        Bucket::open(&endpoint, &Secrets::default()).expect("a folder's URL")
+        Bucket::open(&endpoint, &Secrets::default()).expect("a valid file URL")
     }
 }
 

@@ -43,7 +43,8 @@ impl Asked {
                 let order = (engine_formats(engine).order)(text);
                 order.map(Asked::Order).ok_or_else(|| {
                     let what = format!(
-                        "{text:?} is no position in the log of {}: `sterna backup show` has some",
+                        "{text:?} is not a valid {} change log position; run `sterna backup \
+                         show` to see the positions of a backup",
                         engine.title()
                     );
                     Error::permanent(Code::Usage, what)
@@ -125,7 +126,8 @@ pub async fn as_of(archive: &Bucket, until: &Until, wanted: &Selection) -> Resul
     }
     if let Some(name) = skipped {
         let what = format!(
-            "no chain with all requested data covers {until}; the chain of {name} is partial"
+            "cannot restore to {until}: no backup chain covers that point and has all \
+             requested data; the chain of {name} is a partial backup"
         );
         return Err(Error::permanent(Code::AmbiguousBackup, what));
     }
@@ -172,14 +174,14 @@ fn span(links: &[Link]) -> String {
 fn outside(archive: &Bucket, until: &Until, spans: &[String]) -> Error {
     let what = match spans {
         [] => format!(
-            "{} has no incremental backups: each of its backups is of one moment, which `sterna backup list` shows, \
-             and {until} can't be restored",
+            "archive {} has no incremental backups, which a point-in-time restore to {until} \
+             requires; run `sterna backup list` to see the available backups",
             archive.url()
         ),
         _ => format!(
-            "{} tells of every moment from {}, and {until} isn't among them",
+            "archive {} can be restored to any point from {}, which does not include {until}",
             archive.url(),
-            spans.join(", and from ")
+            spans.join(", or from ")
         ),
     };
     Error::permanent(Code::NoSuchBackup, what)
@@ -244,7 +246,7 @@ async fn committed(link: &Link) -> Result<Vec<Committed>> {
                 !damaged
             })?;
             if damaged {
-                let what = format!("{path} is no list of transactions");
+                let what = format!("{path} is not a valid transaction list");
                 Err(Error::permanent(Code::ArchiveDamaged, what))
             } else {
                 Ok(some)
@@ -308,7 +310,7 @@ pub mod tests {
             transactions: Vec::new(),
             notes: Vec::new(),
         };
-        shelf::publish(&folder, &manifest).await.expect("whole");
+        shelf::publish(&folder, &manifest).await.expect("the manifest is published");
     }
 
     #[tokio::test]

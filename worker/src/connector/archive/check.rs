@@ -94,7 +94,7 @@ fn size_mismatch(sizes: &BTreeMap<&str, u64>, stored: &Stored) -> Option<String>
     match sizes.get(stored.path.as_str()) {
         None => Some("is missing".to_owned()),
         Some(bytes) if *bytes != stored.bytes => {
-            Some(format!("has {bytes} bytes, not {}", stored.bytes))
+            Some(format!("has {bytes} bytes, expected {}", stored.bytes))
         }
         Some(_) => None,
     }

@@ -50,13 +50,13 @@ impl Options {
                 "path-style" => {
                     let said = value
                         .parse()
-                        .map_err(|_| usage("path-style is true or false"));
+                        .map_err(|_| usage("has an invalid path-style value: use true or false"));
                     options.path_style = Some(said?);
                 }
                 "age" => options.age = Some(reference(value)),
                 other => {
                     let names = Options::NAMES;
-                    return Err(usage(format!("has an unknown option {other}: use {names}")));
+                    return Err(usage(format!("has an unknown option {other}; valid options: {names}")));
                 }
             }
         }
@@ -73,7 +73,7 @@ fn reference(text: String) -> SecretRef {
 }
 
 pub fn usage(what: impl Into<String>) -> Error {
-    Error::permanent(Code::Usage, format!("an archive's URL {}", what.into()))
+    Error::permanent(Code::Usage, format!("the archive URL {}", what.into()))
 }
 
 /// What a store's client is made of.
@@ -86,7 +86,7 @@ pub struct Asked<'a> {
 
 /// The store's settings don't make a client.
 pub fn unusable(asked: &Asked<'_>, error: &object_store::Error) -> Error {
-    let mut what = format!("no client for bucket {}: {error}", asked.bucket);
+    let mut what = format!("cannot create a client for bucket {}: {error}", asked.bucket);
     // The reason is the innermost one: a machine without certificates, for example.
     let mut inner = std::error::Error::source(error);
     while let Some(error) = inner {

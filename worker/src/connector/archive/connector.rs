@@ -67,7 +67,7 @@ pub struct Archive {
 impl Archive {
     pub fn new(endpoint: &Endpoint, secrets: &Secrets) -> Result<Archive> {
         let (url, until) = Until::take_from(archive::place(&endpoint.url)).map_err(|why| {
-            let what = format!("an archive's URL can't be read: {why}");
+            let what = format!("invalid archive URL: {why}");
             Error::permanent(Code::Usage, what)
         })?;
         let place = Endpoint {
@@ -136,7 +136,7 @@ impl Archive {
     /// The folder of the backup that is being made.
     fn folder(&self) -> Result<Bucket> {
         if self.backup.is_empty() {
-            let what = "the plan names no backup to write to";
+            let what = "the plan does not specify a backup to write to";
             Err(Error::permanent(Code::Internal, what))
         } else {
             Ok(self.bucket.within(&self.backup))
@@ -146,7 +146,8 @@ impl Archive {
     async fn inspect_target(&self, spec: &JobSpec) -> Result<Inspection> {
         if self.bucket.name().is_some_and(is_backup_name) {
             let what = format!(
-                "{} is a backup: no backup is written to twice",
+                "{} refers to a single backup, which cannot be overwritten; use the URL of \
+                 the archive that contains it",
                 self.bucket.url()
             );
             return Err(Error::permanent(Code::TargetRejected, what));
@@ -196,7 +197,8 @@ impl Archive {
             .is_some_and(|manifest| manifest.source.is_partial())
         {
             notes.push(
-                "this backup is partial: it was made with table patterns or rules".to_owned(),
+                "this backup is partial: it was created with table filters or transformation \
+                 rules".to_owned(),
             );
         }
         if matches!(self.until, Some(Until::Time(_))) {
@@ -395,7 +397,7 @@ impl Connector for Archive {
             // A named backup can be restored without the permission to list its files.
             Err(error) if end == End::Source && error.failure.code == Code::Privileges => {
                 Check::warning(name, end, Code::Privileges, error.failure.what)
-                    .means("cannot tell in advance whether files are missing")
+                    .means("missing backup files cannot be detected before the restore starts")
             }
             Err(error) if error.failure.code == Code::ArchiveDamaged => {
                 unasked(name, end, error).means("the backup cannot be restored in full")

@@ -52,7 +52,7 @@ pub fn rows(
 ) -> Result<u64> {
     read(layout, wanted, data, take).map_err(|broken| match broken {
         Broken::File(error) => {
-            let what = format!("{path} can't be read: {error}");
+            let what = format!("cannot read Parquet file {path}: {error}");
             Error::permanent(Code::ArchiveDamaged, what)
         }
         Broken::Cell(why) => {
@@ -108,7 +108,7 @@ fn read(
         }
         let group = file.get_row_group(group)?;
         if group.num_columns() != layout.columns.len() + 1 {
-            let what = "it has other columns than its table";
+            let what = "the number of columns does not match the table definition";
             return Err(ParquetError::General(what.to_owned()).into());
         }
         // That rows are large is known before one is read.
@@ -160,7 +160,7 @@ impl Chunk {
         for (column, reader) in self.columns.iter_mut().zip(readers) {
             let rows = column.fill(reader, rows)?;
             if *found.get_or_insert(rows) != rows {
-                let what = "its columns have different lengths";
+                let what = "the columns have different row counts";
                 return Err(ParquetError::General(what.to_owned()));
             }
         }
@@ -195,7 +195,7 @@ fn assemble(
     for _ in 0..rows {
         let odd = match exact.next() {
             Some(Value::Bytes(text)) => {
-                let damaged = || ParquetError::General("an exact cell isn't one".to_owned());
+                let damaged = || ParquetError::General("the _exact column holds a value that is not a JSON object".to_owned());
                 Some(Exact::read(text).ok_or_else(damaged)?)
             }
             _ => None,
@@ -337,7 +337,7 @@ impl Column {
                 values.clear();
                 reader.read_records(rows, levels, None, values)?
             }
-            _ => return Err(ParquetError::General("it has a type of old".to_owned())),
+            _ => return Err(ParquetError::General("the deprecated INT96 type is not supported".to_owned())),
         };
         Ok(found)
     }

@@ -50,7 +50,7 @@ pub fn file(
 ) -> Result<File> {
     write(layout, first, more).map_err(|error| {
         let table = &layout.table;
-        let what = format!("table {table} can't be written to an archive: {error}");
+        let what = format!("cannot encode table {table} as Parquet: {error}");
         Error::permanent(Code::Internal, what)
     })
 }
@@ -85,7 +85,7 @@ fn write(
         let layout = Arc::clone(layout);
         let before = open.file.bytes_written();
         let added = threads::run(move || open.add(&layout, batches));
-        let broken = || ParquetError::General("a thread that encodes broke down".to_owned());
+        let broken = || ParquetError::General("a Parquet encoder thread panicked or is unavailable".to_owned());
         open = added.ok_or_else(broken)??;
         let written = open.file.bytes_written();
         // The next group is about as long as this one.
@@ -351,7 +351,7 @@ impl Buffer {
                 to.write_batch(&values, levels, None)?;
             }
             _ => {
-                let what = "a column of another type than planned";
+                let what = "the column buffer and the Parquet column have different types";
                 return Err(ParquetError::General(what.to_owned()));
             }
         }

@@ -43,9 +43,9 @@ pub fn is_no_bucket(error: &Store) -> bool {
 pub fn classify(doing: Doing, object: &str, error: &Store) -> Error {
     let response = error.to_string();
     let words = words(&response);
-    let what = format!("{object}: {words} ({})", doing.word());
+    let what = format!("{object}: {words} (while {})", doing.word());
     if is_no_bucket(error) {
-        let what = format!("{object}: there is no such bucket");
+        let what = format!("{object}: the bucket does not exist");
         return Error::permanent(Code::NoSuchDatabase, what);
     }
     match error {
@@ -137,13 +137,13 @@ fn words(text: &str) -> String {
         );
     }
     if lacks_credentials(text) {
-        return "no credentials: neither in the URL, nor in AWS_ACCESS_KEY_ID and \
-                AWS_SECRET_ACCESS_KEY, nor in ~/.aws, and this machine has no role"
+        return "no credentials found in the URL, in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, \
+             in ~/.aws, or from an instance role"
             .to_owned();
     }
     let line = text.lines().next().unwrap_or_default();
     if line.contains("redirect without LOCATION") {
-        format!("{line}: name the bucket's region, AWS_REGION or ?region=")
+        format!("{line}: set the bucket's region with AWS_REGION or the URL option ?region=")
     } else {
         line.to_owned()
     }
@@ -171,7 +171,8 @@ mod tests {
         let error = of(text);
         assert_eq!(
             error.failure.what,
-            "s3://b/x: status code: 400 EntityTooLarge: Your proposed upload is too large (writing)"
+            "s3://b/x: status code: 400 EntityTooLarge: Your proposed upload is too large \
+             (while writing)"
         );
         assert_eq!(error.class, ErrorClass::Permanent);
         let busy = of("after 8 retries - Server returned non-2xx status code: 503 Slow Down: ");

@@ -70,7 +70,7 @@ mod tests {
             String::from_utf8_lossy(&text),
             r#"{"a":"infinity","b \"c\"":{"hex":"00ff"}}"#
         );
-        let exact = Exact::read(&text).expect("it was written here");
+        let exact = Exact::read(&text).expect("the JSON is valid");
         assert_eq!(exact.cell("a").as_deref(), Some(&b"infinity"[..]));
         assert_eq!(exact.cell("b \"c\"").as_deref(), Some(&b"\0\xff"[..]));
         assert_eq!(exact.cell("c"), None);

@@ -53,7 +53,7 @@ pub async fn tables(
     }
     if !renumbered.is_empty() {
         notes.push(format!(
-            "the numbers that {} itself gives to rows are not carried in: {}",
+            "implicit {} row IDs are not preserved for these tables: {}",
             engine.title(),
             renumbered.join(", ")
         ));

@@ -197,7 +197,7 @@ impl Journal {
     }
 
     async fn table(&self, no: TableNo) -> Result<Table> {
-        let missing = || Error::permanent(Code::Internal, format!("the plan has no {no}"));
+        let missing = || Error::permanent(Code::Internal, format!("table {no} is not in the plan"));
         let plan = self.plans.get(no.0 as usize).ok_or_else(missing)?;
         let work = Work::of_changes(&self.books, plan, self.engine).await?;
         let names = plan.rows().copied_columns();
@@ -437,9 +437,9 @@ mod tests {
         let stored = journal.commit().await.expect("stored");
         assert_eq!(stored.next, 8);
         let layout = Layout::of_changes(&plan().target, CellForm::Canonical, Engine::Postgres, &[]);
-        let layout = layout.expect("it has one");
+        let layout = layout.expect("the layout is valid");
         assert_eq!(layout.columns.len(), CHANGE_COLUMNS + 3);
-        assert_eq!(layout.columns[1].name, "_op_", "the table has an _op");
+        assert_eq!(layout.columns[1].name, "_op_", "the table already has a column named _op");
         let changes = read(&books, &layout, &stored.tables[&TableNo(0)]).await;
         let wanted = [
             "7 d - 1 - -",
@@ -448,7 +448,7 @@ mod tests {
             "7 p [\"body\"] 4 - -",
         ];
         assert_eq!(changes, wanted);
-        let layout = Layout::of_transactions().expect("it has one");
+        let layout = Layout::of_transactions().expect("the layout is valid");
         let list = read(&books, &layout, &stored.transactions).await;
         assert_eq!(list, ["7 2026-12-18 17:00:00.007 bin.000003:4711 3 4711"]);
         assert!(journal.commit().await.expect("nothing").tables.is_empty());

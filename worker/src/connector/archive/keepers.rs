@@ -160,7 +160,7 @@ mod tests {
         let archive = Bucket::in_folder(place.path());
         let job = JobUid("01a2917590de73e886390d357f3a9c01".to_owned());
         let kept = BTreeSet::from([job.clone()]);
-        assert!(past(&archive, &kept, 0).await.is_empty(), "there is none");
+        assert!(past(&archive, &kept, 0).await.is_empty(), "no marker exists yet");
         let name = backup_name(Millis(1_797_613_200_999), &job);
         let rows = archive.within(&name);
         let rows = rows.write("data/t/0.parquet", Bytes::from_static(b"rows"));
@@ -170,7 +170,7 @@ mod tests {
             keepers.add(&job).await.expect("repeatable");
         }
         let open = past(&archive, &kept, 0).await;
-        assert!(open.is_empty(), "its job is at work");
+        assert!(open.is_empty(), "the backup is in progress");
         shelf::delete(&archive, &name).await.expect("removed");
         assert_eq!(past(&archive, &kept, 0).await, kept);
         keepers.forget(&job).await.expect("removed");

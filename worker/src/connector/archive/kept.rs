@@ -77,7 +77,7 @@ impl Schema {
 
     pub fn parse(path: &str, text: &[u8]) -> Result<Schema> {
         let damaged = |why: &str| {
-            let what = format!("{path} can't be read: {}", excerpt(why));
+            let what = format!("cannot read schema file {path}: {}", excerpt(why));
             Error::permanent(Code::ArchiveDamaged, what)
         };
         let mut schema: Schema =
@@ -86,7 +86,7 @@ impl Schema {
         if text.len() > MESSAGE_BYTES_MAX
             && serde_json::to_vec(&schema).is_ok_and(|compact| compact.len() > MESSAGE_BYTES_MAX)
         {
-            return Err(damaged("it is larger than any plan"));
+            return Err(damaged("the schema exceeds the maximum size of a job plan"));
         }
         for Table { schema, .. } in &mut schema.tables {
             schema.rows_estimate = schema.rows_estimate.min(ESTIMATE_MAX);

@@ -125,7 +125,7 @@ impl Layout {
 
     fn laid(name: String, columns: Vec<Kept>, form: CellForm) -> Result<Layout> {
         let (root, schema, properties) = described(&columns).map_err(|error| {
-            let what = format!("{name} has no form in an archive: {error}");
+            let what = format!("cannot build a Parquet schema for table {name}: {error}");
             Error::permanent(Code::Internal, what)
         })?;
         Ok(Layout {

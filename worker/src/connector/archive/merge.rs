@@ -48,7 +48,7 @@ struct Merging {
 
 /// Notes a table's counter as it is by now, and merges it with its changes, unless that was done or there are none.
 pub async fn run(books: Books, engine: Engine, no: TableNo, work: &DefineWork) -> Result<()> {
-    let missing = || Error::permanent(Code::Internal, format!("the plan has no {no}"));
+    let missing = || Error::permanent(Code::Internal, format!("table {no} is not in the plan"));
     let table = work.tables.get(no.0 as usize).ok_or_else(missing)?;
     let folder = kept::folder(&table.target.full_name());
     faults::point(Fault::IndexMidway).await?;
@@ -173,17 +173,18 @@ impl Merging {
     /// The copy isn't what the source's log goes on from.
     fn mismatch(&self, missing: u64) -> Error {
         let what = format!(
-            "table {}: the source deleted or changed {missing} rows that its copy doesn't have",
+            "table {}: {missing} rows that were deleted or updated on the source are missing \
+             from the backup's initial copy",
             self.title
         );
         let mut error = Error::permanent(Code::ReplayMismatch, what);
-        error.failure = error.failure.fix("cancel this job and make a new backup");
+        error.failure = error.failure.fix("cancel this job and create a new backup");
         error
     }
 }
 
 fn cut_short(error: tokio::task::JoinError) -> Error {
-    Error::transient(Code::Internal, format!("merging ended: {error}"))
+    Error::transient(Code::Internal, format!("the task that merges changes into the backup failed: {error}"))
 }
 
 /// What became of a file.

@@ -33,8 +33,8 @@ pub async fn check_database(archive: &Bucket, source: &str) -> Result<()> {
         return Ok(());
     }
     let place = archive.url();
-    let what = format!("{place} holds the backups of database {other}, and {own} is another one");
-    let fix = format!("give each database an archive of its own, as {place}/{own}");
+    let what = format!("archive {place} holds backups of database {other} and cannot also hold database {own}");
+    let fix = format!("use a separate archive for each database, for example {place}/{own}");
     Err(Error {
         class: ErrorClass::Permanent,
         failure: Failure::new(Code::TargetRejected, what).fix(fix),
@@ -46,8 +46,9 @@ pub async fn end_of(endpoint: &Endpoint, secrets: &Secrets, backup: &str) -> Res
     let manifest = shelf::manifest(&open(endpoint, secrets)?, backup).await?;
     secured(&manifest).ok_or_else(|| {
         let what = format!(
-            "backup {backup} doesn't say where in the source's log it ends: that couldn't be read, or an earlier \
-             version made the backup"
+            "backup {backup} cannot be the parent of an incremental backup because it records \
+             no change log position: the log was unreadable at the time, or an older Sterna \
+             version created the backup"
         );
         Error::permanent(Code::LogUnusable, what)
     })
@@ -68,14 +69,14 @@ pub async fn fitted(folder: &Bucket, mut manifest: Manifest) -> Result<Manifest>
     };
     let parent = shelf::finished(&folder.beside(name)).await?;
     let parent = parent.ok_or_else(|| {
-        let what = format!("backup {name}, which this one goes on from, was removed meanwhile");
+        let what = format!("parent backup {name} was deleted while this incremental backup was running");
         Error::permanent(Code::NoSuchBackup, what)
     })?;
     manifest.from.clone_from(&parent.to);
     match manifest.misfit(&parent) {
         None => Ok(manifest),
         Some(why) => {
-            let what = format!("what was kept since backup {name} {why}");
+            let what = format!("the new backup based on {name} {why}");
             Err(Error::permanent(Code::Internal, what))
         }
     }
@@ -95,13 +96,14 @@ pub async fn check_tables(
         return Ok(());
     }
     let what = format!(
-        "the source's tables aren't those of backup {parent} any more, and only a full backup can have them as they \
-         are now: {}",
+        "a full backup is required because the source tables differ from those in backup \
+         {parent}: {}",
         found.join("; ")
     );
     let failure = Failure::new(Code::SchemaDrift, what)
         .fix(spec.full_backup())
-        .fix("if other tables are asked for than then: repeat its -t, -x, --cast and rules");
+        .fix("if the options have changed, use the same -t, -x, --cast and rules as for the \
+             parent backup");
     Err(Error::refused(failure))
 }
 
@@ -114,20 +116,20 @@ fn differences(before: &Schema, now: &Schema) -> Vec<String> {
     let gone = { old.iter() }.filter(|name| !new.contains(name));
     let came = { new.iter() }.filter(|name| !old.contains(name));
     let mut found: Vec<String> = gone
-        .map(|name| format!("{name} is gone"))
-        .chain(came.map(|name| format!("{name} came")))
+        .map(|name| format!("table {name} was removed"))
+        .chain(came.map(|name| format!("table {name} was added")))
         .collect();
     if before.engine != now.engine {
-        found.push("they are another engine's".to_owned());
+        found.push("the database engine differs".to_owned());
     }
     if found.is_empty() && old != new {
-        found.push("they come in another order".to_owned());
+        found.push("the table order differs".to_owned());
     }
     for table in &now.tables {
         let name = table.schema.full_name();
         let known = { before.tables.iter() }.find(|known| known.schema.full_name() == name);
         let changed = known.and_then(|known| changed(known, table));
-        found.extend(changed.map(|what| format!("{name} has {what}")));
+        found.extend(changed.map(|what| format!("table {name} has {what}")));
     }
     found
 }
@@ -145,7 +147,7 @@ fn changed(before: &Table, now: &Table) -> Option<&'static str> {
     let (old, new) = (&before.schema, &now.schema);
     let mut pairs = old.columns.iter().zip(&new.columns);
     if old.columns.len() != new.columns.len() || !pairs.all(alike) {
-        return Some("other columns");
+        return Some("different columns");
     }
     // Without a primary key a unique one tells its rows apart.
     let unique = |table: &Table| -> Vec<Index> {
@@ -154,7 +156,7 @@ fn changed(before: &Table, now: &Table) -> Option<&'static str> {
     };
     let is_keyed = !new.primary_key.is_empty();
     if old.primary_key != new.primary_key || (!is_keyed && unique(before) != unique(now)) {
-        return Some("another key");
+        return Some("a different primary or unique key");
     }
-    (before.form != now.form).then_some("other rules for its rows")
+    (before.form != now.form).then_some("different transformation rules")
 }

@@ -57,7 +57,7 @@ impl Place {
 /// The place that `endpoint` names.
 pub fn of(endpoint: &Endpoint, secrets: &Secrets) -> Result<Place> {
     let url =
-        Url::parse(&endpoint.url).map_err(|error| usage(format!("can't be read: {error}")))?;
+        Url::parse(&endpoint.url).map_err(|error| usage(format!("cannot be parsed: {error}")))?;
     let options = Options::of(&url)?;
     let keys = match &options.age {
         Some(reference) => {
@@ -70,7 +70,7 @@ pub fn of(endpoint: &Endpoint, secrets: &Secrets) -> Result<Place> {
         return folder(&url, keys);
     }
     let bucket = url.host_str().filter(|host| !host.is_empty());
-    let bucket = bucket.ok_or_else(|| usage("names no bucket: write s3://BUCKET/FOLDER"))?;
+    let bucket = bucket.ok_or_else(|| usage("has no bucket name: use the form s3://BUCKET/FOLDER"))?;
     let secret = secrets.resolve(endpoint)?;
     // reqwest has no provider of its own here, and panics without one. Another one's is as good.
     let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
@@ -87,7 +87,7 @@ pub fn of(endpoint: &Endpoint, secrets: &Secrets) -> Result<Place> {
         other => return Err(usage(format!("has an unknown scheme {other}"))),
     }?;
     let prefix = Path::from_url_path(url.path());
-    let prefix = prefix.map_err(|error| usage(format!("has no usable path: {error}")))?;
+    let prefix = prefix.map_err(|error| usage(format!("has an invalid path: {error}")))?;
     Ok(Place {
         store,
         prefix,
@@ -102,9 +102,9 @@ fn text(pair: (std::ffi::OsString, std::ffi::OsString)) -> Option<(String, Strin
 }
 
 fn folder(url: &Url, keys: Option<Arc<Keys>>) -> Result<Place> {
-    let wrong = || usage("names no folder of this machine: write file:///PATH");
+    let wrong = || usage("is not a valid local path: use the form file:///PATH");
     if url.query_pairs().any(|(name, _)| name != "age") {
-        return Err(usage("of a folder has no option but age"));
+        return Err(usage("of a local directory supports only the option ?age="));
     }
     let folder = url.to_file_path().map_err(|()| wrong())?;
     let prefix = Path::from_absolute_path(&folder).map_err(|_| wrong())?;
@@ -165,8 +165,8 @@ fn may_ask_for_role(asked: &Asked<'_>, names: &str) -> Result<()> {
         return Ok(());
     }
     let what = format!(
-        "no credentials for bucket {}: set {names} (AWS_EC2_METADATA_DISABLED forbids to ask for this \
-         machine's role)",
+        "no credentials for bucket {}: set {names} (instance role lookup is disabled by \
+         AWS_EC2_METADATA_DISABLED)",
         asked.bucket
     );
     Err(Error::permanent(Code::AccessDenied, what))

@@ -33,7 +33,7 @@ pub fn find(wanted: Option<&str>, variables: &Variables) -> Result<Profile, Stri
         let text = match std::fs::read_to_string(path) {
             Ok(text) => text,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
-            Err(error) => return Err(format!("{}: {error}", path.display())),
+            Err(error) => return Err(format!("cannot read {}: {error}", path.display())),
         };
         if let Some(section) = section(&text, name) {
             is_there = true;
@@ -41,7 +41,8 @@ pub fn find(wanted: Option<&str>, variables: &Variables) -> Result<Profile, Stri
         }
     }
     match (is_there, named) {
-        (false, Some(name)) => Err(format!("there is no profile {name} in ~/.aws")),
+        (false, Some(name)) => Err(format!("AWS profile {name} was not found in the config or credentials file (by default \
+             in ~/.aws)")),
         _ => Ok(found),
     }
 }
@@ -89,7 +90,7 @@ mod tests {
     fn a_section_ends_where_the_next_begins() {
         let text = "# keys\n[default]\nregion = eu-west-1\n\n[profile work ]\nregion=eu-central-1\n\
                     s3 =\n  addressing_style = path\n; end\n[x]\nregion=none\n";
-        let work = section(text, "work").expect("it is there");
+        let work = section(text, "work").expect("the section exists");
         assert_eq!(work["region"], "eu-central-1");
         assert_eq!(work["s3.addressing_style"], "path");
         assert_eq!(section(text, "default").map(|one| one.len()), Some(1));

@@ -111,8 +111,8 @@ async fn schema(books: &Books, noted: &Stored) -> Result<Schema> {
 /// Without a note the backup would lack rows, and nobody would be told.
 fn lost(books: &Books, note: &str) -> Error {
     let what = format!(
-        "{}/{note} is gone, which the job needs to finish its backup: it isn't finished. Look for a rule of \
-         the bucket that expires objects, then cancel this job and make a new backup",
+        "cannot complete the backup: job record {}/{note} is missing. Check the bucket for a \
+         lifecycle rule that expires objects, then cancel this job and create a new backup",
         books.0.url()
     );
     Error::permanent(Code::ArchiveDamaged, what)
@@ -294,7 +294,7 @@ mod tests {
         let archive = Bucket::in_folder(place.path());
         let folder = archive.within("2026-12-18T170000Z-00000001");
         let lost = run(&archive, folder.clone(), &work()).await;
-        let lost = lost.expect_err("there is nothing");
+        let lost = lost.expect_err("no job records exist");
         assert_eq!(lost.failure.code, Code::ArchiveDamaged);
 
         let noted = Schema {
@@ -406,7 +406,7 @@ mod tests {
             current: Current::always(),
         };
         let mut replay = apply::Applier::new(books.clone(), replay, Engine::Sqlite);
-        replay.begin().await.expect("it is the first");
+        replay.begin().await.expect("the first applier starts");
         let mark = Mark {
             touched: BTreeSet::from([TableNo(0)]),
             ..Mark::default()
@@ -414,10 +414,10 @@ mod tests {
         let mark = serde_json::to_string(&mark).expect("a text");
         replay.commit(&[(0, mark)]).await.expect("committed");
         let lost = run(&archive, folder.clone(), &work()).await;
-        let lost = lost.expect_err("what became of it isn't noted").failure;
+        let lost = lost.expect_err("no merge is recorded").failure;
         assert!(lost.what.contains("job/merged/t"), "{lost}");
         books.note_merged("t", &[]).await.expect("noted");
-        run(&archive, folder, &work()).await.expect("it is whole");
+        run(&archive, folder, &work()).await.expect("the backup completes");
     }
 
     /// Its worker died while it removed the notes: by those that are left the backup has no rows.
@@ -484,7 +484,7 @@ mod tests {
         books.open(&opened).await.expect("noted");
 
         // A zombie that has read such notes is told what counts.
-        let late = finish(&books, &work()).await.expect("it is whole");
+        let late = finish(&books, &work()).await.expect("the backup is complete");
         assert_eq!(late, whole);
         let ended = run(&archive, folder.clone(), &work()).await;
         assert_eq!(ended.expect("repeatable"), (0, 0));

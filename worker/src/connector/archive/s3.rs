@@ -74,7 +74,8 @@ fn credential(
     profile: &Profile,
 ) -> Result<Option<AwsCredential>> {
     if let Some(user) = asked.user {
-        let missing = "the URL names a key and nobody its secret: give it as the password";
+        let missing = "the archive URL has an access key ID but no secret access key: supply the secret \
+             as the password";
         let secret = asked.secret.ok_or_else(|| denied(missing.to_owned()))?;
         return Ok(Some(AwsCredential {
             key_id: user.to_owned(),
@@ -117,8 +118,9 @@ fn credential(
     ];
     if let Some(key) = elsewhere.iter().find(|key| profile.contains_key(**key)) {
         let what = format!(
-            "the profile has its credentials by {key}, which isn't understood here: put them into the \
-             environment, eval \"$(aws configure export-credentials --format env)\""
+            "the AWS profile obtains credentials through {key}, which is not supported; \
+             export them to the environment: eval \"$(aws configure export-credentials \
+             --format env)\""
         );
         return Err(denied(what));
     }
@@ -128,9 +130,9 @@ fn credential(
     };
     if is("AWS_EC2_METADATA_DISABLED") && !is("AWS_SKIP_SIGNATURE") && !names_role(variables) {
         let what = format!(
-            "no credentials for bucket {}: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE \
-             to a profile of ~/.aws that has them (AWS_EC2_METADATA_DISABLED forbids to ask for this \
-             machine's role)",
+            "no credentials for bucket {}: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, \
+             or set AWS_PROFILE to a profile in ~/.aws that has them (instance role lookup is \
+             disabled by AWS_EC2_METADATA_DISABLED)",
             asked.bucket
         );
         return Err(denied(what));
@@ -197,7 +199,7 @@ mod tests {
         let file = folder.path().join("credentials");
         let text = "[default]\naws_access_key_id = d\naws_secret_access_key=s\n\
                     [other]\naws_access_key_id=o\naws_secret_access_key=s\n[sso]\nsso_session = x\n";
-        std::fs::write(&file, text).expect("it is written");
+        std::fs::write(&file, text).expect("the file is written");
         let file = file.to_str().expect("a plain path");
         let in_file = [
             ("AWS_SHARED_CREDENTIALS_FILE", file),

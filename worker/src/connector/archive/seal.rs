@@ -23,7 +23,7 @@ impl Keys {
             Code::NotBuilt
         };
         // Nothing of the text is repeated.
-        let refused = |why| Error::permanent(code, format!("the key of the archive {why}"));
+        let refused = |why| Error::permanent(code, format!("the archive encryption key {why}"));
         let keys = inner::Keys::parse(text).map_err(refused);
         Ok(Keys(keys?))
     }
@@ -31,7 +31,7 @@ impl Keys {
     pub fn seal(&self, data: &[u8]) -> Result<Vec<u8>> {
         // Classic and post-quantum recipients don't go together, for one.
         let failed = |why| {
-            let what = format!("the key of the archive can't encrypt: {why}");
+            let what = format!("cannot encrypt with the archive encryption key: {why}");
             Error::permanent(Code::ArchiveKey, what)
         };
         self.0.seal(data).map_err(failed)
@@ -42,7 +42,7 @@ impl Keys {
         let failed = |why| {
             Error::permanent(
                 Code::ArchiveKey,
-                format!("{path} can't be decrypted: {why}"),
+                format!("cannot decrypt {path}: {why}"),
             )
         };
         self.0.open(data).map_err(failed)
@@ -79,11 +79,12 @@ mod inner {
                 .collect();
             if !lines.is_empty() && lines.iter().all(|line| recipient(line).is_some()) {
                 return Err(
-                    "is a public one: a backup reads what it has written, and needs the secret one"
+                    "is a public key, but the private key is required because a backup job \
+                     reads its own files"
                         .to_owned(),
                 );
             }
-            let no_key = |_| "is no identity of age".to_owned();
+            let no_key = |_| "is not a valid age identity; use a key file created by age-keygen".to_owned();
             let file = IdentityFile::from_buffer(text.as_bytes()).map_err(no_key)?;
             let mut recipients = Vec::new();
             file.write_recipients_file(&mut recipients)
@@ -135,7 +136,8 @@ mod inner {
     impl Keys {
         pub fn parse(_: &str) -> Result<Keys, String> {
             let why =
-                "isn't used by this build: make one with `cargo install --features encryption`";
+                "cannot be used because this build lacks encryption support: rebuild with \
+                 `cargo install --features encryption`";
             Err(why.to_owned())
         }
 
@@ -170,9 +172,9 @@ mod tests {
         let public = Keys::parse(&keys.0.recipients.join("\n")).err();
         assert!(
             public
-                .expect("it can't read")
+                .expect("a public key is rejected")
                 .to_string()
-                .contains("a public one")
+                .contains("a public key")
         );
         for at in [0, sealed.len() - 1] {
             let mut damaged = sealed.clone();
@@ -195,7 +197,7 @@ mod tests {
         );
         let both = format!("{}\n{}\n", classic.expose_secret(), modern.expose_secret());
         let sealed = Keys::parse(&both).and_then(|keys| keys.seal(b"rows"));
-        let refused = sealed.expect_err("they don't go together");
+        let refused = sealed.expect_err("the key types cannot be mixed");
         assert_eq!(refused.failure.code, Code::ArchiveKey);
     }
 
@@ -219,13 +221,13 @@ mod tests {
         let own = archive(key.expose_secret());
         let rows = own.write("data/0.parquet", Bytes::from_static(b"rows of the shop"));
         let stored = rows.await.expect("written");
-        let lies = own.get(&stored.path).await.expect("read").expect("there");
+        let lies = own.get(&stored.path).await.expect("read").expect("the file exists");
         assert!(stored.path.ends_with(SUFFIX) && lies.starts_with(b"age-encryption.org/v1"));
         assert_eq!(own.read(&stored).await.expect("read"), "rows of the shop");
         let other = archive(classic().to_string().expose_secret());
         let none = Bucket::in_folder(&place.path().join("shop"));
         for archive in [other, none] {
-            let refused = archive.read(&stored).await.expect_err("it is encrypted");
+            let refused = archive.read(&stored).await.expect_err("the file is encrypted");
             assert_eq!(refused.failure.code, Code::ArchiveKey);
         }
     }
@@ -233,7 +235,7 @@ mod tests {
     #[test]
     fn what_is_no_key_is_refused_and_not_repeated() {
         for text in ["", "hunter2", "age1hunter2"] {
-            let error = Keys::parse(text).err().expect("it is none");
+            let error = Keys::parse(text).err().expect("the key is invalid");
             assert!(!error.to_string().contains("hunter2"), "{error}");
         }
     }

@@ -151,7 +151,7 @@ async fn remnant(folder: &Bucket) -> Result<Remnant> {
 pub async fn manifest(archive: &Bucket, name: &str) -> Result<Manifest> {
     let found = finished(&archive.within(name)).await?;
     found.ok_or_else(|| {
-        let what = format!("{} has no whole backup {name}", archive.url());
+        let what = format!("archive {} has no complete backup named {name}", archive.url());
         Error::permanent(Code::NoSuchBackup, what)
     })
 }
@@ -161,7 +161,7 @@ pub async fn manifest(archive: &Bucket, name: &str) -> Result<Manifest> {
 pub async fn choose(archive: &Bucket) -> Result<(Bucket, String, Manifest)> {
     if let Some(name) = archive.name().filter(|name| is_backup_name(name)) {
         let missing = || {
-            let what = format!("{} is no whole backup", archive.url());
+            let what = format!("backup {} does not exist or is incomplete", archive.url());
             Error::permanent(Code::NoSuchBackup, what)
         };
         let manifest = finished(archive).await?.ok_or_else(missing)?;
@@ -243,7 +243,7 @@ pub async fn chain(archive: &Bucket, name: &str) -> Result<Vec<Link>> {
     {
         let found = link(last, &parent).await?;
         if chain.iter().any(|link| link.name == parent) {
-            return Err(broken(last, "goes on from it"));
+            return Err(broken(last, "depends on it in turn, which forms a cycle"));
         }
         chain.push(found);
     }
@@ -254,7 +254,7 @@ pub async fn chain(archive: &Bucket, name: &str) -> Result<Vec<Link>> {
 fn broken(child: &Link, why: &str) -> Error {
     let parent = child.manifest.parent.as_deref().unwrap_or_default();
     let name = &child.name;
-    let what = format!("backup {name} can't be restored: {parent}, from which it goes on, {why}");
+    let what = format!("cannot restore backup {name}: its parent backup {parent} {why}");
     Error::permanent(Code::ArchiveDamaged, what)
 }
 
@@ -263,15 +263,15 @@ async fn link(child: &Link, parent: &str) -> Result<Link> {
     let folder = child.folder.beside(parent);
     let manifest = match finished(&folder).await {
         Ok(Some(manifest)) => manifest,
-        Ok(None) => return Err(broken(child, "isn't there")),
+        Ok(None) => return Err(broken(child, "is missing")),
         Err(mut error) => {
             let what = &error.failure.what;
-            error.failure.what = format!("{} goes on from {parent}: {what}", child.name);
+            error.failure.what = format!("backup {} depends on parent backup {parent}: {what}", child.name);
             return Err(error);
         }
     };
     match child.manifest.misfit(&manifest) {
-        Some(why) => Err(broken(child, &format!("doesn't fit: the later one {why}"))),
+        Some(why) => Err(broken(child, &format!("does not match: the child backup {why}"))),
         None => Ok(Link {
             folder,
             name: parent.to_owned(),
@@ -318,7 +318,8 @@ pub async fn publish(backup: &Bucket, manifest: &Manifest) -> Result<Manifest> {
     };
     // An object that somebody removed meanwhile would be missed when it is needed.
     if let Some(lost) = { manifest.objects() }.find(|one| there(&one.path) != Some(one.bytes)) {
-        let what = format!("{}/{} was written and is gone", backup.url(), lost.path);
+        let what = format!("cannot complete the backup: file {}/{} was deleted or changed size after it was \
+             written", backup.url(), lost.path);
         return Err(Error::permanent(Code::ArchiveDamaged, what));
     }
     let (name, text) = (backup.name().unwrap_or_default(), manifest.to_text());
@@ -331,7 +332,7 @@ pub async fn publish(backup: &Bucket, manifest: &Manifest) -> Result<Manifest> {
             if found.job == manifest.job {
                 return Ok(found);
             }
-            let what = format!("{} was finished by another job", backup.url());
+            let what = format!("backup {} was already completed by another job", backup.url());
             Err(Error::permanent(Code::TargetRejected, what))
         }
     }

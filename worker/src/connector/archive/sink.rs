@@ -11,7 +11,7 @@ pub async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
     let done = tokio::task::spawn_blocking(work).await;
-    done.map_err(|error| Error::transient(Code::Internal, format!("decoding ended: {error}")))?
+    done.map_err(|error| Error::transient(Code::Internal, format!("the task that decodes backup files failed: {error}")))?
 }
 
 /// Where rows go. Not for async threads.

@@ -73,7 +73,7 @@ impl SourceReader for Reader {
             Some(task) => match task.await {
                 Ok(ended) => ended.map(|()| None),
                 Err(error) => {
-                    let what = format!("the reading task ended: {error}");
+                    let what = format!("the task that reads the backup failed: {error}");
                     Err(Error::permanent(Code::Internal, what))
                 }
             },
@@ -114,7 +114,7 @@ async fn read(backup: Bucket, files: Vec<Files>, mut sink: Sink, room: Room) -> 
             }
             if rows != object.rows {
                 let path = &object.stored.path;
-                let what = format!("{path} has {rows} rows, not {}", object.rows);
+                let what = format!("backup file {path} has {rows} rows, expected {}", object.rows);
                 return Err(Error::permanent(Code::ArchiveDamaged, what));
             }
         }

@@ -31,7 +31,7 @@ fn threads() -> &'static Sender<Work> {
             let waiting = Arc::clone(&waiting);
             let thread = std::thread::Builder::new().name(format!("encoder-{no}"));
             if let Err(error) = thread.spawn(move || work_on(&waiting)) {
-                tracing::warn!(%error, "one thread less encodes");
+                tracing::warn!(%error, "cannot start a Parquet encoder thread; continuing with fewer threads");
             }
         }
         sender

@@ -218,7 +218,7 @@ impl Shape {
                     Value::Int32(number) => i128::from(number),
                     Value::Int64(number) => i128::from(number),
                     Value::Fixed(bytes) => i128::from_be_bytes(bytes),
-                    _ => return Err("is no decimal".to_owned()),
+                    _ => return Err("is not stored as a decimal in the Parquet file".to_owned()),
                 };
                 print_scaled(out, number, *scale, style.bare_decimals);
             }
@@ -244,14 +244,14 @@ impl Shape {
             (Shape::Uuid, Value::Fixed(bytes)) => print_uuid(out, bytes),
             (Shape::Bits { .. }, Value::Bytes(text)) => {
                 let text = std::str::from_utf8(text).unwrap_or_default();
-                let number = u64::from_str_radix(text, 2).map_err(|_| "isn't made of bits")?;
+                let number = u64::from_str_radix(text, 2).map_err(|_| "holds an invalid bit string in the Parquet file")?;
                 print_whole(out, number);
             }
             (Shape::Dynamic, Value::Bytes(text)) => {
                 out.push(b't');
                 out.extend_from_slice(text);
             }
-            _ => return Err("has another type in the archive's file".to_owned()),
+            _ => return Err("has an unexpected type in the Parquet file".to_owned()),
         }
         Ok(())
     }

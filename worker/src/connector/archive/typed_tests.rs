@@ -17,7 +17,7 @@ fn again(shape: &Shape, style: Style, cell: &str) -> Option<String> {
     let mut out = Vec::new();
     shape
         .print(style, value, &mut out)
-        .expect("it is of the type");
+        .expect("the value matches the column type");
     Some(String::from_utf8(out).expect("a text"))
 }
 
@@ -182,7 +182,7 @@ fn times_and_uuids_are_texts_and_read_in_parquet_s_own_types_too() {
         let (mut spare, mut printed) = (Vec::new(), Vec::new());
         let written = shape.read(FIXED, cell.as_bytes(), &mut spare);
         assert_eq!(written, Some(Value::Bytes(cell.as_bytes())));
-        shape.print(FIXED, own, &mut printed).expect("it is read");
+        shape.print(FIXED, own, &mut printed).expect("the native Parquet type is supported");
         assert_eq!(printed, cell.as_bytes());
     }
 }

@@ -162,8 +162,8 @@ impl Rows {
         match trouble {
             Trouble::Store(error) => {
                 let what = format!(
-                    "table {table}: what its incremental backups hold can't be gathered in a temporary file \
-                     (TMPDIR): {error}"
+                    "table {table}: cannot merge incremental backups in a temporary file \
+                     (check free space and permissions in TMPDIR): {error}"
                 );
                 Error::transient(Code::SourceFailed, what)
             }
@@ -287,9 +287,9 @@ impl Making {
             }
             b"p" => match self.before.take() {
                 Some(before) => self.patch(&before, about[2].unwrap_or(b"[]"), cells),
-                None => Err(Trouble::Change("has a changed row without its key")),
+                None => Err(Trouble::Change("contains an update record without a preceding key record")),
             },
-            _ => Err(Trouble::Change("has a change of an unknown kind")),
+            _ => Err(Trouble::Change("contains a change record with an unknown operation")),
         }
     }
 
@@ -337,7 +337,7 @@ impl Making {
         same: &[u8],
         cells: &[Option<&[u8]>],
     ) -> std::result::Result<(), Trouble> {
-        let wrong = |_| Trouble::Change("has a row that doesn't say what changed");
+        let wrong = |_| Trouble::Change("contains an update record with an invalid list of unchanged columns");
         let same: Vec<String> = serde_json::from_slice(same).map_err(wrong)?;
         let borrowed: Vec<Option<&[u8]>> = before.iter().map(Option::as_deref).collect();
         let from = self.hashes.of_row(&borrowed);
@@ -472,7 +472,7 @@ impl Upshot {
         if counted.map_err(|error| self.rows.broken(error.into()))? {
             Ok(())
         } else {
-            let why = "deletes rows that weren't there";
+            let why = "deletes rows that do not exist in the preceding backups";
             Err(self.rows.broken(Trouble::Change(why)))
         }
     }

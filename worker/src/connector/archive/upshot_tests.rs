@@ -137,7 +137,7 @@ fn equal_rows_are_counted_where_there_is_no_key() {
     let mut gone = Gone::default();
     let keys = hashed(&upshot, &["a b -", "x y -"]);
     assert_eq!(upshot.fates(&keys, &mut gone).expect("known").len(), 1);
-    upshot.check(&gone).expect_err("one more has to go");
+    upshot.check(&gone).expect_err("one delete is still unmatched");
     let keys = hashed(&upshot, &["a b -", "a b -"]);
     assert_eq!(upshot.fates(&keys, &mut gone).expect("known").len(), 1);
     upshot.check(&gone).expect("both went");

@@ -131,7 +131,7 @@ impl Writer {
         if self.stage == stage {
             return Ok(());
         }
-        let what = format!("{}: {call} in stage {:?}", self.txn, self.stage);
+        let what = format!("{}: {call} is not allowed in writer state {:?}", self.txn, self.stage);
         Err(Error::permanent(Code::Internal, what))
     }
 
@@ -152,10 +152,10 @@ impl Writer {
         self.batches = None;
         match self.encoding.take() {
             Some(encoding) => encoding.await.map_err(|error| {
-                let what = format!("the encoding task ended: {error}");
+                let what = format!("the Parquet encoding task failed: {error}");
                 Error::transient(Code::Internal, what)
             })?,
-            None => Err(Error::permanent(Code::Internal, "nothing is being encoded")),
+            None => Err(Error::permanent(Code::Internal, "the Parquet encoder is not running")),
         }
     }
 
@@ -164,7 +164,7 @@ impl Writer {
         let rows: u64 = objects.iter().map(|object| object.rows).sum();
         if rows != loaded.digest.rows {
             let what = format!(
-                "{}: {} rows were read, the archive took {rows}",
+                "{}: {} rows were read from the source, but {rows} were written to the backup",
                 self.txn, loaded.digest.rows
             );
             return Err(Error::permanent(Code::ValueChanged, what));
@@ -223,7 +223,7 @@ impl TargetWriter for Writer {
         let ended = self.encoded().await.map(drop);
         ended.and(Err(Error::transient(
             Code::Internal,
-            "the encoder ended early",
+            "the Parquet encoder stopped before all rows were written",
         )))
     }
 

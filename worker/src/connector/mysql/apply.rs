@@ -98,7 +98,7 @@ impl Table {
         let width = self.rows.width();
         if changes.deletes.columns() != width {
             let what = format!(
-                "table {}: keys of {} cells for {width} columns",
+                "table {}: delete keys have {} values, expected {width}",
                 self.title,
                 changes.deletes.columns()
             );
@@ -167,11 +167,11 @@ impl Table {
             };
         }
         let Some(key) = rest.first() else {
-            return Ok(format!("table {}: a key is missing", self.title));
+            return Ok(format!("table {}: a row that was changed on the source is missing on the target", self.title));
         };
         let hit = self.count(session, &self.rows.equal(key)).await?;
         Ok(format!(
-            "table {}: {hit} rows have the key {}, the source changed one",
+            "table {}: cannot apply a change: {hit} target rows have the key {}, expected 1",
             self.title,
             self.rows.shown(key)
         ))
@@ -220,7 +220,8 @@ impl Table {
                     let (title, gone) = (&self.title, done.affected);
                     let row = self.rows.shown(row);
                     return Err(mismatch(format!(
-                        "table {title}: {gone} of {n} rows are there with {row}"
+                        "table {title}: cannot apply a change: {gone} target rows match \
+                         {row}, expected {n}"
                     )));
                 }
             }
@@ -307,7 +308,8 @@ impl Table {
         let key: Vec<Option<&[u8]>> = patch.key.iter().map(|c| Some(&c[..])).collect();
         let row = self.rows.shown(&key);
         if u64::from(done.warnings) != self.strangers(patch) {
-            let what = format!("table {}: a value of the row {row}", self.title);
+            let what = format!("table {}: server warnings indicate that the target changed a value while \
+                 updating the row with {row}", self.title);
             return Err(Error::permanent(Code::ValueChanged, what));
         }
         match done.affected {
@@ -315,7 +317,8 @@ impl Table {
             1 => {}
             hit if strict || hit > 1 => {
                 let title = &self.title;
-                let what = format!("table {title}: {hit} rows have the key {row}, one was changed");
+                let what = format!("table {title}: cannot apply an update: {hit} target rows have the key \
+                     {row}, expected 1");
                 return Err(mismatch(what));
             }
             _ => missed.push(patch.key.clone()),
@@ -365,7 +368,7 @@ impl Engine for Sets {
         let (host, no) = (&self.host, changes.table);
         if !self.tables.contains_key(&no) {
             let Some(plan) = self.work.tables.get(no.0 as usize) else {
-                let what = format!("the plan has no table {}", no.0);
+                let what = format!("the plan has no table with number {}", no.0);
                 return Err(Error::permanent(Code::Internal, what));
             };
             self.tables.insert(no, Table::new(host, plan));

@@ -62,7 +62,7 @@ pub async fn run(host: &Host, work: DefineWork) -> Result<()> {
             carry::run(&mut at, home, &work, ObjectStage::AfterData).await?;
         }
         other => {
-            let what = format!("{} is no work for a target's definitions", other.name());
+            let what = format!("task {} is not a DDL task for the target", other.name());
             return Err(Error::permanent(Code::Internal, what));
         }
     }
@@ -112,7 +112,7 @@ fn planned(work: &DefineWork, table: u32) -> Result<&TablePlan> {
     let alone = work.tables.first().filter(|_| work.tables.len() == 1);
     by_number
         .or(alone)
-        .ok_or_else(|| Error::permanent(Code::Internal, format!("the plan has no table {table}")))
+        .ok_or_else(|| Error::permanent(Code::Internal, format!("the plan has no table with number {table}")))
 }
 
 /// Writes the task's session into the fence. A create task makes fence and ledger if need be; any
@@ -170,7 +170,7 @@ pub async fn create(
     match mode {
         // An empty one with these columns is what an earlier run of this task has made.
         TargetMode::RequireEmpty if found == Occupied::HoldsRows => {
-            let what = format!("table {} holds rows", table.name);
+            let what = format!("target table {} is not empty", table.name);
             return Err(Error::permanent(Code::TargetNotEmpty, what));
         }
         TargetMode::RequireEmpty | TargetMode::Append | TargetMode::Recreate => {}
@@ -199,7 +199,7 @@ async fn refuse_other_labels(
             planned.filter(|one| bare(&one.native_type) != bare(&made.native_type))
         {
             let what = format!(
-                "{}.{}: the target makes {} of {}",
+                "column {}.{}: the target created type {} instead of {}",
                 table.name, made.name, made.native_type, planned.native_type
             );
             return Err(Error::permanent(Code::UnsupportedType, what));
@@ -232,7 +232,7 @@ async fn compare(session: &mut Session, database: &str, table: &TableSchema) -> 
     );
     let engine = session.cell(&sql).await?.unwrap_or_default();
     if !engine.eq_ignore_ascii_case("InnoDB") {
-        let what = format!("table {} has the engine {engine:?}", table.name);
+        let what = format!("target table {} uses storage engine {engine:?}, but InnoDB is required", table.name);
         let fix = format!("ALTER TABLE {} ENGINE=InnoDB", ident(&table.name));
         let mut error = Error::permanent(Code::NotTransactional, what);
         error.failure.fixes.push(fix);
@@ -249,15 +249,15 @@ async fn compare(session: &mut Session, database: &str, table: &TableSchema) -> 
         };
         let (wanted, has) = (bare(&column.native_type), bare(&found.native_type));
         if wanted != has {
-            return differs(format!("column {} is {has}, not {wanted}", column.name));
+            return differs(format!("column {} has type {has}, expected {wanted}", column.name));
         }
         if column.generated.is_some() != found.generated.is_some()
             || column.nullable != found.nullable
         {
-            return differs(format!("column {} is declared differently", column.name));
+            return differs(format!("column {} differs from the plan in nullability or in whether it is generated", column.name));
         }
         if column.charset.is_some() && column.charset != found.charset {
-            return differs(format!("column {} has another charset", column.name));
+            return differs(format!("column {} has a different character set than planned", column.name));
         }
     }
     // One that fills itself is nobody's business here.
@@ -268,7 +268,7 @@ async fn compare(session: &mut Session, database: &str, table: &TableSchema) -> 
     };
     match there.iter().find(needed) {
         None => Ok(()),
-        Some(found) => differs(format!("column {} must have a value", found.name)),
+        Some(found) => differs(format!("column {} exists only on the target and is NOT NULL without a default", found.name)),
     }
 }
 

@@ -157,7 +157,8 @@ pub fn foreign_keys(
         };
         match key.references_schema.take() {
             Some(other) if !other.eq_ignore_ascii_case(database) => notes.push(format!(
-                "foreign key {} of table {table} is not copied: it leads to database {other}",
+                "foreign key {} of table {table} is not copied: it references another \
+                 database, {other}",
                 key.name
             )),
             _ => keys.push(key),

@@ -67,7 +67,7 @@ impl Failed {
             number: 0,
             error: Error::transient(
                 Code::Unreachable,
-                format!("{endpoint}: no answer in time to {what}"),
+                format!("{endpoint}: timed out waiting for the server ({what})"),
             ),
         }
     }
@@ -102,7 +102,7 @@ pub fn classify(error: &Driver, endpoint: &str, role: Role) -> Failed {
             0,
             ErrorClass::Permanent,
             Code::Usage,
-            "the connection's settings are not valid".to_owned(),
+            "the connection settings are invalid".to_owned(),
         ),
     };
     let mut failure = Failure::new(code, format!("{endpoint}: {words}"));
@@ -110,8 +110,9 @@ pub fn classify(error: &Driver, endpoint: &str, role: Role) -> Failed {
         failure = failure.caused_by(ServerCode::Number(number.into()), words);
     }
     if number == NEEDS_SOCKET {
-        let fix = "if the server knows the user by the machine's account, as root on Debian and Ubuntu: run the \
-                   command as that user, with ?socket=/run/mysqld/mysqld.sock in the URL; else check the password";
+        let fix = "if the account uses socket authentication, as root does on Debian and Ubuntu, \
+             run the command as that operating system user with \
+             ?socket=/run/mysqld/mysqld.sock in the URL; otherwise check the password";
         failure.fixes.push(fix.to_owned());
     }
     Failed {

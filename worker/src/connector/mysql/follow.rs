@@ -95,7 +95,7 @@ pub async fn changes(host: &Host, request: StreamRequest) -> Result<Box<dyn Chan
 pub fn is_in(origin: &Origin, snapshot: &str) -> Result<bool> {
     let first = snapshot.split(' ').next().unwrap_or_default();
     let Some(point) = Point::parse(first) else {
-        let what = format!("{snapshot:?} is no place in a binary log");
+        let what = format!("snapshot position {snapshot:?} is not a valid binlog position");
         return Err(Error::permanent(Code::Internal, what));
     };
     Ok(origin.order <= point.order())
@@ -126,14 +126,15 @@ pub async fn confirm_gone(host: &Host, table: &TableRef) -> Result<()> {
     }
     let name = format!("{}.{}", ident(database), ident(&table.name));
     let Err(failed) = session.row(&format!("SELECT 1 FROM {name} LIMIT 0")).await else {
-        let what = format!("{name} was made while it was looked for");
+        let what = format!("table {name} was created while Sterna was checking whether it had been dropped");
         return Err(Error::transient(Code::SourceFailed, what));
     };
     match failed.error.failure.code {
         _ if failed.number == NO_SUCH_TABLE => Ok(()),
         Code::Privileges => {
             let what = format!(
-                "{name} isn't shown to the user any more: it may have been dropped, or be there"
+                "table {name} is no longer visible to the user; without the SELECT privilege, \
+                 Sterna cannot determine whether it was dropped"
             );
             let mut error = Error::permanent(Code::Privileges, what);
             let user = grantee(&mut session).await?;

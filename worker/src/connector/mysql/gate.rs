@@ -242,11 +242,11 @@ async fn arm(host: &Host, work: &GuardWork, closed: bool) -> Result<()> {
         if !closed {
             writing::outlast_snapshots(&mut session).await?;
         }
-        patiently(host, work, "making guards", make).await?;
+        patiently(host, work, "creating write-blocking triggers", make).await?;
         let there = guards(&mut session, host, work, Some(&tables)).await?;
         if !missing(host, work, &tables, &there).is_empty() {
-            let what = "some guards are still missing: tables came or went, or the user may not see \
-                        triggers (GRANT TRIGGER)";
+            let what = "some write-blocking triggers are still missing: tables were created or \
+                 dropped concurrently, or the user lacks the TRIGGER privilege";
             return Err(Error::transient(Code::CheckFound, what));
         }
     }
@@ -274,7 +274,7 @@ async fn move_to(session: &mut Session, host: &Host, work: &GuardWork, closed: u
             Err(failed) if waited(&failed) && Instant::now() < deadline => sleep(GATE_PAUSE).await,
             Err(failed) if waited(&failed) => {
                 let who = writing::writers(session, 0).await?;
-                return Err(work.in_the_way("moving the gate", &who));
+                return Err(work.in_the_way("changing the write block state", &who));
             }
             Err(failed) => return Err(failed.into()),
         }
@@ -295,7 +295,7 @@ async fn still_guarded(host: &Host, work: &GuardWork) -> Result<()> {
     }
     let mut error = work.unguarded();
     let end = work.end.word();
-    error.failure.what = format!("job {} lacks guards in its {end}", work.name);
+    error.failure.what = format!("write-blocking triggers of job {} are missing on the {end}", work.name);
     Err(error)
 }
 
@@ -363,9 +363,10 @@ async fn prepared_have_ended(session: &mut Session, work: &GuardWork) -> Result<
     if left.is_empty() {
         return Ok(());
     }
-    let mut error = work.in_the_way("stopping writers", &left);
+    let mut error = work.in_the_way("blocking writes", &left);
     error.class = ErrorClass::Permanent;
-    let fix = "XA RECOVER FORMAT='SQL', then XA COMMIT or XA ROLLBACK of it";
+    let fix = "find the transaction with XA RECOVER, then end it with XA COMMIT or XA ROLLBACK as \
+         its application requires";
     error.failure.fixes.push(fix.to_owned());
     Err(error)
 }
@@ -384,7 +385,7 @@ async fn disarm(host: &Host, work: &GuardWork) -> Result<()> {
     let there = guards(&mut session, host, work, None).await?;
     let drops = there.iter();
     let drops = drops.map(|guard| format!("DROP TRIGGER IF EXISTS {}", guard.name));
-    patiently(host, work, "removing guards", drops.collect()).await?;
+    patiently(host, work, "dropping write-blocking triggers", drops.collect()).await?;
     let gates = gates(host);
     if stands(&mut session, host, work).await? {
         work.current.still_ours().await?;

@@ -81,7 +81,8 @@ impl Gauge for Watcher {
         let wrong = |what: &str| Error::permanent(Code::Usage, what);
         if listed.is_some() {
             return Err(wrong(
-                "MySQL and MariaDB don't list how far replicas are: name it by its URL",
+                "a MySQL or MariaDB primary does not report replica lag; specify the replica \
+                 by its URL",
             ));
         }
         let sql = if self.session.facts.mariadb {
@@ -100,11 +101,11 @@ impl Gauge for Watcher {
         let mut behind = None;
         for seconds in rows {
             let Some(seconds) = seconds else {
-                return Err(wrong("its replication doesn't run"));
+                return Err(wrong("replication is not running on the replica"));
             };
-            behind = behind.max(Some(level("its lag", Some(seconds))?));
+            behind = behind.max(Some(level("the replica lag", Some(seconds))?));
         }
-        behind.ok_or_else(|| wrong("it is no replica"))
+        behind.ok_or_else(|| wrong("the server is not a replica"))
     }
 
     async fn read(&mut self, table: Option<&TableRef>) -> Result<bool> {

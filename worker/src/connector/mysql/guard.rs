@@ -54,26 +54,27 @@ impl Guard {
     pub fn objection(&self, cell: &[u8]) -> Option<&'static str> {
         let (fits, why) = match self {
             Guard::None => return None,
-            Guard::Integer => (is_integer(cell), "it is no integer"),
-            Guard::Char => (!cell.ends_with(b" "), "CHAR keeps no blanks at the end"),
-            Guard::Enum(values) => (is_member(values, cell), "it is no member of the ENUM"),
+            Guard::Integer => (is_integer(cell), "the value is not an integer"),
+            Guard::Char => (!cell.ends_with(b" "), "a CHAR column would remove the trailing spaces"),
+            Guard::Enum(values) => (is_member(values, cell), "the value is not a member of the ENUM"),
             Guard::Set(values) => (
                 cell.is_empty() || cell.split(|b| *b == b',').all(|one| is_member(values, one)),
-                "it has a part that is no member of the SET",
+                "the value contains an element that is not a member of the SET",
             ),
             Guard::Year => (
                 cell.len() == 4 && digits(cell),
-                "it is no year of four digits",
+                "the value is not a four-digit year",
             ),
-            Guard::Date => (is_date(cell), "it is no date"),
-            Guard::Time(fraction) => (is_time(cell, *fraction), "it is no time of this precision"),
+            Guard::Date => (is_date(cell), "the value is not a date in YYYY-MM-DD format"),
+            Guard::Time(fraction) => (is_time(cell, *fraction), "the value is not a valid time or has more fractional digits than the column"),
             Guard::DateTime(fraction) => (
                 cell.len() > 10
                     && is_date(&cell[..10])
                     && cell[10] == b' '
                     && cell.get(13) == Some(&b':')
                     && is_time(&cell[11..], *fraction),
-                "it is no moment of this precision",
+                "the value is not a valid date and time or has more fractional digits than \
+                 the column",
             ),
         };
         (!fits).then_some(why)

@@ -48,11 +48,11 @@ pub async fn inspect(host: &Host, role: Role, spec: &JobSpec) -> Result<Inspecti
             objects = carried.objects;
             notes.extend(carried.notes);
             let left = if spec.grants {
-                "rights on the whole server, and those that come by a role,"
+                "global privileges and privileges granted through roles"
             } else {
                 "accounts and privileges"
             };
-            notes.push(format!("{left} are not carried"));
+            notes.push(format!("{left} are not migrated"));
             tables
         }
         Role::Target => {
@@ -89,8 +89,8 @@ async fn check_target(session: &mut Session, host: &Host, notes: &mut Vec<String
     xa::list(session).await?;
     if is(2, "0") {
         notes.push(
-            "the target runs with innodb_flush_log_at_trx_commit = 0: a crash of its server may \
-             lose what it acknowledged"
+            "the target has innodb_flush_log_at_trx_commit = 0: a server crash can lose \
+             committed transactions"
                 .to_owned(),
         );
     }
@@ -99,13 +99,14 @@ async fn check_target(session: &mut Session, host: &Host, notes: &mut Vec<String
         && session.run(ddl::EXPLICIT_DEFAULTS).await.is_err()
     {
         notes.push(
-            "the target has explicit_defaults_for_timestamp off, and the user may not set it: there a \
-             TIMESTAMP without a default changes itself with every UPDATE"
+            "the target has explicit_defaults_for_timestamp off, and the user cannot set it: \
+             a TIMESTAMP column without a default will be updated automatically on every \
+             UPDATE"
                 .to_owned(),
         );
     }
     if is(3, "0") {
-        notes.push("the target has local_infile off: rows go in by INSERT, slower".to_owned());
+        notes.push("the target has local_infile off: rows are loaded with INSERT, which is slower".to_owned());
     }
     Ok(())
 }
@@ -212,14 +213,14 @@ pub async fn tables(
         definition::read_create(&own_name::without(&create, database), &mut table);
         if let Some(options) = definition::without_place(&table.native_options) {
             notes.push(format!(
-                "table {name} is in a tablespace or folder of its own: at the target it is where its server keeps \
-                 tables"
+                "table {name} has a custom TABLESPACE or DATA DIRECTORY: on the target it is \
+                 created in the default location"
             ));
             table.native_options = options;
         }
         if !engine.eq_ignore_ascii_case("InnoDB") {
             notes.push(format!(
-                "table {name}: {engine} at the source, InnoDB at the target"
+                "table {name}: uses {engine} on the source and InnoDB on the target"
             ));
             table.non_transactional = true;
             table.native_options = ddl::innodb_options(&table.native_options, &collation, &comment);
@@ -240,7 +241,7 @@ fn refuse_if_chosen(failed: Failed, table: &str, spec: Option<&JobSpec>) -> Resu
         return Ok(());
     }
     let mut error = failed.error;
-    let without = format!("-x {}: go on without it", as_typed(&job::only(table)));
+    let without = format!("-x {}: exclude this table from the job", as_typed(&job::only(table)));
     error.failure.fixes.push(without);
     Err(error)
 }
@@ -284,7 +285,7 @@ pub fn refuse_unsupported(table: &TableSchema) -> Result<()> {
         None => Ok(()),
         Some(column) => {
             let what = format!(
-                "{}.{} has the type {}",
+                "column {}.{} has the unsupported type {}",
                 table.name, column.name, column.native_type
             );
             Err(Error::permanent(Code::UnsupportedType, what))

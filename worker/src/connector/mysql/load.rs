@@ -147,7 +147,7 @@ impl Load {
     pub async fn run(&self, session: &mut Session, batch: RowBatch) -> Result<()> {
         if batch.columns() != self.fields.len() {
             let what = format!(
-                "table {}: rows of {} cells for {} columns",
+                "table {}: rows have {} values, expected {}",
                 self.table,
                 batch.columns(),
                 self.fields.len()
@@ -188,7 +188,7 @@ impl Load {
     /// `column = value` of an UPDATE, for the copied column `at`.
     pub fn assignment(&self, at: usize, cell: Option<&[u8]>) -> Result<String> {
         let Some(field) = self.fields.get(at) else {
-            let what = format!("table {} has no copied column {at}", self.table);
+            let what = format!("table {} has no copied column with index {at}", self.table);
             return Err(Error::permanent(Code::Internal, what));
         };
         if let Some(why) = cell.and_then(|cell| field.guard.objection(cell)) {
@@ -275,7 +275,8 @@ impl Load {
 
     fn too_long(&self, length: usize, packet: usize) -> Error {
         let what = format!(
-            "table {}: a row takes {length} bytes as a statement, max_allowed_packet is {packet}",
+            "table {}: a row needs an INSERT statement of {length} bytes, which does not fit \
+             in max_allowed_packet ({packet})",
             self.table
         );
         let mut error = Error::permanent(Code::TargetRejected, what);

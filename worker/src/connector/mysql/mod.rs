@@ -107,8 +107,9 @@ impl Mysql {
 }
 
 /// The log has the time of its last statement with each transaction. MySQL adds that of the commit.
-const MOMENTS: &str = "MariaDB's log has no times of commits, but when a transaction's last statement began: what ran \
-                       across the moment that is asked for may be there; --to-position is exact";
+const MOMENTS: &str = "MariaDB's binlog records when a transaction's last statement started, not when it \
+     committed: transactions still running at the requested time may be included; use \
+     --to-position for an exact result";
 
 pub(super) const KIND: Kind = Kind {
     open: |endpoint, secrets| Ok(Box::new(Mysql::new(endpoint, secrets)?)),

@@ -56,9 +56,9 @@ pub async fn of(
     if carried && !found.definers.is_empty() {
         let definers: Vec<&str> = found.definers.iter().map(String::as_str).collect();
         found.notes.push(format!(
-            "views and routines of {} run with the rights of whoever uses them, and such triggers and events with \
-             those of the target's user, where the target lacks that account or its user may make nothing in its \
-             name",
+            "if a definer ({}) does not exist on the target or the target user cannot assign \
+             it, its views and routines use SQL SECURITY INVOKER, and its triggers and events \
+             run as the target user",
             definers.join(", ")
         ));
     }
@@ -226,7 +226,7 @@ async fn views(
             Ok(None) => continue,
             Err(error) if error.class != ErrorClass::Permanent => return Err(error),
             Err(error) => {
-                let why = format!("view {name} is not carried: {}", error.failure.what);
+                let why = format!("view {name} is not migrated: {}", error.failure.what);
                 found.notes.push(why);
                 continue;
             }
@@ -237,7 +237,8 @@ async fn views(
             |row: &TextRow| row.get(1).and_then(Option::as_deref) == Some(VIEW_INVALID);
         if warnings.iter().any(is_invalid) {
             found.notes.push(format!(
-                "view {name} doesn't work at the source, as when what it reads was dropped: it is made only if the target can"
+                "view {name} is invalid on the source, for example because a table it reads \
+                 was dropped: it is created only if the target accepts it"
             ));
             broken.insert(name.clone());
         }
@@ -259,7 +260,8 @@ async fn views(
         let Some(at) = lost else { break };
         let (name, _) = views.remove(at);
         found.notes.push(format!(
-            "view {name} is not carried: a table or view in it is not, or is changed by the job"
+            "view {name} is not migrated: it depends on a table or view that the job excludes \
+             or transforms"
         ));
         missing.insert(name);
     }
@@ -294,7 +296,8 @@ async fn triggers(
         }
         if missing.contains(table) {
             found.notes.push(format!(
-                "trigger {name} is not carried: its table {table} is not, or is changed by the job"
+                "trigger {name} is not migrated: the job excludes or transforms its table \
+                 {table}"
             ));
             continue;
         }
@@ -363,7 +366,8 @@ impl Collection {
         let own = { self.renamed.iter() }.find(|own| own_name::is_in(create, own));
         if let Some(own) = own.filter(|_| kind != "view") {
             self.notes.push(format!(
-                "{kind} {name} names the database {own}: at the target it still means that one, not its own"
+                "{kind} {name} refers to database {own} by name: on the target it still \
+                 refers to that database, not to the target database"
             ));
         }
         let definer = definer(create);
@@ -380,12 +384,13 @@ impl Collection {
             optional: false,
             needs: Vec::new(),
         });
-        self.objects.last_mut().expect("one was added")
+        self.objects.last_mut().expect("an object was just added")
     }
 
     fn unreadable(&mut self, kind: &str, name: &str) {
         self.notes.push(format!(
-            "{kind} {name} is not carried: the source's user may not read its definition"
+            "{kind} {name} is not migrated: the source user lacks the privilege to read its \
+             definition"
         ));
     }
 }

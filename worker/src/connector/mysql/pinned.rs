@@ -67,14 +67,15 @@ pub async fn refused(
         Err(failed) => failed,
     };
     let what = format!(
-        "table {} has no key, and can't be locked for the moment in which its copy begins: {}",
+        "table {} has no key, so it must be locked briefly when its copy starts, but LOCK \
+         TABLES failed: {}",
         table.name, failed.error.failure.what
     );
     let mut failure = Failure::new(Code::LogUnusable, what);
     let allows = allows(session, &host.database, failed.number).await?;
     failure.fixes.extend(allows);
     Ok(Some(
-        failure.fix(format!("-- or give {} a primary key", table.name)),
+        failure.fix(format!("-- or add a primary key to {}", table.name)),
     ))
 }
 
@@ -89,7 +90,7 @@ async fn allows(session: &mut Session, database: &str, refused: u16) -> Result<O
     // Percona's clusters allow none in their usual mode.
     let strict = galera::strict(session).await?;
     let strict = strict.filter(|strict| !strict.keys);
-    Ok(strict.map(|strict| format!("{} -- at every member", strict.fix)))
+    Ok(strict.map(|strict| format!("{} -- on every cluster node", strict.fix)))
 }
 
 /// Puts `session` into the snapshot in which `table` is to be read; its place as `file:offset`.
@@ -196,8 +197,9 @@ async fn lock(session: &mut Session, database: &str, table: &str) -> Result<()> 
             }
             Err(failed) if failed.number == 1205 => {
                 let what = format!(
-                    "table {name} has no key, and a transaction that wrote to it doesn't end: no \
-                     snapshot of it has a known place in the log"
+                    "cannot lock table {name} because a write transaction on it is still \
+                     open; a table without a key needs the lock to determine the binlog \
+                     position of its snapshot"
                 );
                 return Err(Error::transient(Code::OpenTransaction, what));
             }
@@ -214,5 +216,5 @@ async fn lock(session: &mut Session, database: &str, table: &str) -> Result<()> 
 }
 
 fn no_log() -> Error {
-    Error::permanent(Code::LogUnusable, "the source writes no binary log")
+    Error::permanent(Code::LogUnusable, "binary logging is disabled on the source (log_bin is OFF)")
 }

@@ -158,11 +158,11 @@ impl Reader {
         if !request.pinned
             && let Some(rows) = Rows::open(host, Role::Source).await
         {
-            tracing::debug!(table = %request.table.name, "reads in bulk");
+            tracing::debug!(table = %request.table.name, "reading with the direct protocol client");
             let rows = Box::new(rows.within(request.room.clone()));
             return Reader::new(Link::Rows(rows), &host.database, request);
         }
-        tracing::debug!(table = %request.table.name, "reads through the driver");
+        tracing::debug!(table = %request.table.name, "reading through the driver");
         request.room.make_as_estimated().await;
         let mut session = host.open(Role::Source, Duty::Read).await?;
         let snapshot = if request.pinned {
@@ -225,7 +225,7 @@ impl Expected {
             .collect();
         let table = request.table.name.clone();
         if columns.is_empty() {
-            let what = format!("table {table} has no column to read");
+            let what = format!("table {table} has no columns to copy");
             return Err(Error::permanent(Code::UnsupportedTable, what));
         }
         Ok(Expected { table, columns })
@@ -238,7 +238,7 @@ impl Expected {
         };
         let place = || format!("{}.{}", self.table, column.name);
         if bytes.len() > limits::CELL_BYTES_MAX {
-            let what = format!("{} holds {} bytes", place(), bytes.len());
+            let what = format!("column {} contains a value of {} bytes, which exceeds the value size limit", place(), bytes.len());
             return Err(Error::permanent(Code::UnsupportedType, what));
         }
         if let Some(charset) = &column.converted_from
@@ -248,8 +248,8 @@ impl Expected {
             let raw = bytes.strip_suffix(b"\xFF").unwrap_or(bytes);
             hex(&raw[..raw.len().min(SHOWN_BYTES)], &mut shown);
             let what = format!(
-                "{} holds a text that its character set {charset} has no conversion to Unicode \
-                 for: X'{shown}'",
+                "column {} contains text that cannot be converted from character set \
+                 {charset} to Unicode: X'{shown}'",
                 place()
             );
             return Err(Error::permanent(Code::NotRepresentable, what));

@@ -42,7 +42,7 @@ pub async fn run(host: &Host, plan: &Plan) -> Result<Rehearsed> {
                     .refused
                     .push(Refused::new(name, &about, failed.error));
             }
-            Err(_) => rehearsed.untried = Some("some tables can't be made as temporary ones"),
+            Err(_) => rehearsed.untried = Some("some tables cannot be created as temporary tables"),
         }
     }
     let is_needed = |object: &&SchemaObject| !object.optional && !object.is_state();

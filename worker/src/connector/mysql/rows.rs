@@ -225,7 +225,7 @@ fn take_row(
     look: &impl Fn(usize, &[u8]) -> Result<()>,
 ) -> Result<()> {
     let broken = || {
-        let what = "a row of the text protocol doesn't hold what its columns say";
+        let what = "the server sent a malformed row packet that does not match the result's columns";
         crate::connector::Error::transient(common::code::Code::Unreachable, what)
     };
     for at in 0..batch.columns() {

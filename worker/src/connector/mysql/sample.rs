@@ -241,7 +241,7 @@ async fn steps(
             .map(|(column, cell)| Some(literal(column, &cell?)))
             .collect();
         let Some(literals) = literals else {
-            let what = format!("the key {} holds NULL", key.index);
+            let what = format!("cannot split the table by index {}: the index contains NULL", key.index);
             return Err(Error::permanent(Code::SourceFailed, what));
         };
         bounds.push(KeyBound(literals));
@@ -305,7 +305,7 @@ mod tests {
             buckets: 8,
         };
         let (lower, upper) = stretch.halves(50, 1, 20_000);
-        let upper = upper.expect("the rows are there");
+        let upper = upper.expect("the upper half contains the rows");
         assert!(lower.is_none());
         assert_eq!((upper.from, upper.start, upper.buckets), (50, 0, 8));
         let (lower, upper) = stretch.halves(50, 10_000, 10_000);

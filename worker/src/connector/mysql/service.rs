@@ -15,7 +15,7 @@ pub async fn is_one(session: &mut Session) -> bool {
 pub fn reword(fixes: &mut [String]) {
     for fix in fixes {
         if let Some(setting) = fix.strip_prefix("SET GLOBAL ") {
-            *fix = format!("-- in the service's parameter group: {setting}");
+            *fix = format!("-- set in the RDS parameter group: {setting}");
         } else if let Some(session) = fix.strip_prefix("KILL ") {
             *fix = format!("CALL mysql.rds_kill({session})");
         }
@@ -36,7 +36,7 @@ mod tests {
         .map(str::to_owned);
         reword(&mut fixes);
         let expected = [
-            "-- in the service's parameter group: binlog_format = 'ROW'",
+            "-- set in the RDS parameter group: binlog_format = 'ROW'",
             "CALL mysql.rds_kill(7)",
             "XA COMMIT 'a'",
         ];

@@ -114,7 +114,7 @@ pub struct Session {
 impl Host {
     /// Connects and pins the session.
     pub async fn open(&self, role: Role, purpose: Duty) -> Result<Session, Failed> {
-        let late = || Failed::late(&self.name, "the connection attempt");
+        let late = || Failed::late(&self.name, "connecting");
         let deadline = Duration::from_millis(limits::CONNECT_DEADLINE_MS);
         let conn = match timeout(deadline, self.link.connect_driver()).await {
             Err(_) => return Err(late()),
@@ -353,7 +353,7 @@ impl Session {
         let data = std::sync::Mutex::new(Some(data));
         self.conn()?.set_infile_handler(async move {
             let taken = data.lock().ok().and_then(|mut data| data.take());
-            taken.ok_or_else(|| mysql_async::Error::from(std::io::Error::other("read twice")))
+            taken.ok_or_else(|| mysql_async::Error::from(std::io::Error::other("the LOAD DATA input was requested twice")))
         });
         Ok(())
     }
@@ -363,7 +363,7 @@ impl Session {
         self.conn()?;
         self.conn
             .take()
-            .ok_or_else(|| Failed::late(&self.name, "nothing"))
+            .ok_or_else(|| Failed::late(&self.name, "connection already closed"))
     }
 
     /// False once a statement was cut off: nothing can be sent any more.
@@ -375,7 +375,7 @@ impl Session {
         let name = &self.name;
         self.conn.as_mut().ok_or_else(|| Failed {
             number: 0,
-            error: Error::transient(Code::Unreachable, format!("{name}: the connection is gone")),
+            error: Error::transient(Code::Unreachable, format!("{name}: the connection is closed")),
         })
     }
 
@@ -477,8 +477,9 @@ fn is_list(sql: &str) -> bool {
 fn never_listed(mut failed: Failed) -> Failed {
     failed.error.class = ErrorClass::Transient;
     failed.error.failure.what.push_str(
-        ": MySQL lists no sessions or transactions while a statement runs that holds such characters; \
-         wait for it or end it (SHOW PROCESSLIST names it)",
+        ": MySQL cannot list sessions or transactions while a running statement contains \
+         characters outside utf8mb3; wait for that statement, or find it with SHOW \
+         PROCESSLIST and kill it",
     );
     failed
 }

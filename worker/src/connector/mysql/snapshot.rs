@@ -106,7 +106,7 @@ async fn begin_under_lock(host: &Host, tables: &[TableSchema], links: &mut [Link
     let begun = timeout(Duration::from_millis(LOCK_MS), begin(links)).await;
     // Its success shows that the locks were held until now.
     locker.run("UNLOCK TABLES").await?;
-    begun.map_err(|_| Error::transient(Code::SourceFailed, "the sessions did not begin in time"))?
+    begun.map_err(|_| Error::transient(Code::SourceFailed, "timed out starting the snapshot transactions while the tables were locked"))?
 }
 
 /// Takes the table's metadata lock and checks that the snapshot can read the table.

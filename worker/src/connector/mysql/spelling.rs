@@ -98,11 +98,12 @@ impl Spelling for Cells {
                 let name = &text.name;
                 let whole = text.charset.utf8(native, out);
                 whole.ok_or_else(|| {
-                    format!("holds a text that its character set {name} has no conversion to Unicode for")
+                    format!("contains text that cannot be converted from character set {name} to \
+                         Unicode")
                 })?;
             }
             Cells::Unknown(name) => {
-                return Err(format!("has the character set {name}: not known here"));
+                return Err(format!("uses the unsupported character set {name}"));
             }
         }
         Ok(())
@@ -111,7 +112,7 @@ impl Spelling for Cells {
     fn native(&self, canonical: &[u8], out: &mut Vec<u8>) -> Result<(), String> {
         let place = |texts: &[String], wanted: &[u8]| {
             let found = texts.iter().position(|text| text.as_bytes() == wanted);
-            found.ok_or_else(|| "holds no member of its list".to_owned())
+            found.ok_or_else(|| "contains a value that is not a member of its ENUM or SET".to_owned())
         };
         match self {
             Cells::Same | Cells::Unknown(_) => out.extend_from_slice(canonical),
@@ -133,7 +134,7 @@ impl Spelling for Cells {
                 }
                 out.extend_from_slice(bits.to_string().as_bytes());
             }
-            Cells::Text(text) => text.encode(canonical, out).ok_or("has other characters")?,
+            Cells::Text(text) => text.encode(canonical, out).ok_or("contains characters that its character set cannot represent")?,
         }
         Ok(())
     }
@@ -149,13 +150,13 @@ impl Spelling for Cells {
 fn number(cell: &[u8]) -> Result<u64, String> {
     let text = std::str::from_utf8(cell).unwrap_or_default();
     text.parse()
-        .map_err(|_| "is no number of a member".to_owned())
+        .map_err(|_| "contains an ENUM or SET value that is not a valid member number".to_owned())
 }
 
 fn member(texts: &[String], at: u64) -> Result<&[u8], String> {
     let text = usize::try_from(at).ok().and_then(|at| texts.get(at));
     text.map(String::as_bytes)
-        .ok_or_else(|| "holds a member that its list hasn't".to_owned())
+        .ok_or_else(|| "contains an ENUM or SET member number that is not in its definition".to_owned())
 }
 
 impl Text {
@@ -263,13 +264,13 @@ mod tests {
         for (native_type, canonical, charset, native, expected) in cases {
             let cells = spelling(&column(native_type, canonical, charset), &[]);
             let (mut there, mut back) = (Vec::new(), Vec::new());
-            cells.canonical(native, &mut there).expect("it has one");
+            cells.canonical(native, &mut there).expect("the value has a canonical form");
             assert_eq!(
                 String::from_utf8_lossy(&there),
                 expected,
                 "{native_type} {charset:?}"
             );
-            cells.native(&there, &mut back).expect("it has one");
+            cells.native(&there, &mut back).expect("the value has a native form");
             assert_eq!(back, native, "{native_type} {charset:?}");
         }
     }

@@ -27,7 +27,8 @@ impl Mode {
             "verify_identity" | "verify_full" => Mode::VerifyIdentity,
             _ => {
                 return Err(
-                    "ssl-mode is DISABLED, PREFERRED, REQUIRED, VERIFY_CA or VERIFY_IDENTITY",
+                    "ssl-mode must be DISABLED, PREFERRED, REQUIRED, VERIFY_CA or \
+                     VERIFY_IDENTITY",
                 );
             }
         })

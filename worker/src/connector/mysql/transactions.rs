@@ -56,7 +56,8 @@ pub async fn open(session: &mut Session) -> Result<Vec<Transaction>> {
             return Ok(found);
         }
         if Instant::now() > deadline {
-            let what = "information_schema.innodb_trx doesn't show the session's own transaction";
+            let what = "timed out waiting for information_schema.innodb_trx to refresh: it does not \
+                 list this session's own transaction";
             return Err(Error::transient(Code::OpenTransaction, what));
         }
         wait = pause(ours, wait, Duration::from_secs(2)).await;

@@ -100,13 +100,13 @@ async fn table(session: &mut Session, ours: &str) -> Result<Option<String>> {
          LIMIT 1"
     );
     let oldest = ids(session, &sql).await?.first().copied();
-    let lock = "a lock on a table";
+    let lock = "a table lock";
     let Some(oldest) = oldest else {
         return Ok(Some(lock.to_owned()));
     };
     let named = name(session, oldest).await?;
     Ok(Some(match named {
-        Some(named) => format!("{lock}; the oldest open transaction is that of {named}"),
+        Some(named) => format!("{lock}; the oldest open transaction belongs to {named}"),
         None => lock.to_owned(),
     }))
 }

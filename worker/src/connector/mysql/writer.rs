@@ -120,12 +120,12 @@ impl Loader for Branch {
     fn lost(&self, session: &Session, txn: &TxnId) -> Error {
         if session.facts.galera {
             let what = format!(
-                "{txn}: its transaction was held open by a session that is gone, or lost against another \
-                 member of the cluster; it must be copied again"
+                "transaction {txn} was rolled back because its session ended or it conflicted \
+                 with another Galera node; the partition must be copied again"
             );
             return Error::transient(Code::TargetRejected, what);
         }
-        let what = format!("{txn} is neither committed nor prepared");
+        let what = format!("transaction {txn} is neither committed nor prepared on the target");
         Error::transient(Code::InDoubt, what)
     }
 }

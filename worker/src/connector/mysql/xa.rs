@@ -79,7 +79,7 @@ async fn server_start(session: &mut Session) -> Result<u64, Failed> {
 pub async fn list(session: &mut Session) -> Result<Vec<TxnId>, Failed> {
     let rows = match session.rows("XA RECOVER").await {
         Err(failed) if failed.error.failure.code == Code::Privileges => {
-            let fix = "GRANT XA_RECOVER_ADMIN ON *.* TO the user of the target's URL";
+            let fix = "GRANT XA_RECOVER_ADMIN ON *.* TO <target user>";
             return Err(with_fix(failed, fix.to_owned()));
         }
         rows => rows?,
@@ -134,7 +134,7 @@ impl Server for Session {
                 Err(failed) => return Err(failed.into()),
             }
             if Instant::now() >= deadline {
-                let what = format!("session {number} of the target was killed, still rolls back");
+                let what = format!("session {number} on the target was killed but is still rolling back");
                 let error = Error::transient(Code::InDoubt, what);
                 let refusal = None;
                 return Err(recovery::Failed { refusal, error });

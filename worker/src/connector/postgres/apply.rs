@@ -72,12 +72,13 @@ async fn refuse_triggers(session: &mut Session, host: &Host, work: &ApplyWork) -
         return Ok(());
     };
     let what = format!(
-        "table {table} has foreign keys or triggers, and the role may not turn them off for its \
-         session (session_replication_role): they would act on changes that are the source's own"
+        "table {table} has foreign keys or triggers that would fire again for replicated \
+         changes, and the target user lacks the privilege to disable them with \
+         session_replication_role"
     );
     let mut error = Error::permanent(Code::Privileges, what);
-    let fix = "GRANT SET ON PARAMETER session_replication_role TO the role of the target's URL \
-               (before PostgreSQL 15: ALTER ROLE it SUPERUSER)";
+    let fix = "GRANT SET ON PARAMETER session_replication_role TO <user>, for the user in the \
+         target URL (before PostgreSQL 15: ALTER ROLE <user> SUPERUSER)";
     error.failure.fixes.push(fix.to_owned());
     Err(error)
 }

@@ -50,7 +50,7 @@ pub async fn read(session: &mut Session, from: Read) -> Result<Vec<Piece>> {
         let found = cells.next().and_then(|number| number.parse().ok());
         let bytes = cells.next().and_then(|digits| from_hex(&digits));
         let Some((number, bytes)) = found.zip(bytes) else {
-            let what = "a large object isn't read as bytes";
+            let what = "cannot parse the OID or data of a large object returned by the source";
             return Err(Error::permanent(Code::Internal, what));
         };
         pieces.push(Piece {

@@ -45,7 +45,7 @@ impl Decoder {
     /// Appends every row that `bytes` holds whole; returns how many bytes these were.
     fn rows(&mut self, table: &str, bytes: &[u8], batch: &mut RowBatch) -> Result<usize> {
         let broken = |what: &str| {
-            let what = format!("table {table}: {what} in a binary COPY");
+            let what = format!("table {table}: {what} in binary COPY data");
             Error::permanent(Code::Internal, what)
         };
         let mut taken = 0;
@@ -56,7 +56,7 @@ impl Decoder {
                     return Ok(taken);
                 }
                 if !rest.starts_with(SIGNATURE) || rest[SIGNATURE.len()..HEADER] != [0; 8] {
-                    return Err(broken("a header that isn't known"));
+                    return Err(broken("unrecognized header"));
                 }
                 self.begun = true;
                 taken += HEADER;
@@ -72,7 +72,7 @@ impl Decoder {
                 continue;
             }
             if usize::try_from(count) != Ok(batch.columns()) {
-                return Err(broken("a row with another number of cells"));
+                return Err(broken("wrong number of fields"));
             }
             let Some(length) = length_of(row, batch.columns()) else {
                 return Ok(taken);
@@ -87,7 +87,7 @@ impl Decoder {
                 }
                 let (cell, after) = after.split_at(size as usize);
                 if cell.len() > limits::CELL_BYTES_MAX {
-                    return Err(broken("a cell that is too long"));
+                    return Err(broken("value exceeds the size limit"));
                 }
                 batch.push(cell);
                 rest = after;
@@ -241,7 +241,7 @@ mod tests {
         let mut read = RowBatch::new(3);
         let bytes = encoded(&batch(), 100);
         let two = Decoder::default().take("t", &bytes, &mut read);
-        assert!(two.is_err(), "two cells for three columns");
+        assert!(two.is_err(), "rows with two fields must be rejected for three columns");
         let text = Decoder::default().take("t", &b"1\t2\n".repeat(9), &mut read);
         assert!(text.is_err());
     }

@@ -124,7 +124,7 @@ impl CopyIn {
         self.rows += batch.rows() as u64;
         self.bytes += batch.bytes() as u64;
         if self.batches.send(batch).await.is_err() {
-            return Err(self.named(Error::transient(Code::Internal, "the COPY has ended")));
+            return Err(self.named(Error::transient(Code::Internal, "cannot send rows: the COPY statement has already ended")));
         }
         let sending = async {
             tokio::select! {
@@ -134,10 +134,10 @@ impl CopyIn {
             }
         };
         match timeout(deadline(), sending).await {
-            Err(_) => Err(self.named(session.late("load rows"))),
+            Err(_) => Err(self.named(session.late("COPY FROM STDIN"))),
             Ok(Some(ended)) => Err(match session.regain(ended) {
                 Err(error) => self.named(error),
-                Ok(_) => self.named(Error::transient(Code::Internal, "a COPY ended early")),
+                Ok(_) => self.named(Error::transient(Code::Internal, "the COPY statement ended before all rows were sent")),
             }),
             Ok(None) if self.bytes < COPY_BYTES => Ok(Some(self)),
             Ok(None) => self.end(session).await.map(|()| None),
@@ -150,12 +150,12 @@ impl CopyIn {
         drop(batches);
         let ended = match timeout(deadline(), self.pump).await {
             Ok(ended) => session.regain(ended),
-            Err(_) => Err(session.late("load rows")),
+            Err(_) => Err(session.late("COPY FROM STDIN")),
         };
         let taken = ended.map_err(|error| named(&load, error))?;
         if taken != self.rows {
             let (table, rows) = (&load.table, self.rows);
-            let what = format!("table {table}: the target took {taken} rows of {rows}");
+            let what = format!("table {table}: the target inserted {taken} of {rows} rows");
             return Err(Error::permanent(Code::TargetRejected, what));
         }
         Ok(())

@@ -31,7 +31,7 @@ pub fn decode_row(table: &str, fields: &[Field], line: &[u8], batch: &mut RowBat
     let mut rest = Some(line);
     for field in fields {
         let Some(cells) = rest else {
-            let what = format!("table {table}: a row of COPY has too few cells");
+            let what = format!("table {table}: a row in the COPY data has too few fields");
             return Err(Error::permanent(Code::Internal, what));
         };
         let (cell, after) = cells.split_at(cell_length(cells));
@@ -45,7 +45,8 @@ pub fn decode_row(table: &str, fields: &[Field], line: &[u8], batch: &mut RowBat
             _ => cell.len(),
         };
         if length > limits::CELL_BYTES_MAX {
-            let what = format!("{table}.{} holds {length} bytes", field.name);
+            let what = format!("{table}.{} contains a value of {length} bytes, which exceeds Sterna's size \
+                 limit for one value", field.name);
             return Err(Error::permanent(Code::UnsupportedType, what));
         }
         // COPY doubles the backslash of `\\x`.
@@ -112,7 +113,7 @@ pub fn decode_cell(
         Shape::Hex => {
             let digits = cell
                 .strip_prefix(b"\\x")
-                .ok_or("bytes that don't begin with \\x")?;
+                .ok_or("bytea value does not start with \\x")?;
             let mut whole = digits.len().is_multiple_of(2);
             batch.push_with(|out| {
                 for pair in digits.chunks_exact(2) {
@@ -123,12 +124,12 @@ pub fn decode_cell(
                 }
             });
             if !whole {
-                return Err("bytes that aren't hexadecimal");
+                return Err("bytea value is not valid hexadecimal");
             }
         }
         Shape::Bits(_) => {
             let text = std::str::from_utf8(cell).unwrap_or_default();
-            let number = u64::from_str_radix(text, 2).map_err(|_| "more than 64 bits")?;
+            let number = u64::from_str_radix(text, 2).map_err(|_| "bit string is longer than 64 bits")?;
             batch.push(number.to_string().as_bytes());
         }
     }
@@ -228,7 +229,7 @@ impl<'a> Encoder<'a> {
             _ => cell.len(),
         };
         if length > SERVER_CELL_MAX {
-            return Err(self.refuse(&format!("{} bytes are too long", cell.len())));
+            return Err(self.refuse(&format!("a value of {} bytes exceeds PostgreSQL's 1 GiB limit in the text COPY format", cell.len())));
         }
         if shape == Shape::Hex {
             out.extend_from_slice(b"\\\\x");
@@ -236,7 +237,7 @@ impl<'a> Encoder<'a> {
         if let Shape::Bits(width) = shape {
             let text = std::str::from_utf8(cell).unwrap_or_default();
             let Ok(number) = text.parse::<u64>() else {
-                return Err(self.refuse(&format!("{text:?} is no number of bits")));
+                return Err(self.refuse(&format!("value {text:?} for this bit column is not an unsigned integer")));
             };
             out.extend_from_slice(format!("{number:0width$b}").as_bytes());
             self.end_cell(out);
@@ -259,7 +260,7 @@ impl<'a> Encoder<'a> {
             }
             Shape::Text | Shape::Bits(_) => {
                 if piece.contains(&0) {
-                    return Err(self.refuse("text with a NUL byte"));
+                    return Err(self.refuse("the value contains a NUL byte, which PostgreSQL text cannot store"));
                 }
                 escape(piece, out);
             }
@@ -353,7 +354,7 @@ mod tests {
         let mut all = Vec::new();
         loop {
             let mut piece = Vec::new();
-            encoder.fill(&mut piece, 1).expect("can be written");
+            encoder.fill(&mut piece, 1).expect("the batch should be encodable");
             if piece.is_empty() {
                 break;
             }

@@ -74,7 +74,7 @@ pub async fn run(host: &Host, work: DefineWork) -> Result<()> {
         }
         TaskKind::Objects => objects::after_data(&mut at, &work).await,
         other => {
-            let what = format!("{} is no work for a target's definitions", other.name());
+            let what = format!("task {} is not a DDL task", other.name());
             Err(Error::permanent(Code::Internal, what))
         }
     }
@@ -168,7 +168,8 @@ fn refuse_lost(at: &Target, tables: &[TablePlan]) -> Result<()> {
         let lost = ddl::lost(table, at.same_engine);
         if !lost.is_empty() {
             let what = format!(
-                "index {} of {}, which only its own definition can make, on a table of another name",
+                "index {} of table {} cannot be created on a renamed table, because it \
+                 requires the source's native DDL",
                 lost.join(", "),
                 table.source.full_name()
             );
@@ -216,7 +217,7 @@ pub async fn create_table(at: &mut Target, plan: &TablePlan, mode: TargetMode) -
     compare(at, table).await?;
     // An empty one with these columns is what an earlier run of this task has made.
     if mode == TargetMode::RequireEmpty && found == Occupied::HoldsRows {
-        let what = format!("table {} holds rows", table.full_name());
+        let what = format!("target table {} is not empty", table.full_name());
         return Err(Error::permanent(Code::TargetNotEmpty, what));
     }
     Ok(Made::Done)
@@ -272,11 +273,11 @@ async fn compare(at: &mut Target, table: &TableSchema) -> Result<()> {
     };
     for column in &table.columns {
         let Some(found) = there.iter().find(|found| found.name == column.name) else {
-            return differs(format!("column {} is missing", column.name));
+            return differs(format!("column {} is missing on the target", column.name));
         };
         let (wanted, has) = (bare(&column.native_type), bare(&found.r#type));
         if wanted != has {
-            return differs(format!("column {} is {has}, not {wanted}", column.name));
+            return differs(format!("column {} has type {has} on the target, expected {wanted}", column.name));
         }
         if declared(found)
             != (
@@ -284,7 +285,8 @@ async fn compare(at: &mut Target, table: &TableSchema) -> Result<()> {
                 column.nullable && !in_key(table, column),
             )
         {
-            return differs(format!("column {} is declared differently", column.name));
+            return differs(format!("column {} differs from the plan in its NOT NULL or GENERATED attribute on \
+                 the target", column.name));
         }
     }
     // One that fills itself is nobody's business here.
@@ -294,7 +296,7 @@ async fn compare(at: &mut Target, table: &TableSchema) -> Result<()> {
     };
     match there.iter().find(needed) {
         None => Ok(()),
-        Some(found) => differs(format!("column {} must have a value", found.name)),
+        Some(found) => differs(format!("target column {} is NOT NULL without a default, and the job has no values for it", found.name)),
     }
 }
 

@@ -47,7 +47,7 @@ impl From<Failed> for Error {
 impl Failed {
     /// The answer did not come in time; what became of the statement is unknown.
     pub fn late(endpoint: &str, what: &str) -> Failed {
-        Failed::unreachable(format!("{endpoint}: no answer in time to {what}"))
+        Failed::unreachable(format!("{endpoint}: timed out waiting for a response to {what}"))
     }
 
     /// The connection can't be used after it: the server closed it, or never answered.
@@ -104,7 +104,7 @@ pub fn classify(error: &Driver, endpoint: &str, role: Role) -> Failed {
         }
         // Its text may quote what it was given.
         Driver::Configuration(_) => {
-            let words = "the connection's settings are not valid".to_owned();
+            let words = "invalid connection settings".to_owned();
             (String::new(), ErrorClass::Permanent, Code::Usage, words)
         }
         Driver::Io(io) => {
@@ -164,8 +164,8 @@ impl Said<'_> {
         let words = self.words();
         let (class, code, words) = if self.is_too_long() {
             let words = format!(
-                "a row is longer than what PostgreSQL can put in one message, 1 GiB of text \
-                     (bytes take two characters each): {words}"
+                "a row exceeds PostgreSQL's message size limit of 1 GiB in text form (bytea \
+                 values take two characters per byte): {words}"
             );
             (ErrorClass::Permanent, failed(role), words)
         } else {
@@ -192,12 +192,14 @@ impl Said<'_> {
     fn way_in(&self) -> Option<&'static str> {
         if self.message.starts_with("Peer authentication failed") {
             Some(
-                "run the command as that user of the machine, or name a host in the URL, for a password to count",
+                "run the command as the operating system user with the same name, or add a \
+                 host to the URL to use password authentication",
             )
         } else if self.message.contains("pg_hba.conf") {
             Some(
-                "add a line for this user and address to the server's pg_hba.conf, then SELECT pg_reload_conf(); a \
-                 hosted server has that in its network settings",
+                "add an entry for this user and client address to the server's pg_hba.conf, \
+                 then run SELECT pg_reload_conf(); on a managed service, allow the address in \
+                 the network settings",
             )
         } else {
             None
@@ -219,8 +221,9 @@ impl Said<'_> {
             Some(ident(name))
         })?;
         Some(format!(
-            "ALTER FUNCTION {function} SET search_path = public, with the schemas that it needs: at the source before \
-             a job begins, else at the target"
+            "ALTER FUNCTION {function} SET search_path = public (list every schema that the \
+             function uses); run this at the source if the job has not started, otherwise at \
+             the target"
         ))
     }
 
@@ -344,7 +347,7 @@ mod tests {
             ..said
         };
         let failure = peer.classify("source", Role::Source).error.failure;
-        assert!(failure.fixes[0].starts_with("run the command as that user"));
+        assert!(failure.fixes[0].starts_with("run the command as the operating system user"));
     }
 
     #[test]

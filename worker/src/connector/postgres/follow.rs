@@ -81,17 +81,19 @@ pub async fn log_position(host: &Host, wanted: &str) -> Result<Secured> {
         error
     };
     let Some((slot, lsn)) = wanted.rsplit_once('@') else {
-        let why = "a position in PostgreSQL's log is SLOT@LSN, as `orders@16/B374D848`";
+        let why = "a PostgreSQL position must have the form SLOT@LSN, for example \
+             `orders@16/B374D848`";
         return Err(usage(why.to_owned()));
     };
     let Some(lsn) = place::lsn(lsn) else {
         return Err(usage(format!(
-            "{lsn:?} is no place in the log, as 16/B374D848"
+            "{lsn:?} is not a valid LSN; expected a value such as 16/B374D848"
         )));
     };
     let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_';
     if slot.is_empty() || !slot.bytes().all(plain) {
-        return Err(usage(format!("{slot:?} can't be a slot's name")));
+        return Err(usage(format!("{slot:?} is not a valid replication slot name; only lower-case letters, digits \
+             and underscores are allowed")));
     }
     let mut session = host.open(Role::Source, Duty::Read).await?;
     slot::check(&mut session, slot, lsn).await?;
@@ -100,7 +102,8 @@ pub async fn log_position(host: &Host, wanted: &str) -> Result<Secured> {
         text(slot)
     );
     if session.cell(&there).await?.is_none() {
-        let why = format!("there is no publication {slot}, which the slot would be read with");
+        let why = format!("publication {slot} does not exist; the replication slot needs a publication with \
+             the same name");
         return Err(usage(why));
     }
     Ok(Secured {

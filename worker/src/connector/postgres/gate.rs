@@ -284,7 +284,7 @@ async fn wait_for_writers(
     while !left.is_empty() {
         if Instant::now() >= deadline {
             let who = findings::named(session, &left).await?;
-            return Err(work.in_the_way("stopping writers", &who));
+            return Err(work.in_the_way("blocking writes", &who));
         }
         sleep(LOOK_AGAIN).await;
         let now = writers(session, &oids).await?;
@@ -308,7 +308,7 @@ async fn arm(host: &Host, work: &GuardWork, closed: bool) -> Result<()> {
         )
     });
     let make = make.collect();
-    patiently(&mut session, work, "making guards", make).await?;
+    patiently(&mut session, work, "creating write-blocking triggers", make).await?;
     if closed {
         wait_for_writers(&mut session, work, &tables).await
     } else {
@@ -335,7 +335,7 @@ async fn shut(session: &mut Session, work: &GuardWork, tables: &[Guarded]) -> Re
     // Before anybody is stopped: one that was removed is no reason to stop anybody.
     if let Some(bare) = tables.iter().find(|table| !table.has_guard) {
         let mut error = work.unguarded();
-        error.failure.what = format!("{} has no guard, or one that was disabled", bare.name);
+        error.failure.what = format!("the write-blocking trigger of table {} is missing or disabled", bare.name);
         return Err(error);
     }
     move_to(session, &function, work, true).await?;
@@ -363,7 +363,7 @@ async fn disarm(host: &Host, work: &GuardWork) -> Result<()> {
     );
     let drops = session.rows(&drops).await?.into_iter().flatten().flatten();
     let drops = drops.collect();
-    patiently(&mut session, work, "removing guards", drops).await?;
+    patiently(&mut session, work, "dropping write-blocking triggers", drops).await?;
     let Some(function) = function else {
         return Ok(());
     };

@@ -170,10 +170,10 @@ pub async fn open(host: &Host) -> Result<Watcher> {
 impl Gauge for Watcher {
     async fn level(&mut self, name: &str) -> Result<Level> {
         if is_query(name) {
-            return level("the query", self.session.cell(name).await?);
+            return level("the load query", self.session.cell(name).await?);
         }
         if name != "active_sessions" {
-            let what = format!("PostgreSQL has no figure {name}: use active_sessions, or a query");
+            let what = format!("unknown load metric {name} for PostgreSQL: use active_sessions or an SQL query");
             return Err(Error::permanent(Code::Usage, what));
         }
         let subject = "whether other sessions are active";
@@ -187,8 +187,9 @@ impl Gauge for Watcher {
         let wrong = |what: String| Error::permanent(Code::Usage, what);
         let Some(name) = listed else {
             if !self.session.facts.in_recovery {
-                let what = "it is no standby; a subscriber is named as its publisher lists it, as in \
-                            source:NAME";
+                let what = "the server is not a standby; to monitor a logical subscriber, use \
+                     source:NAME with its application_name from the publisher's \
+                     pg_stat_replication";
                 return Err(wrong(what.to_owned()));
             }
             let row = self.session.row(STANDBY).await?.unwrap_or_default();
@@ -206,13 +207,14 @@ impl Gauge for Watcher {
         let row = self.session.row(&sql).await?.unwrap_or_default();
         let mut cells = row.into_iter();
         if cells.next().flatten().is_none_or(|count| count == "0") {
-            return Err(wrong(format!("no replica {name} is connected")));
+            return Err(wrong(format!("replica {name} is not connected: pg_stat_replication has no such \
+                 application_name")));
         }
         let (lag, is_hidden) = (cells.next().flatten(), cells.next().flatten());
         if is_hidden.as_deref() != Some("false") {
             return Err(activity::needs_statistics(&self.host, "replica lag").into());
         }
-        level("its lag", lag)
+        level("the replica lag query", lag)
     }
 
     async fn read(&mut self, table: Option<&TableRef>) -> Result<bool> {

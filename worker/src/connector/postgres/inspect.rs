@@ -30,7 +30,7 @@ pub async fn inspect(host: &Host, role: Role, spec: &JobSpec) -> Result<Inspecti
     session.search_path(&[&host.schema]).await?;
     if session.facts.version_num < VERSION_MIN {
         let what = format!(
-            "{}: PostgreSQL {} is older than 14",
+            "{}: PostgreSQL {} is not supported; version 14 or newer is required",
             host.name, session.facts.version
         );
         return Err(Error::permanent(Code::NotBuilt, what));
@@ -67,9 +67,9 @@ async fn source(session: &mut Session, host: &Host, spec: &JobSpec) -> Result<In
         true => naming::refuse_moves(spec, Engine::Postgres).map_err(Error::refused)?,
         false if spec.large_objects => {
             let what =
-                "large objects can be copied to PostgreSQL only: no other engine has such things";
+                "large objects can be copied only to a PostgreSQL target";
             let mut error = Error::permanent(Code::Usage, what);
-            let fix = "leave out --large-objects (large_objects in the job file)";
+            let fix = "remove --large-objects (large_objects in the job file)";
             error.failure.fixes.push(fix.to_owned());
             return Err(error);
         }
@@ -94,7 +94,8 @@ async fn source(session: &mut Session, host: &Host, spec: &JobSpec) -> Result<In
         if let Some(needs) = wanting.get(&found.oid) {
             let table = found.table.full_name();
             notes.push(format!(
-                "table {table} needs {needs}, which is not carried: unless the target has that, leave it out with -x"
+                "table {table} depends on {needs}, which is not migrated: create the \
+                 dependency on the target, or exclude the table with -x"
             ));
         }
     }
@@ -123,7 +124,8 @@ async fn admit_unreadable(
     for sequence in absent.iter().filter(|one| one.is_needed(&chosen, carried)) {
         let name = &sequence.name;
         notes.push(format!(
-            "not carried: value of the unlogged sequence {name}, which a standby does not have"
+            "not migrated: value of unlogged sequence {name}, which is not available on a \
+             standby"
         ));
     }
     let (needed, others): (Vec<_>, _) = denied
@@ -132,7 +134,8 @@ async fn admit_unreadable(
     if carried && !others.is_empty() {
         let names: Vec<String> = others.into_iter().map(|one| one.name).collect();
         notes.push(format!(
-            "not carried: value of sequence {}, which the user may not read and no table of the job asks",
+            "not migrated: value of sequence {}, which the user cannot read and no table of \
+             the job uses",
             listed(&names)
         ));
     }
@@ -148,7 +151,7 @@ async fn check_schema(session: &mut Session, host: &Host) -> Result<()> {
         None => {
             let what = format!("{} has no schema {}", host.name, host.schema);
             let mut error = Error::permanent(Code::NoSuchDatabase, what);
-            let fix = "name one that is there: ?schema=NAME at the end of the URL";
+            let fix = "select an existing schema by adding ?schema=NAME to the URL";
             error.failure.fixes.push(fix.to_owned());
             Err(error)
         }
@@ -172,8 +175,8 @@ async fn target(session: &mut Session, host: &Host) -> Result<Inspection> {
     let mut writers_max = WRITERS_MAX.min(connections.saturating_sub(SPARE) / 2);
     match max_prepared {
         0 => notes.push(
-            "the target has max_prepared_transactions = 0: a partition whose worker dies before \
-             its commit is copied again. To change that: ALTER SYSTEM SET \
+            "the target has max_prepared_transactions = 0: a partition is copied again if its \
+             worker fails before the commit. To enable two-phase commit, run ALTER SYSTEM SET \
              max_prepared_transactions = 64; then restart the server"
                 .to_owned(),
         ),
@@ -195,9 +198,9 @@ async fn check_writable(session: &mut Session, host: &Host) -> Result<()> {
     let read_only = session.cell(read_only).await?;
     if session.facts.in_recovery || read_only.as_deref() == Some("on") {
         let what = if session.facts.in_recovery {
-            format!("{}: the server is a standby", host.name)
+            format!("{}: the server is a standby and cannot be a target", host.name)
         } else {
-            format!("{}: its transactions are read-only by default", host.name)
+            format!("{}: the target is read-only, because default_transaction_read_only is on", host.name)
         };
         return Err(Error::permanent(Code::TargetReadOnly, what));
     }
@@ -214,7 +217,7 @@ async fn check_writable(session: &mut Session, host: &Host) -> Result<()> {
         // The job's books have a place. Whether its tables have, the check `privileges` asks.
         (_, Some("true")) | (Some("true"), _) => return Ok(()),
         (_, Some(_)) => (
-            format!("{user} may not create tables in schema {}", host.schema),
+            format!("role {user} lacks the privilege to create tables in schema {}", host.schema),
             format!(
                 "GRANT CREATE, USAGE ON SCHEMA {} TO {}",
                 ident(&host.schema),
@@ -223,7 +226,7 @@ async fn check_writable(session: &mut Session, host: &Host) -> Result<()> {
         ),
         (_, None) => (
             format!(
-                "schema {} is not there, and {user} may not create it",
+                "schema {} does not exist, and role {user} lacks the privilege to create it",
                 host.schema
             ),
             format!(

@@ -96,7 +96,8 @@ pub fn is_enforced(key: &ForeignKey, table: &str, notes: &mut Vec<String>) -> bo
     let enforced = !definition.ends_with(" NOT ENFORCED");
     if !enforced {
         notes.push(format!(
-            "the foreign key {} of {table} isn't enforced: it isn't carried to another engine",
+            "foreign key {} of table {table} is NOT ENFORCED: such keys are not migrated to \
+             another engine",
             key.name
         ));
     }

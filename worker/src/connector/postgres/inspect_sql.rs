@@ -30,7 +30,7 @@ pub async fn ask<T: DeserializeOwned>(session: &mut Session, sql: &str) -> Resul
             // The server's functions say NULL of what was dropped since the statement began.
             Err(_) if attempt < ATTEMPTS_MAX => attempt += 1,
             Err(error) => {
-                let what = format!("an answer of the catalogue is not as expected: {error}");
+                let what = format!("unexpected result from a catalog query: {error}");
                 return Err(Error::permanent(Code::Internal, what));
             }
         }

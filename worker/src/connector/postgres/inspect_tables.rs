@@ -123,7 +123,7 @@ pub async fn tables(
             if index.valid {
                 table.indexes.push(index_of(index))
             } else {
-                notes.push(format!("index {} is invalid: it is not carried", index.sql))
+                notes.push(format!("index {} is invalid: invalid indexes are not migrated", index.sql))
             }
         }
         found.push(Catalogued {
@@ -152,8 +152,8 @@ fn heirs(heir: &RelationRow, names: &BTreeMap<u32, String>) -> Option<String> {
     let inherits = !heir.partition && !parents.is_empty();
     inherits.then(|| {
         format!(
-            "{} inherits from {}: that isn't carried to another engine, where each table has its own \
-             rows only",
+            "table {} inherits from {}: inheritance is not migrated to another engine, so \
+             each target table contains only its own rows",
             heir.sql,
             parents.join(", ")
         )
@@ -176,7 +176,8 @@ fn reordered(heir: &RelationRow, columns: &BTreeMap<u32, Vec<ColumnRow>>) -> Opt
     let made = heir.parents.iter().chain([&heir.oid]).flat_map(of);
     made.filter(|name| seen.insert(*name)).ne(of(&heir.oid)).then(|| {
         format!(
-            "{} gets its columns in another order, the inherited ones first: mind SELECT * and INSERT without names",
+            "table {} has a different column order on the target, with inherited columns \
+             first: this affects SELECT * and INSERT without a column list",
             heir.sql
         )
     })
@@ -184,7 +185,8 @@ fn reordered(heir: &RelationRow, columns: &BTreeMap<u32, Vec<ColumnRow>>) -> Opt
 
 fn cut(root: &RelationRow) -> String {
     format!(
-        "{} is partitioned: in another engine it is one table with the rows of all its partitions",
+        "table {} is partitioned: on another engine it becomes a single table with the rows \
+         of all its partitions",
         root.sql
     )
 }
@@ -195,7 +197,8 @@ fn steps(column: &ColumnRow, names: &BTreeMap<u32, String>) -> Option<String> {
     let counts = is_auto(column) && step != "1";
     let table = names.get(&column.relation).filter(|_| counts)?;
     Some(format!(
-        "{table}.{} counts in steps of {step}: another engine goes on by one",
+        "column {table}.{} has a sequence increment of {step}: on another engine the \
+         increment becomes 1",
         column.name
     ))
 }

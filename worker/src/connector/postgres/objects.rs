@@ -257,14 +257,15 @@ pub fn without(
         let (kind, name) = (&item.object.kind, &item.object.name);
         if touches(&item, &gone) {
             notes.push(format!(
-                "{kind} {name} is left out: it is about a table that is not copied"
+                "{kind} {name} is not migrated: it depends on a table that is not copied"
             ));
             continue;
         }
         let mut numbers = [Some(item.at), item.own, item.relation].into_iter();
         if let Some(needs) = numbers.find_map(|oid| wanting.get(&oid?)) {
             notes.push(format!(
-                "{kind} {name} needs {needs}, which is not carried: it is made only if the target has that"
+                "{kind} {name} depends on {needs}, which is not migrated: the object is \
+                 created only if the dependency already exists on the target"
             ));
             item.object.optional = true;
         }
@@ -285,7 +286,7 @@ pub async fn not_carried(
             Ok(shown) if count > shown => format!(" and {} more", count - shown),
             _ => String::new(),
         };
-        notes.push(format!("not carried: {kind} {names}{more}"));
+        notes.push(format!("not migrated: {kind} {names}{more}"));
     }
     notes.extend(rows_of_extensions(session).await?);
     let objects = session
@@ -297,7 +298,8 @@ pub async fn not_carried(
         } else if spec.large_objects {
             "copied separately from the tables: CDC does not include them"
         } else {
-            "not copied without --large-objects: columns that hold their numbers are, as numbers"
+            "not copied without --large-objects: only the columns that hold their OIDs are \
+             copied"
         };
         notes.push(format!("{count} large objects are {what}"));
     }
@@ -306,17 +308,17 @@ pub async fn not_carried(
     let roles = session.cell(roles).await?;
     if let Some(roles) = roles.filter(|_| !spec.grants) {
         notes.push(format!(
-            "policies are about roles that must be at the target: {roles}"
+            "row-level security policies refer to roles that must exist on the target: {roles}"
         ));
     }
     let rights = if spec.grants {
-        "owners, default privileges, rights on types"
+        "owners, default privileges, privileges on types"
     } else {
         "roles, owners, privileges"
     };
     notes.push(format!(
-        "{rights}, security labels, tablespaces, and the database's own comment and settings are not carried: \
-         what is made belongs to the target's user"
+        "{rights}, security labels, tablespaces, and the database's comment and settings are \
+         not migrated: the target user owns all created objects"
     ));
     Ok(())
 }
@@ -338,12 +340,12 @@ async fn rows_of_extensions(session: &mut Session) -> Result<Option<String>> {
             any => any?.as_deref() == Some("true"),
         };
         if any {
-            found.push(format!("{table} of {extension}"));
+            found.push(format!("{table} (extension {extension})"));
         }
     }
     let found = found.join(", ");
     Ok((!found.is_empty())
-        .then(|| format!("not carried: rows that extensions keep for their users: {found}")))
+        .then(|| format!("not migrated: user data in extension configuration tables: {found}")))
 }
 
 fn kinds_not_carried() -> String {

@@ -319,7 +319,7 @@ mod tests {
         batch.push(b"\\\\x00ff");
         batch.push_null();
         batch.push(b"\\\\x");
-        let packed = Packing { columns }.pack(&batch).expect("it is plain");
+        let packed = Packing { columns }.pack(&batch).expect("all values should be convertible");
         let cells: Vec<_> = packed.cells().collect();
         let expected = [Some(&b"a\tb\\"[..]), Some(b"\0\xff"), None, Some(b"")];
         assert_eq!(cells, expected);

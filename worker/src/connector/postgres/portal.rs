@@ -157,7 +157,7 @@ mod tests {
                 at += portal.copied(&row[at..row.len().min(at + size)], &mut told);
                 all.extend_from_slice(&told);
             }
-            assert_eq!(all, out, "in pieces of {size}");
+            assert_eq!(all, out, "in chunks of {size} bytes");
         }
         assert!(is_whole(&[0, 0], &mut out));
         assert_eq!(out, b"\n", "a table without columns");

@@ -100,7 +100,7 @@ impl Server for Session {
                 Err(failed) => return Err(failed.into()),
             }
             if Instant::now() >= deadline {
-                let what = format!("session {number} of the target was ended, still rolls back");
+                let what = format!("target session {number} was terminated but is still rolling back");
                 let error = Error::transient(Code::InDoubt, what);
                 let refusal = None;
                 return Err(recovery::Failed { refusal, error });

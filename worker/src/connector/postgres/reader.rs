@@ -104,7 +104,7 @@ impl Reader {
         request: &ReadRequest,
         in_transaction: bool,
     ) -> Result<Reader> {
-        tracing::debug!(table = %request.table.name, "reads in bulk");
+        tracing::debug!(table = %request.table.name, "reading through the bulk connection");
         let (lines, selects) = prepared(host, request, conditions(request));
         let rows = rows.within(request.room.clone());
         let mut copies =
@@ -136,7 +136,7 @@ impl Reader {
         request: &ReadRequest,
         in_transaction: bool,
     ) -> Result<Reader> {
-        tracing::debug!(table = %request.table.name, "reads through the driver");
+        tracing::debug!(table = %request.table.name, "reading through the SQL driver");
         request.room.make_as_estimated().await;
         if request.form == CellForm::Canonical {
             session.run(OWN_LOCALE).await?;

@@ -354,7 +354,7 @@ mod tests {
         assert_eq!(message(&bytes), Some((b'd', &b"a\n"[..])));
         assert_eq!(message(&bytes[..6]), None);
         assert_eq!(message(&bytes[7..]), None);
-        assert_eq!(message(&[b'd', 0, 0, 0, 3, 0]), None, "shorter than itself");
+        assert_eq!(message(&[b'd', 0, 0, 0, 3, 0]), None, "a length field below 4 is invalid");
     }
 
     #[test]

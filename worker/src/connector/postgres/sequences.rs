@@ -70,7 +70,7 @@ pub fn refuse(needed: &[Unreadable]) -> Result<()> {
     let user = ident(&first.user);
     let names: Vec<String> = needed.iter().map(|one| one.name.clone()).collect();
     let what = format!(
-        "{user} can't read the sequence {}: the target wouldn't know where to count on",
+        "role {user} cannot read sequence {}, so its next value cannot be set on the target",
         listed(&names)
     );
     let mut error = Error::permanent(Code::Privileges, what);

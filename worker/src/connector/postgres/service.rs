@@ -27,9 +27,9 @@ pub fn reword(fixes: &mut [String], role: &str) {
 
 fn reworded(fix: &str, role: &str) -> String {
     let logical = SERVICES.iter().find(|(service, _)| *service == role);
-    let place = "-- in the service's settings of the server:";
+    let place = "-- set in the managed service's server parameters:";
     if let (true, Some((_, logical))) = (fix.starts_with("ALTER SYSTEM SET wal_level"), logical) {
-        return format!("{place} {logical}, then restart it");
+        return format!("{place} {logical}, then restart the server");
     }
     if let Some(setting) = fix.strip_prefix("ALTER SYSTEM SET ") {
         return format!("{place} {}", setting.replace("; --", ","));
@@ -54,12 +54,14 @@ mod tests {
             (
                 "ALTER SYSTEM SET wal_level = logical; -- then restart the server",
                 AMAZON,
-                "-- in the service's settings of the server: rds.logical_replication = 1, then restart it",
+                "-- set in the managed service's server parameters: rds.logical_replication = \
+                 1, then restart the server",
             ),
             (
                 "ALTER SYSTEM SET max_wal_senders = 15; -- then restart the server",
                 "azure_pg_admin",
-                "-- in the service's settings of the server: max_wal_senders = 15, then restart the server",
+                "-- set in the managed service's server parameters: max_wal_senders = 15, \
+                 then restart the server",
             ),
             (
                 "ALTER ROLE me REPLICATION",

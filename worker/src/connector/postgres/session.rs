@@ -280,7 +280,7 @@ impl Session {
             return Err(Failed::unreachable(name));
         };
         match timeout(deadline, conn.copy_out_raw(sql)).await {
-            Err(_) => Err(Failed::late(&name, "read rows")),
+            Err(_) => Err(Failed::late(&name, "COPY TO STDOUT")),
             Ok(Err(error)) => Err(classify(&error, &name, role)),
             Ok(Ok(stream)) => Ok(Pieces {
                 stream,
@@ -319,7 +319,7 @@ impl Session {
                 Ok(conn)
             }
             None => {
-                let what = format!("{}: the connection is gone", self.name);
+                let what = format!("{}: the connection is closed", self.name);
                 Err(Failed::unreachable(what))
             }
         }
@@ -387,7 +387,7 @@ impl Pieces<'_> {
     /// None = the end, and the session is free again.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Failed> {
         match within(self.deadline, self.stream.next()).await {
-            Err(_) => Err(Failed::late(&self.name, "read rows")),
+            Err(_) => Err(Failed::late(&self.name, "COPY TO STDOUT")),
             Ok(Some(Ok(piece))) => Ok(Some(piece)),
             Ok(Some(Err(error))) => Err(classify(&error, &self.name, self.role)),
             Ok(None) => {

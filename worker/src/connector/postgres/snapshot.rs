@@ -49,7 +49,7 @@ pub async fn open(host: &Host, request: &SnapshotRequest) -> Result<Exported> {
         .await?;
     Ok(Exported {
         host: host.clone(),
-        id: id.ok_or_else(|| lost("the server exported none"))?,
+        id: id.ok_or_else(|| lost("pg_export_snapshot() returned no snapshot"))?,
         holder: Pool::new(vec![session], Session::is_alive),
         protected: request.protected.iter().map(TableSchema::place).collect(),
     })

@@ -107,17 +107,17 @@ impl Spelling for Cells {
             Render::Bool => out.extend_from_slice(match text {
                 b"t" => b"1",
                 b"f" => b"0",
-                _ => return Err("is neither true nor false".to_owned()),
+                _ => return Err("contains an invalid boolean value".to_owned()),
             }),
             Render::Unpadded => out.extend_from_slice(trimmed(text)),
-            Render::Hex => bytes(text, out).ok_or("is no bytea")?,
+            Render::Hex => bytes(text, out).ok_or("contains an invalid bytea value")?,
             Render::Bits => {
                 let text = std::str::from_utf8(text).unwrap_or_default();
-                let number = u64::from_str_radix(text, 2).map_err(|_| "has more than 64 bits")?;
+                let number = u64::from_str_radix(text, 2).map_err(|_| "contains a bit string longer than 64 bits")?;
                 out.extend_from_slice(number.to_string().as_bytes());
             }
             Render::Money(digits) => {
-                let number = money(text, digits).ok_or("is no money")?;
+                let number = money(text, digits).ok_or("contains an invalid money value")?;
                 out.extend_from_slice(number.as_bytes());
             }
             Render::Zoned => unzoned(text, out),
@@ -172,7 +172,7 @@ impl Spelling for Cells {
                 }
             }
             Render::Bits => {
-                let number: u64 = text().parse().map_err(|_| "is no number of bits")?;
+                let number: u64 = text().parse().map_err(|_| "contains a bit value that is not an unsigned integer")?;
                 let width = self.width.unwrap_or(1);
                 out.extend_from_slice(format!("{number:0width$b}").as_bytes());
             }
@@ -328,13 +328,13 @@ mod tests {
             let (mut there, mut back) = (Vec::new(), Vec::new());
             cells
                 .canonical(native.as_bytes(), &mut there)
-                .expect("it has one");
+                .expect("the value should have a canonical form");
             let expected: Vec<u8> = match native_type {
                 "bytea" => vec![0, 255],
                 _ => canonical.as_bytes().to_vec(),
             };
             assert_eq!(there, expected, "{native_type}");
-            cells.native(&there, &mut back).expect("it has one");
+            cells.native(&there, &mut back).expect("the value should have a native form");
             assert_eq!(String::from_utf8_lossy(&back), native, "{native_type}");
         }
     }

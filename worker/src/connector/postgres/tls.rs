@@ -46,7 +46,7 @@ impl TlsOptions {
             "verify-full" => (Policy::Require, Verify::ChainAndName),
             _ => {
                 return Err(
-                    "sslmode is disable, allow, prefer, require, verify-ca or verify-full"
+                    "sslmode must be disable, allow, prefer, require, verify-ca or verify-full"
                         .to_owned(),
                 );
             }
@@ -64,7 +64,7 @@ impl TlsOptions {
             "disable" => Policy::Disable,
             "prefer" => Policy::Prefer,
             "require" => Policy::Require,
-            _ => return Err("channel_binding is disable, prefer or require".to_owned()),
+            _ => return Err("channel_binding must be disable, prefer or require".to_owned()),
         };
         let client = ClientCertificate::of(self.certificate, self.key)?
             .or_else(|| ClientCertificate::of(variable("PGSSLCERT"), variable("PGSSLKEY")).ok()?);

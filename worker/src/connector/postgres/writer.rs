@@ -107,7 +107,7 @@ impl Load {
     ) -> Result<Option<CopyIn>> {
         if batch.columns() != self.fields.len() {
             let (given, wanted) = (batch.columns(), self.fields.len());
-            let what = format!("table {}: {given} cells for {wanted} columns", self.table);
+            let what = format!("table {}: a row has {given} values, expected {wanted}", self.table);
             return Err(Error::permanent(Code::Internal, what));
         }
         let copy = match copy {
@@ -249,7 +249,7 @@ impl Loader for Copying {
             .run_within(&prepare, limits::BEGIN_DEADLINE_MS)
             .await?;
         if !prepared::list(session).await?.contains(txn) {
-            let what = format!("{txn}: the target rolled it back instead of preparing it");
+            let what = format!("transaction {txn}: the target rolled it back instead of preparing it");
             return Err(Error::transient(Code::TargetRejected, what));
         }
         Ok(())
@@ -281,12 +281,12 @@ impl Loader for Copying {
 
     fn lost(&self, session: &Session, txn: &TxnId) -> Error {
         if durable(session) {
-            let what = format!("{txn} is neither committed nor prepared");
+            let what = format!("transaction {txn} is neither committed nor prepared on the target");
             return Error::transient(Code::InDoubt, what);
         }
         let what = format!(
-            "{txn}: its transaction was held open by a session that is gone; it must be copied \
-             again (max_prepared_transactions is 0)"
+            "transaction {txn} was lost when its session ended, because the target has \
+             max_prepared_transactions = 0; the partition must be copied again"
         );
         Error::transient(Code::TargetRejected, what)
     }

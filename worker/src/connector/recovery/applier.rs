@@ -120,7 +120,7 @@ impl<E: Engine> Applier<E> {
             return Ok(stage);
         }
         let what = format!(
-            "lane {} of {}: a step before failed",
+            "apply lane {} of job {} is unusable because an earlier operation failed",
             self.work.lane, self.work.job
         );
         Err(Error::transient(Code::Internal, what))
@@ -149,7 +149,8 @@ async fn enroll<S: Server>(server: &mut S, books: &Books, work: &ApplyWork) -> R
             Raised::Higher(held) => return Err(Error::fenced(held, claim.epoch)),
             Raised::Gone => return Err(gone()),
             Raised::Waits => {
-                look_again(deadline, || format!("the fence of {unit} is locked")).await?;
+                look_again(deadline, || format!("timed out waiting for the lock on the target's fence row of work unit \
+                     {unit}")).await?;
             }
         }
     }
@@ -251,7 +252,7 @@ impl<E: Engine> TargetApplier for Applier<E> {
             if held.epoch > claim.epoch {
                 return Err(Error::fenced(held.epoch, claim.epoch));
             }
-            let what = format!("{unit} of {job} has another session now");
+            let what = format!("another session has taken over work unit {unit} of job {job}");
             return Err(Error::transient(Code::InDoubt, what));
         }
         for (at, (lane, mark)) in marks.iter().enumerate() {
@@ -264,7 +265,8 @@ impl<E: Engine> TargetApplier for Applier<E> {
                 E::Session::text(mark)
             );
             if session.execute(&insert).await? != 1 {
-                let what = format!("{unit} of {job}: the mark was not taken");
+                let what = format!("the target did not store the CDC checkpoint of work unit {unit} of job \
+                     {job}");
                 return Err(Error::permanent(Code::TargetRejected, what));
             }
         }

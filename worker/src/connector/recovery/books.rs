@@ -52,9 +52,9 @@ pub enum Raised {
 /// The error of a writer whose job has no bookkeeping. A zombie's is nobody's business; an owner's
 /// means that somebody else removed it, and nothing can be written without.
 pub fn gone() -> Error {
-    let what = "the job's bookkeeping (the tables fence and ledger of sterna, or sterna_fence and \
-                sterna_ledger) is gone or may not be used: the job has ended here, or somebody \
-                removed it";
+    let what = "the job's metadata on the target (tables sterna.fence and sterna.ledger, or \
+         sterna_fence and sterna_ledger) is missing or inaccessible: the job has ended, the \
+         tables were dropped, or a privilege was revoked";
     let mut error = Error::permanent(Code::TargetRejected, what);
     let restart = Remedy::step("if the tables were dropped, cancel the job").then(Action::Recreate);
     error.failure = error
@@ -227,7 +227,8 @@ impl Books {
             loaded.digest.sum
         );
         if server.execute(&insert).await? != 1 {
-            let what = format!("{txn}: the ledger did not take its row");
+            let what = format!("transaction {txn}: the target did not insert the row into Sterna's ledger \
+                 table");
             return Err(Error::permanent(Code::TargetRejected, what));
         }
         faults::point(Fault::TargetAfterBooks).await

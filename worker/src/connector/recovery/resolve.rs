@@ -67,7 +67,8 @@ async fn settle<S: Server>(
             if cleared.raised.is_some() {
                 break;
             }
-            look_again(deadline, || format!("{txn} waits for an older one")).await?;
+            look_again(deadline, || format!("transaction {txn} timed out waiting for an older transaction of the same \
+                 partition to end")).await?;
         }
     }
     Ok(())
@@ -99,7 +100,8 @@ async fn sweep<S: Server>(
         }
         let all = listed.len();
         look_again(deadline, || {
-            format!("{all} transactions, {first} first, can't be ended")
+            format!("timed out committing or rolling back {all} prepared transactions, starting \
+                 with {first}")
         })
         .await?;
     }

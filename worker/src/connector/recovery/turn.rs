@@ -17,7 +17,8 @@ pub async fn take<S: Server>(server: &mut S, job: &JobUid, current: &Current) ->
     let deadline = deadline();
     while !server.try_turn(job).await? {
         if Instant::now() >= deadline {
-            let what = "another session of the job's create task can't be ended";
+            let what = "cannot terminate the target session of an earlier attempt to create the \
+                 job's tables";
             return Err(Error::transient(Code::InDoubt, what));
         }
         // A worker that was stopped meanwhile must not end its successor's.

@@ -91,7 +91,7 @@ impl<L: Loader> Writer<L> {
         if std::mem::replace(&mut self.stage, Stage::Poisoned) == Stage::Open {
             return Ok(());
         }
-        let what = format!("{} is not open: a step before failed", self.txn);
+        let what = format!("transaction {} is not open because an earlier operation failed", self.txn);
         Err(Error::transient(Code::Internal, what))
     }
 
@@ -152,7 +152,8 @@ impl<L: Loader> TargetWriter for Writer<L> {
         self.step()?;
         if self.rows != loaded.digest.rows {
             let (txn, taken, read) = (&self.txn, self.rows, loaded.digest.rows);
-            let what = format!("{txn}: the target took {taken} rows of {read}");
+            let what = format!("transaction {txn}: {read} rows were read from the source, but {taken} were \
+                 loaded into the target");
             return Err(Error::permanent(Code::TargetRejected, what));
         }
         let (Some(session), Some(books)) = (&mut self.session, &self.books) else {
@@ -168,7 +169,7 @@ impl<L: Loader> TargetWriter for Writer<L> {
 
     async fn commit(&mut self) -> Result<()> {
         if matches!(self.stage, Stage::Open | Stage::Poisoned) {
-            let what = format!("{} was not prepared by this writer", self.txn);
+            let what = format!("cannot commit transaction {}: this writer did not prepare it", self.txn);
             return Err(Error::transient(Code::Internal, what));
         }
         if let (Stage::Prepared, Some(mut session), Some(books)) =

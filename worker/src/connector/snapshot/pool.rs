@@ -9,7 +9,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use super::lost;
 use crate::connector::error::Result;
 
-const ALL_ENDED: &str = "its sessions were ended";
+const ALL_ENDED: &str = "all sessions that held the snapshot were terminated";
 
 /// See the module.
 pub struct Pool<S> {

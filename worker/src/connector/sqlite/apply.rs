@@ -64,7 +64,7 @@ impl Applier {
     async fn begin_write(&mut self) -> Result<()> {
         if self.has_failed {
             let (lane, job) = (self.work.lane, &self.work.job);
-            let what = format!("lane {lane} of {job}: a step before failed");
+            let what = format!("apply lane {lane} of job {job} cannot continue after an earlier error");
             return Err(Error::transient(Code::Internal, what));
         }
         if !self.is_open {
@@ -94,7 +94,8 @@ impl Applier {
             fence::exists(&mut self.session).await? && fence::knows(&mut self.session, job).await?;
         if !known {
             let what = format!(
-                "{}: the job's fence is gone; the job has ended here",
+                "{}: the job's fence entry no longer exists, which means that the job has \
+                 already ended on this target",
                 self.path.display()
             );
             return Err(Error::permanent(Code::TargetRejected, what));
@@ -140,7 +141,7 @@ impl Applier {
             strict,
         } = changes;
         let Some(shape) = self.shapes.get(table.0 as usize) else {
-            let what = format!("changes of table {}, of which the plan has none", table.0);
+            let what = format!("received changes for table number {}, which is not in the plan", table.0);
             return Err(Error::permanent(Code::Internal, what));
         };
         let session = &mut self.session;
@@ -174,7 +175,7 @@ impl Applier {
         match changed {
             1 => Ok(true),
             0 if !strict => Ok(false),
-            _ => Err(shape.mismatch(&patch.key, "is to be updated and is not there")),
+            _ => Err(shape.mismatch(&patch.key, "cannot be updated because it does not exist on the target")),
         }
     }
 }
@@ -197,7 +198,7 @@ async fn insert(shape: &Shape, session: &mut Session, rows: RowBatch, strict: bo
                 let keys = shape.keys_of(&rows)?;
                 return match shape.find(session, &keys, true).await? {
                     Some(key) => {
-                        Err(shape.mismatch(&key, "is to be inserted and is there already"))
+                        Err(shape.mismatch(&key, "cannot be inserted because it already exists on the target"))
                     }
                     None => Err(error),
                 };
@@ -208,7 +209,7 @@ async fn insert(shape: &Shape, session: &mut Session, rows: RowBatch, strict: bo
     };
     if inserted != wanted {
         let what = format!(
-            "{}: {wanted} rows were to be inserted, SQLite took {inserted}",
+            "table {}: expected to insert {wanted} rows, but SQLite inserted {inserted}",
             shape.insert.table()
         );
         return Err(Error::permanent(Code::ReplayMismatch, what));

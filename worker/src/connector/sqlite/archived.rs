@@ -24,7 +24,7 @@ impl Columns for Row<'_> {
         match self.0.get(place) {
             Some(Some(cell)) => read_any(cell),
             Some(None) => Ok(Stored::Null),
-            None => Err(format!("there is no column {place}")),
+            None => Err(format!("the row has no column with index {place}")),
         }
     }
 }
@@ -68,7 +68,7 @@ impl Converter {
 fn unconverted(why: impl std::fmt::Display) -> Error {
     Error::permanent(
         Code::Internal,
-        format!("a row of a backup can't be converted: {why}"),
+        format!("cannot convert a SQLite row from the backup: {why}"),
     )
 }
 

@@ -11,7 +11,7 @@ use super::types::Affinity;
 /// Appends the cell of [`CanonicalType::Any`]; the value isn't NULL.
 pub fn write_any(stored: Stored<'_>, out: &mut Vec<u8>) {
     match stored {
-        Stored::Null => debug_assert!(false, "NULL has no cell"),
+        Stored::Null => debug_assert!(false, "NULL cannot be encoded as a tagged cell"),
         Stored::Int(int) => {
             out.push(b'i');
             write_int(int, out);
@@ -33,16 +33,16 @@ pub fn write_any(stored: Stored<'_>, out: &mut Vec<u8>) {
 
 /// Reads what [`write_any`] wrote.
 pub fn read_any(cell: &[u8]) -> Result<Stored<'_>, String> {
-    let (class, payload) = cell.split_first().ok_or("a cell without storage class")?;
+    let (class, payload) = cell.split_first().ok_or("the cell has no storage class tag")?;
     match class {
         b'i' => Ok(Stored::Int(parse(payload)?)),
         b'r' => {
-            let bits = <[u8; 8]>::try_from(payload).map_err(|_| "a REAL has eight bytes")?;
+            let bits = <[u8; 8]>::try_from(payload).map_err(|_| "a REAL cell must have exactly 8 bytes")?;
             Ok(Stored::Real(f64::from_bits(u64::from_be_bytes(bits))))
         }
         b't' => Ok(Stored::Text(payload)),
         b'b' => Ok(Stored::Blob(payload)),
-        other => Err(format!("there is no storage class {other:#04x}")),
+        other => Err(format!("unknown storage class tag {other:#04x}")),
     }
 }
 
@@ -54,7 +54,7 @@ pub fn write_canonical(
     out: &mut Vec<u8>,
 ) -> Result<(), String> {
     use CanonicalType as T;
-    let wrong = || Err(format!("holds {}{}", stored.class(), excerpt(stored)));
+    let wrong = || Err(format!("contains {} value{}", stored.class(), excerpt(stored)));
     match (canonical, stored) {
         (T::Any, _) => write_any(stored, out),
         (T::Bytes { .. }, Stored::Blob(blob)) => out.extend_from_slice(blob),
@@ -214,7 +214,7 @@ fn read_float<'c>(canonical: &CanonicalType, cell: &'c [u8]) -> Result<Stored<'c
     match real {
         _ if real.is_nan() => Ok(Stored::Text(b"NaN")),
         _ if real == 0.0 && real.is_sign_negative() => {
-            Err("-0 is kept without its sign by SQLite".to_owned())
+            Err("SQLite would store -0 as 0".to_owned())
         }
         _ => Ok(Stored::Real(real)),
     }
@@ -230,7 +230,7 @@ fn read_number(cell: &[u8]) -> Result<Stored<'_>, String> {
     if exact {
         Ok(Stored::Real(real))
     } else {
-        Err(doubt(cell, "has more digits than a double holds"))
+        Err(doubt(cell, "has more digits than a SQLite REAL can store"))
     }
 }
 
@@ -249,7 +249,7 @@ fn read_other(cell: &[u8]) -> Result<Stored<'_>, String> {
     if kept || word {
         Ok(Stored::Text(cell))
     } else {
-        Err(doubt(cell, "would become a number in that column"))
+        Err(doubt(cell, "would be converted to a number by the column's numeric affinity"))
     }
 }
 
@@ -259,8 +259,8 @@ fn doubt(cell: &[u8], why: &str) -> String {
 }
 
 fn parse<T: std::str::FromStr>(cell: &[u8]) -> Result<T, String> {
-    let text = std::str::from_utf8(cell).map_err(|_| "a number in bytes".to_owned())?;
-    text.parse().map_err(|_| doubt(cell, "doesn't fit"))
+    let text = std::str::from_utf8(cell).map_err(|_| "a numeric value is not valid UTF-8".to_owned())?;
+    text.parse().map_err(|_| doubt(cell, "is not a valid number or is out of range for the column type"))
 }
 
 #[cfg(test)]

@@ -56,7 +56,7 @@ pub async fn run(file: &Sqlite, request: &CheckRequest) -> Vec<Check> {
     match (opened, request.role) {
         (Err(error), _) => checks.push(ask.settled("privileges", Err(error))),
         (Ok(mut session), Role::Source) => {
-            checks.push(ask.passed("privileges", "the file can be read"));
+            checks.push(ask.passed("privileges", "the database file is readable"));
             checks.extend(ask.both(&mut session).await);
             checks.push(ask.settled("log", ask.log(&mut session).await));
             checks.push(ask.settled("integrity", ask.integrity(&mut session).await));
@@ -126,14 +126,14 @@ impl Asker<'_> {
 
     async fn objects(&self, session: &mut Session) -> Result<Check> {
         match refuse_others(session, &self.request.spec, &self.request.objects).await {
-            Ok(()) => Ok(self.passed("objects", "nothing is in the way of views and triggers")),
+            Ok(()) => Ok(self.passed("objects", "no existing object conflicts with the views and triggers to be created")),
             Err(error) => in_the_way(error),
         }
     }
 
     async fn version(&self, session: &mut Session) -> Result<Check> {
         let version = text(session, "SELECT sqlite_version()").await?;
-        let found = format!("SQLite {version}, a part of this program");
+        let found = format!("SQLite {version}, built into Sterna");
         Ok(self.passed("version", found))
     }
 
@@ -142,10 +142,11 @@ impl Asker<'_> {
         Ok(if wide {
             self.passed(
                 "encoding",
-                "text is kept in UTF-16 and converted; a new target keeps it in UTF-8",
+                "the text encoding is UTF-16 and will be converted; a new target database \
+                 uses UTF-8",
             )
         } else {
-            self.passed("encoding", "text is kept in UTF-8")
+            self.passed("encoding", "the text encoding is UTF-8")
         })
     }
 
@@ -153,7 +154,7 @@ impl Asker<'_> {
         let page = text(session, "SELECT page_size FROM pragma_page_size").await?;
         let mode = text(session, "PRAGMA journal_mode").await?;
         let mib = file_bytes(session).await?.div_ceil(1 << 20);
-        let found = format!("{mib} MiB in pages of {page} bytes, journal_mode is {mode}");
+        let found = format!("database size is {mib} MiB, page_size is {page} bytes, journal_mode is {mode}");
         Ok(self.passed("storage", found))
     }
 
@@ -164,23 +165,24 @@ impl Asker<'_> {
         // The kernel's numbers have 32 bits, whatever the width and sign of the field.
         let kind = found.f_type as u64 & 0xffff_ffff;
         Ok(match remote(kind) {
-            None => self.passed(name, format!("{shown} is on this machine")),
+            None => self.passed(name, format!("{shown} is on a local file system")),
             Some(kind) => Check::warning(
                 name,
                 self.end,
                 Code::CheckFound,
-                format!("{shown} is on {kind}, another machine's file system"),
+                format!("{shown} is on a network file system ({kind})"),
             )
             .means(
-                "locks are not reliable there: two programs can write at once and damage the file",
+                "file locking is unreliable on network file systems, so concurrent writers \
+                 can corrupt the database",
             )
-            .fix("copy the file to a disk of this machine, and name it there"),
+            .fix("copy the database to a local disk and use that path"),
         })
     }
 
     fn unread(&self, error: &dyn std::fmt::Display) -> Error {
         let shown = self.directory().display();
-        Error::permanent(Code::NoSuchDatabase, format!("{shown}: {error}"))
+        Error::permanent(Code::NoSuchDatabase, format!("cannot access directory {shown}: {error}"))
     }
 
     async fn log(&self, session: &mut Session) -> Result<Check> {
@@ -191,33 +193,34 @@ impl Asker<'_> {
             found.is_ok_and(|found| found.permissions().readonly())
         };
         if has_log && locked(self.directory()) {
-            let found = format!("{shown} is in WAL mode in a directory that is read-only");
+            let found = format!("{shown} is in WAL mode, but its directory is read-only");
             return Ok(Check::warning(name, self.end, Code::CheckFound, found)
                 .means(
-                    "a reader of such a file makes two files beside it: where it can't, only \
-                     somebody who may write can read what is in the log",
+                    "reading a WAL database requires -wal and -shm files in its directory; if \
+                     they cannot be created, only a user with write permission can read the \
+                     data in the WAL",
                 )
                 .fix(format!("chmod u+w {}", shell(self.directory()))));
         }
         if !self.follows() {
             let mode = if has_log {
-                "in WAL mode: its writers don't wait for the copy"
+                "in WAL mode, so the copy does not block writers"
             } else {
-                "not in WAL mode: its writers wait while a table is read"
+                "not in WAL mode, so writers are blocked while a table is being read"
             };
-            return Ok(self.passed(name, format!("the file is {mode}")));
+            return Ok(self.passed(name, format!("the database is {mode}")));
         }
         let failed = |found: String| Check::failed(name, self.end, Code::LogUnusable, found);
         if locked(self.path()) {
             return Ok(failed(format!("{shown} is read-only"))
-                .means("following makes triggers in the source")
+                .means("CDC needs write access to create triggers in the source database")
                 .fix(format!("chmod u+w {}", shell(self.path()))));
         }
         Ok(if has_log {
-            self.passed(name, "the file is in WAL mode, as following needs it")
+            self.passed(name, "the database is in WAL mode, as CDC requires")
         } else {
-            failed(format!("{shown} is not in WAL mode"))
-                .means("a copy of it that lasts would stop its writers")
+            failed(format!("{shown} is not in WAL mode, which CDC requires"))
+                .means("without WAL mode, a long-running copy would block application writes")
                 .fix("PRAGMA journal_mode = WAL")
         })
     }
@@ -228,7 +231,8 @@ impl Asker<'_> {
         let bytes = file_bytes(session).await?;
         if bytes > LOOKED_THROUGH_BYTES {
             let found = format!(
-                "not looked through: {} MiB; `PRAGMA quick_check` does it",
+                "skipped because the database is large ({} MiB); run `PRAGMA quick_check` to \
+                 check it manually",
                 bytes >> 20
             );
             return Ok(self.passed(name, found));
@@ -257,9 +261,9 @@ impl Asker<'_> {
         }
         said.retain(|line| line != "ok");
         if said.is_empty() {
-            let mut found = "PRAGMA quick_check says ok".to_owned();
+            let mut found = "PRAGMA quick_check found no errors".to_owned();
             if !unseen.is_empty() {
-                found += &format!("; only their program can check {}", listed(&unseen));
+                found += &format!("; skipped tables that need application-defined functions or collations: {}", listed(&unseen));
             }
             return Ok(self.passed(name, found));
         }
@@ -267,10 +271,10 @@ impl Asker<'_> {
         Ok(if said.iter().all(|line| is_about_values(line)) {
             Check::warning(name, self.end, Code::CheckFound, found)
                 .means(
-                    "values break what their columns declare: a target that enforces it refuses \
-                     them",
+                    "some values violate their column's type or constraints, and a target \
+                     that enforces these will reject the rows",
                 )
-                .fix("mend these rows with UPDATE, or exclude the table with -x")
+                .fix("fix these rows with UPDATE, or exclude the table with -x")
         } else {
             self.damaged(found)
         })
@@ -280,16 +284,17 @@ impl Asker<'_> {
         let (old, new) = (self.path(), self.path().with_extension("recovered"));
         let recover = format!("sqlite3 {} .recover | sqlite3 {}", shell(old), shell(&new));
         Check::failed("integrity", self.end, Code::CheckFound, found)
-            .means("the file is damaged: rows are missing, or reading stops in the middle")
+            .means("the database is corrupt, so the copy may miss rows or fail midway")
             .fix(recover)
-            .fix("-- then name the new file")
+            .fix("-- then use the recovered file as the source")
     }
 
     /// SQLite enforces foreign keys only for those who ask; other engines do always.
     async fn foreign_keys(&self, session: &mut Session) -> Result<Check> {
         let name = "foreign-keys";
         if file_bytes(session).await? > LOOKED_THROUGH_BYTES {
-            let found = "not looked through: `PRAGMA foreign_key_check` does it";
+            let found = "skipped because the database is large; run `PRAGMA foreign_key_check` to \
+                 check it manually";
             return Ok(self.passed(name, found));
         }
         let sql = "SELECT \"table\", parent, count(*) FROM pragma_foreign_key_check GROUP BY 1, 2 \
@@ -299,11 +304,13 @@ impl Asker<'_> {
             Err(error) if error.server_message().contains("foreign key mismatch") => {
                 let what = error.failure.what;
                 return Ok(Check::warning(name, self.end, Code::CheckFound, what)
-                    .means("the foreign key refers to columns that are no key: other engines refuse it")
-                    .fix("make the parent's columns UNIQUE, or exclude the table with -x"));
+                    .means("the foreign key references columns that are not a primary or unique \
+                         key, which other engines reject")
+                    .fix("create a unique index on the referenced columns, or exclude the \
+                         table with -x"));
             }
             Err(error) if is_damage(&error) => {
-                return Ok(self.passed(name, "not looked at: the file is damaged"));
+                return Ok(self.passed(name, "skipped because the database is corrupt"));
             }
             Err(error) => return Err(error),
         };
@@ -319,7 +326,7 @@ impl Asker<'_> {
             {
                 continue;
             }
-            found.push(format!("{count} rows of {table} have no row in {parent}"));
+            found.push(format!("{count} rows of {table} have no parent row in {parent}"));
             let literal = super::session::literal(&table);
             let fix = format!(
                 "DELETE FROM {} WHERE rowid IN (SELECT rowid FROM pragma_foreign_key_check({literal}))",
@@ -330,11 +337,12 @@ impl Asker<'_> {
             }
         }
         if found.is_empty() {
-            return Ok(self.passed(name, "every foreign key has its row"));
+            return Ok(self.passed(name, "no foreign key violations found"));
         }
         let mut check = Check::warning(name, self.end, Code::CheckFound, listed(&found)).means(
-            "another engine gets these rows, and a foreign key that holds for new ones only. Deleting the \
-             rows is one way to mend it; inserting their parents the other",
+            "these rows are copied, and on another engine the foreign key is enforced only \
+             for new rows. To fix the violations, insert the missing parent rows or delete \
+             the orphaned rows",
         );
         check.fixes = fixes;
         Ok(check)
@@ -343,7 +351,7 @@ impl Asker<'_> {
     async fn read_only(&self) -> Result<Check> {
         let name = "read-only";
         if !self.request.writes() {
-            return Ok(self.passed(name, "the job doesn't write"));
+            return Ok(self.passed(name, "the job does not write to the target"));
         }
         let there = self.file.exists().await?;
         let mut allowed = if there {
@@ -357,12 +365,13 @@ impl Asker<'_> {
             allowed = self.file.check_directory().await;
         }
         let error = match allowed {
-            Ok(()) => return Ok(self.passed(name, "the file and its directory can be written to")),
+            Ok(()) => return Ok(self.passed(name, "the database file and its directory are writable")),
             Err(error) => error,
         };
         Ok(
             Check::failed(name, self.end, Code::TargetReadOnly, error.failure.what)
-                .means("a writer needs the file, and its directory for the journal beside it")
+                .means("SQLite needs write permission on the database file, and on its directory \
+                     to create the journal")
                 .fix(format!("chmod u+w {}", shell(which))),
         )
     }
@@ -374,7 +383,7 @@ impl Asker<'_> {
             || !there
             || self.file.check_permission(self.path()).await.is_err()
         {
-            return Ok(self.passed(name, "no other program can be in the way"));
+            return Ok(self.passed(name, "write lock not tested: the job does not write, or the file is new or read-only"));
         }
         let mut session = self.file.open(Role::Target, Access::Write).await?;
         let taken = session.begin_write(0).await;
@@ -383,20 +392,22 @@ impl Asker<'_> {
         }
         session.close().await;
         match taken {
-            Ok(()) => Ok(self.passed(name, "nobody else is writing now")),
+            Ok(()) => Ok(self.passed(name, "no other process holds the write lock")),
             Err(error) if error.class == ErrorClass::Transient => {
-                let found = format!("another program has {} locked", self.path().display());
+                let found = format!("another process holds a lock on {}", self.path().display());
                 Ok(Check::warning(name, self.end, Code::CheckFound, found)
-                    .means("the file has one writer at a time: the job waits for it, and fails if that lasts")
-                    .fix(format!("end the program: fuser -v {}", shell(self.path()))))
+                    .means("SQLite allows one writer at a time, so the job waits for the lock \
+                         and fails if it is not released")
+                    .fix(format!("find the process that holds the lock, and stop it or let it finish: \
+                         fuser -v {}", shell(self.path()))))
             }
             Err(error) => Err(error),
         }
     }
 
     fn two_phase(&self) -> Check {
-        let found = "a transaction is held open until its decision; the file has one writer, so \
-                     partitions queue";
+        let found = "SQLite has no prepared transactions, so each transaction stays open until the \
+             commit decision; partitions are written one at a time";
         self.passed("two-phase", found)
     }
 
@@ -408,13 +419,14 @@ impl Asker<'_> {
         let free = found.f_bavail.saturating_mul(found.f_frsize);
         let shown = self.directory().display();
         let (free_mib, wanted_mib) = (free >> 20, wanted.div_ceil(1 << 20));
-        let found = format!("{free_mib} MiB are free in {shown}, about {wanted_mib} are needed");
+        let found = format!("{free_mib} MiB are free in {shown}; about {wanted_mib} MiB are needed");
         if free >= wanted || !self.request.writes() {
             return Ok(self.passed(name, found));
         }
         Ok(Check::warning(name, self.end, Code::TargetFull, found)
-            .means("rows, indexes and the journal beside the file may not fit: the job would stop at a full disk")
-            .fix(format!("make {wanted_mib} MiB free in {shown}, or name another directory")))
+            .means("the rows, indexes and journal may not fit, and the job stops if the disk \
+                 fills up")
+            .fix(format!("make at least {wanted_mib} MiB available in {shown}, or use another directory")))
     }
 }
 

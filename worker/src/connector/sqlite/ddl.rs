@@ -45,7 +45,8 @@ async fn fenced(session: &mut Session, work: &DefineWork) -> Result<()> {
             objects::refuse_others(session, &work.spec, &work.objects).await?;
             fence::create(session).await?;
             if fence::has_partitions(session, &work.job).await? {
-                let what = "partitions of the job have begun at the target: its tables are made";
+                let what = "the create task is obsolete: the job has already started copying into \
+                     the target tables";
                 return Err(Error {
                     class: ErrorClass::Fenced,
                     failure: Failure::new(Code::Internal, what),
@@ -54,7 +55,8 @@ async fn fenced(session: &mut Session, work: &DefineWork) -> Result<()> {
         }
         // The job has ended here, and this is a worker that doesn't know.
         _ if !fence::exists(session).await? || !fence::knows(session, &work.job).await? => {
-            let what = "the job's fence is gone; the job has ended here";
+            let what = "the job's fence entry no longer exists, which means that the job has already \
+                 ended on this target";
             return Err(Error::permanent(Code::TargetRejected, what));
         }
         _ => {}
@@ -94,7 +96,7 @@ async fn fenced(session: &mut Session, work: &DefineWork) -> Result<()> {
         }
         TaskKind::Objects => objects::make(session, work).await?,
         other => {
-            let what = format!("{} is no DDL task", other.name());
+            let what = format!("{} is not a DDL task", other.name());
             return Err(Error::permanent(Code::Internal, what));
         }
     }
@@ -111,7 +113,8 @@ async fn drop_dropped(session: &mut Session, work: &DefineWork, name: &str) -> R
         && let Some(row) = session.row(sql, args([name])).await?
     {
         let other: String = super::session::cell(&row, 0)?;
-        let what = format!("{other} refers to it, and SQLite can't take a key from a table");
+        let what = format!("table {other} has a foreign key that references {name}, and SQLite cannot drop a \
+             foreign key");
         return Err(Error::permanent(Code::TargetRejected, what));
     }
     let drop = format!("DROP TABLE IF EXISTS {}", quote(name));
@@ -142,7 +145,7 @@ async fn make_table(
                 change(session, work, &format!("DROP TABLE {}", quote(&table.name))).await?;
             }
             TargetMode::RequireEmpty => {
-                let what = format!("the target has {} already", table.name);
+                let what = format!("a table or view named {} already exists on the target", table.name);
                 return Err(Error::permanent(Code::TargetNotEmpty, what));
             }
             TargetMode::Recreate => {
@@ -225,7 +228,8 @@ fn table_statements(
     match plan.target.columns.iter().find(is_unsaid) {
         Some(column) => {
             let what = format!(
-                "{}.{} is a generated column, and the job's rule makes the table anew",
+                "cannot recreate generated column {}.{}: the job's rules require a new table \
+                 definition, and the column's expression is not available",
                 plan.source.name, column.name
             );
             Err(Error::permanent(Code::NotBuilt, what))
@@ -324,7 +328,7 @@ async fn check_fitting(session: &mut Session, table: &TableSchema) -> Result<()>
     wanted.sort();
     if there != wanted {
         let what = format!(
-            "{} has the columns {}, the source has {}",
+            "target table {} has the columns ({}), but the job writes the columns ({})",
             table.name,
             there.join(", "),
             wanted.join(", ")
@@ -399,8 +403,8 @@ async fn make_indexes(session: &mut Session, plan: &TablePlan, work: &DefineWork
     for index in plan.target.indexes.iter().filter(|index| is_own(index)) {
         let Some(sql) = index_statement(plan, index) else {
             let what = format!(
-                "index {} of {} is partial or on expressions, and the job's rule gives its table or \
-                 columns other names",
+                "cannot create index {} of table {}: a partial or expression index is not \
+                 supported when the job's rules rename its table or columns",
                 index.name, plan.source.name
             );
             return Err(Error::permanent(Code::NotBuilt, what));
@@ -416,7 +420,7 @@ async fn make_indexes(session: &mut Session, plan: &TablePlan, work: &DefineWork
                 let found: Option<String> = super::session::cell(&row, 0)?;
                 if found.as_deref() != Some(&sql) && !has(session, &plan.target.name, index).await?
                 {
-                    let what = format!("the target has another index {}", index.name);
+                    let what = format!("index {} already exists on the target with a different definition", index.name);
                     return Err(Error::permanent(Code::TargetDiffers, what));
                 }
             }

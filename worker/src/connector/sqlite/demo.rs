@@ -59,7 +59,7 @@ async fn aside<T: Send + 'static>(
     let done = tokio::task::spawn_blocking(move || work(&owned)).await;
     let told = |what: String| Error::permanent(common::code::Code::Internal, what);
     done.map_err(|error| told(error.to_string()))?
-        .map_err(|error| super::error::classify(Role::Source, path, "the sample", &error))
+        .map_err(|error| super::error::classify(Role::Source, path, "accessing the demo database", &error))
 }
 
 fn create_now(path: &Path, rows: u32) -> rusqlite::Result<()> {

@@ -70,8 +70,8 @@ pub fn classify(role: Role, path: &Path, doing: &str, error: &Driver) -> Error {
         Some(READONLY | CANTOPEN) if role == Role::Source => {
             let mut error = Error::permanent(Code::SourceFailed, what);
             error.failure = error.failure.fix(format!(
-                "if a program died while it wrote to the file: open it once with `sqlite3 {}`, \
-                 which repairs it",
+                "if a process crashed while writing to the database, open it with `sqlite3 \
+                 {}` and run any query to recover it from its journal",
                 path.display()
             ));
             error

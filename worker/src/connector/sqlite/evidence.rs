@@ -32,7 +32,7 @@ pub async fn mark(path: &Path) -> Result<SourceMark> {
     let shown = path.display().to_string();
     let looked = tokio::task::spawn_blocking(move || settle(&path)).await;
     let failed = |error: &dyn std::fmt::Display| {
-        Error::transient(Code::SourceFailed, format!("{shown}: {error}"))
+        Error::transient(Code::SourceFailed, format!("cannot check {shown} for writes: {error}"))
     };
     match looked {
         Ok(Ok(text)) => Ok(SourceMark(text)),

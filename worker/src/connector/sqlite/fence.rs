@@ -117,7 +117,7 @@ pub async fn committed(session: &mut Session, txn: &TxnId) -> Result<Option<Epoc
     match epoch.map(u32::try_from) {
         None => Ok(None),
         Some(Ok(epoch)) => Ok(Some(Epoch(epoch))),
-        Some(Err(_)) => Err(Error::permanent(Code::Internal, "the ledger is damaged")),
+        Some(Err(_)) => Err(Error::permanent(Code::Internal, "table sterna_ledger contains an invalid epoch")),
     }
 }
 
@@ -146,7 +146,7 @@ pub async fn record(
         1 => Ok(()),
         n => Err(Error::permanent(
             Code::Internal,
-            format!("the ledger took {n} rows"),
+            format!("the insert into sterna_ledger affected {n} rows, expected 1"),
         )),
     }
 }

@@ -53,12 +53,12 @@ pub async fn log_facts(path: &Path, tables: &[TableSchema]) -> Result<LogFacts> 
     let shown = path.display();
     match tokio::fs::metadata(path).await {
         Ok(found) if found.permissions().readonly() => {
-            let what = format!("{shown} is read-only, and following makes triggers in it");
+            let what = format!("{shown} is read-only, but CDC needs write access to create triggers");
             return unusable(Failure::new(Code::LogUnusable, what));
         }
         Ok(_) => {}
         Err(error) => {
-            let what = format!("{shown}: {error}");
+            let what = format!("cannot access {shown}: {error}");
             return Err(Error::permanent(Code::NoSuchDatabase, what));
         }
     }
@@ -67,7 +67,8 @@ pub async fn log_facts(path: &Path, tables: &[TableSchema]) -> Result<LogFacts> 
     session.close().await;
     if !has_log? {
         let what =
-            format!("{shown} is not in WAL mode: a copy of it that lasts would stop its writers");
+            format!("{shown} is not in WAL mode, which CDC requires so that a long-running copy \
+                 does not block application writes");
         let fix = format!("sqlite3 {shown} 'PRAGMA journal_mode=WAL'");
         return unusable(Failure::new(Code::LogUnusable, what).fix(fix));
     }
@@ -75,15 +76,16 @@ pub async fn log_facts(path: &Path, tables: &[TableSchema]) -> Result<LogFacts> 
     for table in tables {
         let name = &table.name;
         let what = if is_virtual(table) {
-            "is a virtual table, on which SQLite allows no trigger: nothing tells of its changes"
+            "is a virtual table, on which SQLite does not allow the triggers that CDC needs"
         } else if table.primary_key.is_empty() && rowid_name(table).is_none() {
-            "has no key, and its columns hide the rowid: a change of it can't be told from another"
+            "has no primary key and its column names shadow the rowid, so CDC cannot identify \
+             its rows"
         } else if table.columns.len() >= CELLS_MAX {
-            &format!("has more than {CELLS_MAX} columns")
+            &format!("has too many columns: CDC requires fewer than {CELLS_MAX}")
         } else {
             continue;
         };
-        found.add_of(name, format!("{name} {what}"), None);
+        found.add_of(name, format!("table {name} {what}"), None);
     }
     Ok(found
         .failure()
@@ -163,7 +165,8 @@ fn watches(tables: &[TablePlan]) -> Result<Vec<Watch>> {
 
 fn watch_of(plan: &TablePlan) -> Result<Watch> {
     Watch::new(plan).ok_or_else(|| {
-        let what = format!("{}: nothing tells its rows apart", plan.source.name);
+        let what = format!("table {} has neither a key nor an accessible rowid, so CDC cannot identify its \
+             rows", plan.source.name);
         Error::permanent(Code::LogUnusable, what)
     })
 }
@@ -184,7 +187,7 @@ pub async fn watch(
     let made = async {
         session.begin_write(limits::BEGIN_DEADLINE_MS).await?;
         if !is_logged(&mut session).await? {
-            return Err(lost(path, "its change table is gone"));
+            return Err(lost(path, "the change table sterna_changes or the table sterna_log no longer exists"));
         }
         let (no, _) = register(&mut session, job).await?;
         look::make_triggers(&mut session, &watches, (job, no), copied).await?;
@@ -235,7 +238,7 @@ async fn register(session: &mut Session, job: &JobUid) -> Result<(i64, String)> 
     let sql = "SELECT no, identity FROM sterna_log WHERE job = ?";
     match session.row(sql, args([&job.0])).await? {
         Some(row) => Ok((cell(&row, 0)?, cell(&row, 1)?)),
-        None => Err(Error::permanent(Code::Internal, "sterna_log took no row")),
+        None => Err(Error::permanent(Code::Internal, "the job's row is missing from sterna_log after it was inserted")),
     }
 }
 
@@ -328,7 +331,8 @@ pub async fn log_end(path: &Path) -> Result<Position> {
 /// Where the log ends as the open transaction sees it.
 pub async fn snapshot(session: &mut Session) -> Result<String> {
     if !is_logged(session).await? {
-        let what = "the file has no change table: it was removed, or the job's beginning is gone";
+        let what = "the source database has no change table (sterna_changes): it was dropped, or the \
+             job's CDC setup was lost";
         return Err(Error::permanent(Code::LogLost, what));
     }
     Ok(last(session).await?.to_string())
@@ -363,7 +367,7 @@ pub async fn log_position(path: &Path, text: &str) -> Result<Secured> {
             position: place.position(),
             identity,
         }),
-        None => Err(lost(path, "no job logs the file's changes")),
+        None => Err(lost(path, "no job is capturing changes in this database")),
     }
 }
 
@@ -381,7 +385,7 @@ pub fn is_in(origin: &Origin, snapshot: &str) -> Result<bool> {
     match snapshot.parse::<u64>() {
         Ok(last) => Ok(origin.order <= LogOrder(0, last)),
         Err(_) => {
-            let what = format!("{snapshot:?} is no snapshot of an SQLite file");
+            let what = format!("{snapshot:?} is not a valid SQLite snapshot position");
             Err(Error::permanent(Code::Internal, what))
         }
     }

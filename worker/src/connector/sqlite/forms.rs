@@ -32,8 +32,8 @@ async fn orphans(
         let (parent, count): (String, i64) = (cell(&row, 0)?, cell(&row, 1)?);
         if !spec.select(&[&parent]).0.is_empty() {
             notes.push(format!(
-                "{count} rows of {} have no row in {parent}: they are copied, and the foreign key holds \
-                 for new rows only",
+                "{count} rows of {} have no parent row in {parent}: they are copied, and the \
+                 foreign key is enforced only for new rows",
                 table.name
             ));
         }
@@ -65,8 +65,8 @@ pub async fn fit(
                 if follows && key_holds_null(session, table).await? {
                     table.primary_key.clear();
                     notes.push(format!(
-                        "the primary key of {} holds NULL: its rows are followed whole, as in a \
-                         table without a key",
+                        "the primary key of {} has NULL values: CDC matches rows by all \
+                         columns, as for a table without a key",
                         table.name
                     ));
                 }
@@ -100,7 +100,7 @@ pub async fn fit(
     if !renumbered.is_empty() {
         let names = renumbered.join(", ");
         notes.push(format!(
-            "rowids that are no column are not carried, or numbered anew, in: {names}"
+            "implicit rowids are not preserved for these tables: {names}"
         ));
     }
     Ok(notes)
@@ -187,7 +187,8 @@ async fn folded(session: &mut Session, table: &TableSchema) -> Result<Option<Str
     let folded = folded.await?;
     Ok((!folded.is_empty()).then(|| {
         format!(
-            "{}: texts of {} are compared without case or blanks at the end; in the target byte by byte",
+            "{}: SQLite compares {} with a non-binary collation such as NOCASE or RTRIM, but \
+             the target compares byte by byte",
             table.name,
             folded.join(", ")
         )
@@ -205,7 +206,7 @@ async fn free_key(session: &mut Session, table: &mut TableSchema) -> Result<Opti
 pub fn without_key(table: &mut TableSchema) -> String {
     let columns = std::mem::take(&mut table.primary_key);
     let note = format!(
-        "the primary key of {} holds NULL: to another engine it becomes a unique index",
+        "the primary key of {} has NULL values: it becomes a unique index on the target",
         table.name
     );
     table.indexes.push(Index {

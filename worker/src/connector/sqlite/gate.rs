@@ -77,8 +77,8 @@ async fn begin(session: &mut Session, work: &GuardWork) -> Result<()> {
     let begun = session.begin_write(limits::GATE_WAIT_MS).await;
     begun.map_err(|error| match error.class {
         ErrorClass::Transient => {
-            let who = ["another program, which has the file's write lock".to_owned()];
-            work.in_the_way("moving the gate", &who)
+            let who = ["another process that holds the database's write lock".to_owned()];
+            work.in_the_way("changing the write block state", &who)
         }
         _ => error,
     })?;
@@ -116,7 +116,8 @@ async fn moved(path: &Path, work: &GuardWork, closed: bool) -> Result<bool> {
             let mut guarded = work.tables.iter().filter(|table| !is_virtual(table));
             if let Some(bare) = guarded.find(|table| !has_guards(&there, table)) {
                 let mut error = work.unguarded();
-                error.failure.what = format!("{} lacks guards: somebody removed them", bare.name);
+                error.failure.what = format!("write-blocking triggers of table {} are missing: they were dropped \
+                     outside this job", bare.name);
                 return Err(error);
             }
         }
@@ -264,15 +265,15 @@ async fn is_free(path: &Path, work: &GuardWork) -> Result<Check> {
         Ok(()) => Ok(Check::passed(
             name,
             work.end,
-            "writers leave the file free now and then",
+            "no long-running transaction holds the write lock",
         )),
         Err(error) if error.class == ErrorClass::Transient => {
             let found = format!(
-                "another program writes for longer than {} s",
+                "another process has held the write lock for more than {} s",
                 LONG_MS / 1_000
             );
             let check = Check::failed(name, work.end, Code::OpenTransaction, found);
-            Ok(check.means("writers would stand still until its transaction ends"))
+            Ok(check.means("during a cutover, writes would stay blocked until that transaction ends"))
         }
         Err(error) => Err(error),
     }
@@ -352,10 +353,10 @@ impl Guardable for Sqlite {
     async fn findings(&self, work: &GuardWork, place: Place) -> Vec<Check> {
         let rights = match self.check_permission(&self.path).await {
             Ok(()) if work.stop == Stop::ReadOnly => {
-                let why = "SQLite has no way to make a file read-only for other programs";
-                work.never_read_only(why, "they would go on writing")
+                let why = "SQLite cannot make a database read-only for other processes";
+                work.never_read_only(why, "applications could continue writing")
             }
-            Ok(()) => Check::passed("write-stop-rights", work.end, "the file can be written to"),
+            Ok(()) => Check::passed("write-stop-rights", work.end, "the database file is writable"),
             Err(error) => unasked("write-stop-rights", work.end, error),
         };
         let free = is_free(&self.path, work).await;
@@ -368,12 +369,14 @@ impl Guardable for Sqlite {
             Check::passed(name, work.end, work.gaps("DDL", ""))
         } else {
             Check::failed(name, work.end, Code::CheckFound, listed(&bare))
-                .means("SQLite allows no trigger on virtual tables: their writers can't be stopped")
+                .means("writes to these virtual tables cannot be blocked, because SQLite does \
+                     not allow triggers on them")
         };
         let mut checks = vec![rights, free, gaps];
         if triggers && place == Place::Old {
             let cost =
-                "until they are removed, guards make each changed row cost a look at one more";
+                "the write-blocking triggers add one row lookup per changed row until they \
+                 are removed";
             checks.push(Check::passed("write-stop-cost", work.end, cost));
         }
         checks
@@ -443,7 +446,7 @@ impl Guardable for Sqlite {
         Ok(if shut? {
             Others::Shut
         } else {
-            Others::Unknown("a file keeps no log of who writes to it".to_owned())
+            Others::Unknown("SQLite does not record which process wrote to a database".to_owned())
         })
     }
 }

@@ -87,7 +87,7 @@ impl Insert {
             }
         };
         value.map_err(|reason| {
-            let what = format!("{}.{}: {reason}", self.table, column.name);
+            let what = format!("column {}.{}: {reason}", self.table, column.name);
             Error::permanent(Code::NotRepresentable, what)
         })
     }
@@ -110,7 +110,7 @@ impl Insert {
     pub async fn run(&self, session: &mut Session, batch: Arc<RowBatch>) -> Result<u64> {
         if batch.columns() != self.columns.len() {
             let what = format!(
-                "{}: {} cells for {} columns",
+                "table {}: the batch has {} columns, expected {}",
                 self.table,
                 batch.columns(),
                 self.columns.len()

@@ -78,7 +78,8 @@ impl Layout {
         let types: Vec<_> = request.canonical.copied_columns().collect();
         if own.len() != types.len() || own.is_empty() {
             let what = format!(
-                "{}: {} columns to read as {} types",
+                "table {}: the read request has {} columns and {} column types, but needs the \
+                 same nonzero number of each",
                 table.name,
                 own.len(),
                 types.len()
@@ -158,7 +159,7 @@ impl Layout {
         let stored = row.stored(place).map_err(Stray::Odd)?;
         match stored {
             Stored::Text(text) if self.wide_text && is_doubtful(text) => {
-                Err(Stray::Odd("holds U+FFFD in a UTF-16 file".to_owned()))
+                Err(Stray::Odd("contains U+FFFD (possibly replacing invalid UTF-16)".to_owned()))
             }
             stored => Ok(stored),
         }
@@ -187,7 +188,7 @@ impl Layout {
         column.push(converted, batch).map_err(|again| {
             let told = |why: String| {
                 let (class, shown) = (stored.class(), excerpt(stored));
-                format!("holds {class}{shown}, of which SQLite's own conversion {why}")
+                format!("contains {class} value{shown} that, after conversion by SQLite, {why}")
             };
             match again {
                 // Another loss, which may be accepted too.
@@ -200,7 +201,7 @@ impl Layout {
     fn refuse(&self, row: &impl Columns, column: &ReadColumn, stray: Stray) -> Error {
         let name = format!("{}.{}", self.table, column.name);
         let declared = match column.native_type.as_str() {
-            "" => "it has no declared type",
+            "" => "no declared type",
             declared => declared,
         };
         let (why, loss) = match stray {
@@ -209,7 +210,7 @@ impl Layout {
             Stray::Odd(why) => (why, None),
         };
         let what = format!(
-            "{name} {why}{}: not a value of its type ({declared})",
+            "column {name} {why}{}: the value is not valid for the column type ({declared})",
             self.row(row)
         );
         let mut error = Error::permanent(Code::NotRepresentable, what);
@@ -274,7 +275,7 @@ impl ReadColumn {
             }
             Stored::Text(text) if self.is_text() && std::str::from_utf8(text).is_err() => {
                 if !self.mended {
-                    let why = format!("holds text that is not valid UTF-8{}", excerpt(stored));
+                    let why = format!("contains text that is not valid UTF-8{}", excerpt(stored));
                     return Err(Stray::Text(why));
                 }
                 mended = String::from_utf8_lossy(text).into_owned();

@@ -77,13 +77,13 @@ impl Sqlite {
         let rest = endpoint.url.strip_prefix("sqlite:").unwrap_or_default();
         let path = rest.strip_prefix("//").unwrap_or(rest);
         if path.is_empty() || path.contains(":memory:") || path.contains('\0') {
-            let what = format!("{}: name a file, as in sqlite:shop.db", endpoint.url);
+            let what = format!("{}: a SQLite URL must specify a database file, for example sqlite:shop.db", endpoint.url);
             return Err(Error::permanent(Code::Usage, what));
         }
         // Absolute, so that SQLite never takes it for a file: URI.
         match std::path::absolute(path) {
             Ok(path) => Ok(Sqlite { path }),
-            Err(error) => Err(Error::permanent(Code::Usage, format!("{path}: {error}"))),
+            Err(error) => Err(Error::permanent(Code::Usage, format!("cannot resolve path {path}: {error}"))),
         }
     }
 
@@ -94,10 +94,10 @@ impl Sqlite {
     /// Whether the file is there. A directory is an error of its own.
     async fn exists(&self) -> Result<bool> {
         match tokio::fs::metadata(&self.path).await {
-            Ok(found) if found.is_dir() => Err(self.refuse(Code::NoSuchDatabase, "is a directory")),
+            Ok(found) if found.is_dir() => Err(self.refuse(Code::NoSuchDatabase, "is a directory, not a database file")),
             Ok(_) => Ok(true),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),
-            Err(error) => Err(self.refuse(Code::Unreachable, &format!("can't be read: {error}"))),
+            Err(error) => Err(self.refuse(Code::Unreachable, &format!("cannot be accessed: {error}"))),
         }
     }
 
@@ -131,7 +131,7 @@ impl Sqlite {
         let (objects, not_carried) = objects::objects(&mut session, &chosen).await?;
         notes.extend(not_carried);
         if session.is_wide().await? {
-            notes.push("the file keeps text in UTF-16; a new target keeps it in UTF-8".to_owned());
+            notes.push("the source text encoding is UTF-16; a new target database uses UTF-8".to_owned());
         }
         session.close().await;
         Ok(Inspection {
@@ -188,7 +188,7 @@ impl Sqlite {
             }
             Ok(_) => Ok(()),
             Err(error) => {
-                let what = format!("{}: {error}", path.display());
+                let what = format!("cannot access {}: {error}", path.display());
                 Err(Error::permanent(Code::NoSuchDatabase, what))
             }
         }
@@ -210,7 +210,7 @@ impl Sqlite {
             Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => Ok(()),
             Err(error) => {
                 let what = format!(
-                    "{}: no file can be made there: {error}",
+                    "cannot create a file in directory {}: {error}",
                     directory.display()
                 );
                 Err(Error::permanent(Code::TargetReadOnly, what))

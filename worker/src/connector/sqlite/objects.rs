@@ -40,7 +40,7 @@ pub async fn objects(
             owners.push(name.clone());
         } else if needs.is_empty() {
             notes.push(format!(
-                "trigger {name} is not carried: its table {owner} isn't"
+                "trigger {name} is not migrated: its table {owner} is not copied"
             ));
             continue;
         }

@@ -97,7 +97,7 @@ impl SourceReader for Reader {
                 Ok(ended) => ended.map(|()| None),
                 Err(error) => Err(Error::permanent(
                     Code::Internal,
-                    format!("the reading task ended: {error}"),
+                    format!("the task that reads from SQLite failed: {error}"),
                 )),
             },
         }
@@ -233,12 +233,12 @@ pub fn compare(
     arguments: &mut Arguments,
 ) -> Result<String> {
     if bound.0.is_empty() || bound.0.len() > key.len() {
-        let what = format!("a bound of {} values for {key:?}", bound.0.len());
+        let what = format!("a range bound with {} values does not match the key {key:?}", bound.0.len());
         return Err(Error::permanent(Code::Internal, what));
     }
     for text in &bound.0 {
         let value = from_literal(text)
-            .map_err(|reason| Error::permanent(Code::Internal, format!("a bound: {reason}")))?;
+            .map_err(|reason| Error::permanent(Code::Internal, format!("invalid range bound: {reason}")))?;
         arguments.push(value);
     }
     let columns: Vec<String> = key[..bound.0.len()]
@@ -279,8 +279,8 @@ fn from_literal(text: &str) -> std::result::Result<Value, String> {
         Some(class @ (b'r' | b'b')) => {
             let mut cell = vec![*class];
             for pair in bytes[1..].chunks(2) {
-                let pair = std::str::from_utf8(pair).map_err(|_| "hex digits")?;
-                cell.push(u8::from_str_radix(pair, 16).map_err(|_| "hex digits")?);
+                let pair = std::str::from_utf8(pair).map_err(|_| "expected hexadecimal digits")?;
+                cell.push(u8::from_str_radix(pair, 16).map_err(|_| "expected hexadecimal digits")?);
             }
             read_any(&cell).map(Stored::to_value)
         }

@@ -166,13 +166,13 @@ impl Row {
 impl Columns for Row {
     fn stored(&self, place: usize) -> std::result::Result<Stored<'_>, String> {
         let value = self.0.get(place).map(Value::stored);
-        value.ok_or_else(|| format!("there is no column {place}"))
+        value.ok_or_else(|| format!("the row has no column with index {place}"))
     }
 }
 
 /// A cell of a catalogue query.
 pub fn cell<T: FromSql>(row: &Row, index: usize) -> Result<T> {
-    let told = |why: String| Error::permanent(Code::Internal, format!("column {index}: {why}"));
+    let told = |why: String| Error::permanent(Code::Internal, format!("cannot read column {index} of a SQLite query result: {why}"));
     let stored = row.stored(index).map_err(told)?;
     T::column_result(stored.into()).map_err(|error| told(error.to_string()))
 }

@@ -86,7 +86,7 @@ impl Place {
             Role::Source => Code::SourceFailed,
             Role::Target => Code::TargetRejected,
         };
-        let what = format!("{}: {doing} took too long", self.path.display());
+        let what = format!("{}: timed out ({doing})", self.path.display());
         Error::transient(code, what)
     }
 }
@@ -118,7 +118,7 @@ impl Session {
             role,
             path: path.to_owned(),
         };
-        let doing = "opening it";
+        let doing = "opening the database";
         let mut refused = None;
         loop {
             let file = path.to_owned();
@@ -186,11 +186,11 @@ impl Session {
         let switch = DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER;
         let switched = self.call(move |conn| conn.set_db_config(switch, false));
         let on = switched.await?;
-        let on = on.map_err(|error| self.place.error("switching triggers off", &error))?;
+        let on = on.map_err(|error| self.place.error("disabling triggers", &error))?;
         if on {
             Err(Error::permanent(
                 Code::Internal,
-                "SQLite didn't switch triggers off",
+                "SQLite did not disable triggers for the connection",
             ))
         } else {
             Ok(())
@@ -425,7 +425,7 @@ pub fn scan(
 }
 
 fn cut_short() -> Error {
-    Error::permanent(Code::Internal, "a call of SQLite was cut short")
+    Error::permanent(Code::Internal, "the thread running a SQLite call panicked or was cancelled")
 }
 
 /// The beginning of a statement, for an error.

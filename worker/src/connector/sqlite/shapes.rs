@@ -35,7 +35,7 @@ pub fn text_fits(canonical: &CanonicalType, text: &[u8]) -> bool {
 /// Whether a canonical text keeps to the bounds of its type; else what is too much.
 pub fn within(canonical: &CanonicalType, cell: &[u8]) -> Result<(), String> {
     use CanonicalType as T;
-    let over = |what: String| Err(format!("holds {what}"));
+    let over = |what: String| Err(format!("contains {what}"));
     match canonical {
         T::Text {
             max_chars: Some(max),
@@ -43,11 +43,11 @@ pub fn within(canonical: &CanonicalType, cell: &[u8]) -> Result<(), String> {
             // Every byte but a continuation begins a character.
             let chars = cell.iter().filter(|byte| (**byte & 0xc0) != 0x80).count();
             if chars > *max as usize {
-                return over(format!("{chars} characters where {max} are declared"));
+                return over(format!("{chars} characters (the declared maximum is {max})"));
             }
         }
         T::Bytes { max_len: Some(max) } if cell.len() > *max as usize => {
-            return over(format!("{} bytes where {max} are declared", cell.len()));
+            return over(format!("{} bytes (the declared maximum is {max})", cell.len()));
         }
         T::Decimal { precision, scale } => {
             let (whole, fraction) = digits_of(cell);
@@ -55,34 +55,34 @@ pub fn within(canonical: &CanonicalType, cell: &[u8]) -> Result<(), String> {
             if whole > room || fraction > usize::from(*scale) {
                 let text = String::from_utf8_lossy(cell);
                 return over(format!(
-                    "{text} where DECIMAL({precision},{scale}) is declared"
+                    "{text} (too many digits for DECIMAL({precision},{scale}))"
                 ));
             }
         }
         T::Int { bits, unsigned } if !int_fits(cell, *bits, *unsigned) => {
             let text = String::from_utf8_lossy(cell);
-            return over(format!("{text} where {bits} bits are declared"));
+            return over(format!("{text} (out of range for the declared {bits}-bit integer)"));
         }
         T::Float32 => {
             let wide: Option<f64> = parse(cell);
             let single = |wide: f64| wide.is_nan() || f64::from(wide as f32) == wide;
             if !wide.is_some_and(single) {
                 let text = String::from_utf8_lossy(cell);
-                return over(format!("{text}, which is no single-precision number"));
+                return over(format!("{text} (not exactly representable in single precision)"));
             }
         }
         T::Bit { width } => {
             let bits: Option<u64> = parse(cell);
             if bits.is_none_or(|bits| *width < 64 && bits >> width != 0) {
                 let text = String::from_utf8_lossy(cell);
-                return over(format!("{text} where {width} bits are declared"));
+                return over(format!("{text} (out of range for BIT({width}))"));
             }
         }
         T::Time { fraction } | T::DateTime { fraction } | T::Timestamp { fraction }
             if fraction_digits(cell) > usize::from(*fraction) =>
         {
             let text = String::from_utf8_lossy(cell);
-            return over(format!("{text} where a fraction of {fraction} is declared"));
+            return over(format!("{text} (more than the declared {fraction} fractional digits)"));
         }
         _ => {}
     }

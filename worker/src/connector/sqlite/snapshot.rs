@@ -60,7 +60,7 @@ impl FileSnapshot {
             FileSnapshot::WhileUnchanged { path, mark, .. } => {
                 let session = begin(path).await?;
                 if evidence::mark(path).await? != *mark {
-                    return Err(invalidated(&request.table, "the file was written to"));
+                    return Err(invalidated(&request.table, "the database was modified after the snapshot was taken"));
                 }
                 Pool::new(vec![session], |_| true)
             }

@@ -72,9 +72,9 @@ mod tests {
         ];
         for (cells, native, canonical) in cases {
             let (mut there, mut back) = (Vec::new(), Vec::new());
-            cells.canonical(native, &mut there).expect("it has one");
+            cells.canonical(native, &mut there).expect("the cell has a canonical form");
             assert_eq!(there, canonical);
-            cells.native(&there, &mut back).expect("it has one");
+            cells.native(&there, &mut back).expect("the cell has a native form");
             assert_eq!(back, native);
         }
     }

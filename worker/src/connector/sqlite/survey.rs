@@ -219,7 +219,8 @@ impl ColumnValues {
             return (self.declared, None);
         }
         if self.fitting == self.values {
-            let said = "holds values beyond its declared size: its type gets no bound".to_owned();
+            let said = "has values that exceed its declared size: the column is migrated without \
+                 that limit".to_owned();
             return (unbounded(&self.declared), Some(said));
         }
         if is_firm(&self.declared) {
@@ -230,8 +231,9 @@ impl ColumnValues {
             };
             let odd = self.values - self.fitting;
             let said = format!(
-                "holds {} that are not of its type ({odd} of {} values looked at): they stop the \
-                 job unless storage-class is accepted for it",
+                "has values that do not match its declared type (found {}; {odd} of {} \
+                 sampled values mismatch): the job stops at these values unless you pass \
+                 --accept storage-class",
                 self.classes(),
                 self.values
             );
@@ -240,13 +242,14 @@ impl ColumnValues {
         let canonical = self.as_it_is();
         let kept = match canonical {
             CanonicalType::Text { .. } => "text",
-            CanonicalType::Bytes { .. } => "bytes",
+            CanonicalType::Bytes { .. } => "binary data",
             _ => "numbers",
         };
         let said = match self.declared {
             CanonicalType::Any => None,
             _ => Some(format!(
-                "holds {} that are not all of its declared type: they are copied as they are, as {kept}",
+                "has values that do not match its declared type (found {}): they are copied \
+                 unchanged, as {kept}",
                 self.classes()
             )),
         };
@@ -280,7 +283,7 @@ impl ColumnValues {
         let classes = [
             (self.ints, "integers"),
             (self.reals, "floating-point numbers"),
-            (self.texts, "texts"),
+            (self.texts, "text"),
             (self.blobs, "blobs"),
         ];
         let found = classes.iter().filter(|(count, _)| *count > 0);
@@ -372,7 +375,7 @@ mod tests {
         for (values, expected) in cases {
             let (canonical, said) = decided("DATETIME", values);
             assert_eq!(canonical, expected);
-            assert!(said.is_some_and(|said| said.contains("as they are")));
+            assert!(said.is_some_and(|said| said.contains("copied unchanged")));
         }
     }
 

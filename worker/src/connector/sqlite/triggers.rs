@@ -37,8 +37,8 @@ pub async fn quiet(session: &mut Session, tables: &[&str]) -> Result<()> {
         return Ok(());
     }
     let what = format!(
-        "trigger {} would act on what is written: it can't be switched off where another job \
-         follows the table by triggers of its own",
+        "trigger {} would fire on the rows that this job writes, and cannot be disabled \
+         because another job uses CDC triggers on the target tables",
         others.join(", ")
     );
     let mut error = Error::permanent(Code::CheckFound, what);

@@ -110,8 +110,8 @@ pub async fn objects(
         };
         if !known.contains(&module) {
             notes.push(format!(
-                "virtual table {name} is not carried: its module {module} isn't in this program. Tables in \
-                 which it keeps rows are copied as tables"
+                "virtual table {name} is not migrated: Sterna's SQLite build lacks the module \
+                 {module}; its shadow tables are copied as ordinary tables"
             ));
             continue;
         }
@@ -127,14 +127,16 @@ pub async fn objects(
             }
             Holds::IndexOf(table) => {
                 notes.push(format!(
-                    "virtual table {name} is not carried: it is an index of {table}, which isn't copied"
+                    "virtual table {name} is not migrated: it indexes table {table}, which is \
+                     not copied"
                 ));
                 continue;
             }
             Holds::Hidden => {
                 notes.push(format!(
-                    "virtual table {name} is not carried: it has an index of texts or languages that can't \
-                     be read out of it; make it anew: triggers that write to it fail until then"
+                    "virtual table {name} is not migrated: it is a contentless index or uses \
+                     languageid, so its data cannot be read; recreate it on the target, or \
+                     triggers that write to it will fail"
                 ));
                 continue;
             }

@@ -47,7 +47,7 @@ pub async fn waits_for(path: &Path) -> Option<String> {
     let holders = holders(path).await.unwrap_or_default();
     if holders.is_empty() {
         // Of another system, or of another container.
-        return Some(format!("a program that has locked {file}"));
+        return Some(format!("an unidentified process that has locked {file}"));
     }
     let (ours, mut named) = (program(std::process::id()).await, Vec::new());
     for pid in holders {

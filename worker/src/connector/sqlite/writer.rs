@@ -83,7 +83,7 @@ impl Writer {
         if self.stage == stage {
             return Ok(());
         }
-        let what = format!("{}: {call} in stage {:?}", self.txn, self.stage);
+        let what = format!("{}: {call} is not allowed in writer state {:?}", self.txn, self.stage);
         Err(Error::permanent(Code::Internal, what))
     }
 
@@ -121,7 +121,8 @@ impl Writer {
             return Ok(());
         }
         let what = format!(
-            "{}: the job's fence is gone; the job has ended here",
+            "{}: the job's fence entry no longer exists, which means that the job has already \
+             ended on this target",
             self.path.display()
         );
         Err(Error::permanent(Code::TargetRejected, what))
@@ -129,7 +130,7 @@ impl Writer {
 
     async fn try_load(&mut self, batch: RowBatch) -> Result<u64> {
         let Some(session) = &mut self.session else {
-            return Err(Error::permanent(Code::Internal, "no open transaction"));
+            return Err(Error::permanent(Code::Internal, "cannot load rows: the partition has no open transaction"));
         };
         self.insert.run(session, Arc::new(batch)).await
     }
@@ -137,13 +138,13 @@ impl Writer {
     async fn try_prepare(&mut self, loaded: &Loaded) -> Result<()> {
         if self.rows != loaded.digest.rows {
             let what = format!(
-                "{}: {} rows were read, SQLite took {}",
+                "{}: {} rows were read from the source, but SQLite inserted {}",
                 self.txn, loaded.digest.rows, self.rows
             );
             return Err(Error::permanent(Code::ValueChanged, what));
         }
         let Some(session) = &mut self.session else {
-            return Err(Error::permanent(Code::Internal, "no open transaction"));
+            return Err(Error::permanent(Code::Internal, "cannot prepare: the partition has no open transaction"));
         };
         faults::point(Fault::TargetBeforeBooks).await?;
         fence::count(session, &self.txn.job, &self.unit, self.txn.epoch).await?;
@@ -217,7 +218,7 @@ impl TargetWriter for Writer {
             Stage::Loading | Stage::Poisoned => self.expect_stage(Stage::Prepared, "commit")?,
             Stage::Prepared => {
                 let Some(session) = &mut self.session else {
-                    return Err(Error::permanent(Code::Internal, "no open transaction"));
+                    return Err(Error::permanent(Code::Internal, "cannot commit: the partition has no open transaction"));
                 };
                 let committed = session.commit().await;
                 let answer = faults::point(Fault::TargetInDoubt).await;
@@ -241,7 +242,8 @@ impl TargetWriter for Writer {
             return Ok(());
         }
         let what = format!(
-            "{}: its transaction was held open by a process that is gone; it must be copied again",
+            "{}: the transaction was lost when the process holding it exited; the partition \
+             must be copied again",
             self.txn
         );
         Err(Error::transient(Code::TargetRejected, what))

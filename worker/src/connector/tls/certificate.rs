@@ -39,22 +39,24 @@ impl ClientCertificate {
         let chain: Vec<CertificateDer<'static>> =
             chain.map_err(|error| unreadable(&self.certificate, &error))?;
         if chain.is_empty() {
-            return Err(format!("{certificate} holds no certificate in PEM"));
+            return Err(format!("{certificate} contains no PEM certificate"));
         }
         let locked = || {
             let way = if self.key == self.certificate {
-                "name the key's file too; the server's authority, which Prisma calls sslcert, is sslrootcert or ssl-ca"
+                "specify the key file too; if this file is the server's CA certificate, which \
+                 Prisma calls sslcert, pass it as sslrootcert or ssl-ca"
             } else {
-                "`openssl pkey` writes one"
+                "convert the key or remove its passphrase with `openssl pkey`"
             };
-            format!("{key} holds no private key in PEM that is without a passphrase ({way})")
+            format!("{key} contains no unencrypted PEM private key ({way})")
         };
         let secret = PrivateKeyDer::from_pem_file(&self.key).map_err(|error| match error {
             pem::Error::Io(_) => unreadable(&self.key, &error),
             _ => locked(),
         })?;
         let signer = ring::sign::any_supported_type(&secret).map_err(|_| {
-            format!("{key} is no key of RSA with 2048 to 4096 bits, P-256, P-384 or Ed25519")
+            format!("private key {key} has an unsupported type; use RSA (2048 to 4096 bits), \
+                 P-256, P-384 or Ed25519")
         })?;
         // `CertifiedKey::from_der` makes the same comparison, but rejects X.509 version 1.
         let leaf = Certificate::parse(&chain[0])
@@ -63,7 +65,7 @@ impl ClientCertificate {
             .public_key()
             .is_some_and(|public| public.as_ref() != leaf.key_info)
         {
-            return Err(format!("{key} is not the key of {certificate}"));
+            return Err(format!("private key {key} does not match certificate {certificate}"));
         }
         Ok(CertifiedKey::new(chain, signer))
     }
@@ -71,7 +73,7 @@ impl ClientCertificate {
 
 fn unreadable(file: &Path, error: &pem::Error) -> String {
     match error {
-        pem::Error::Io(error) => format!("{} can't be read: {error}", file.display()),
-        _ => format!("{} is damaged: it is no PEM", file.display()),
+        pem::Error::Io(error) => format!("cannot read {}: {error}", file.display()),
+        _ => format!("{} is not a valid PEM file", file.display()),
     }
 }

@@ -81,8 +81,8 @@ pub fn refusal(error: &io::Error, endpoint: &str) -> Option<Error> {
         "{endpoint}: the server {} ({alert:?})",
         client_rejection(*alert)?
     );
-    let fix = "name a client certificate that the server accepts, and its key, in the URL (docs/connections.md), then \
-               run the same command to resume";
+    let fix = "specify a client certificate that the server accepts, and its key, in the URL \
+         (docs/setup/connections.md), then run the same command to resume";
     Some(Error::refused(
         Failure::new(Code::AccessDenied, what).fix(fix),
     ))
@@ -90,7 +90,7 @@ pub fn refusal(error: &io::Error, endpoint: &str) -> Option<Error> {
 
 fn client_rejection(alert: Alert) -> Option<&'static str> {
     Some(match alert {
-        Alert::UnknownCA => "does not know who signed the client certificate",
+        Alert::UnknownCA => "does not trust the CA that signed the client certificate",
         Alert::CertificateExpired => "reports that the client certificate has expired",
         Alert::CertificateRequired => "requires a client certificate",
         Alert::BadCertificate

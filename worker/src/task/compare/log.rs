@@ -130,7 +130,8 @@ pub async fn explain(
 fn unproven(ctx: &TaskContext, table: &TablePlan, statement: &str) -> Error {
     let name = table.source.full_name();
     let what = format!(
-        "{name} can't be proven, it was changed at the source after the target's position: {statement}"
+        "cannot verify table {name}: it was altered on the source after the last change \
+         applied to the target: {statement}"
     );
     let mut error = Error::permanent(Code::SchemaDrift, what);
     error
@@ -193,7 +194,7 @@ impl Beyond {
         let patience = Duration::from_millis(COMPARE_LOG_DEADLINE_MS);
         let mut after = self.read.clone();
         while after.order < end && !question.open.is_empty() {
-            tracing::info!(lease = %ctx.lease, from = %after, "the last proof reads the source's log");
+            tracing::info!(lease = %ctx.lease, from = %after, "final verification is scanning the source's change log for in-flight changes");
             let mut stream = source
                 .followable()?
                 .changes(self.request(stand, after.clone()))
@@ -313,8 +314,8 @@ impl Beyond {
 
 fn late(rows: usize) -> Error {
     let what = format!(
-        "{rows} rows differ, and the source's log, which may say that they were written to since, \
-         did not go on for {} s",
+        "{rows} rows differ, and verification cannot check whether they were modified \
+         recently: the source's change log stream stalled for {} s",
         COMPARE_LOG_DEADLINE_MS / 1_000
     );
     Error::transient(Code::SourceFailed, what)
@@ -322,7 +323,7 @@ fn late(rows: usize) -> Error {
 
 impl Touched {
     fn new(ctx: &TaskContext, tables: &[TablePlan], no: TableNo) -> Result<Touched> {
-        let missing = || Error::permanent(Code::Internal, format!("the plan has no {no}"));
+        let missing = || Error::permanent(Code::Internal, format!("table {no} is not in the job's plan"));
         let plan = tables.get(no.0 as usize).cloned().ok_or_else(missing)?;
         let range = Range::new(ctx, plan.clone(), Vec::new(), Vec::new(), None)?;
         Ok(Touched {

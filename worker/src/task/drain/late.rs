@@ -47,7 +47,8 @@ pub async fn look(ctx: &TaskContext, from: &Secured, mark: &Mark) -> Result<()> 
         let event = timeout(patience, stream.next()).await;
         let event = event.map_err(|_| {
             let what =
-                "the source's log, which says whether anybody wrote there since, doesn't go on";
+                "timed out scanning the source's change log for writes that bypassed the \
+                 write block";
             Error::transient(Code::SourceFailed, what)
         })??;
         match event {
@@ -63,8 +64,8 @@ pub async fn look(ctx: &TaskContext, from: &Secured, mark: &Mark) -> Result<()> 
 
 fn came(table: &str) -> Error {
     let what = format!(
-        "somebody wrote to {table} at the source when its writers had been stopped: what stops them doesn't \
-         hold everybody"
+        "table {table} was modified on the source after writes were blocked: a client \
+         bypassed the write block"
     );
     Error::permanent(Code::CutoverAborted, what)
 }

@@ -139,7 +139,7 @@ async fn is_at_target(range: &Range<'_>, job: &JobUid) -> Result<bool> {
     }
     tracing::info!(
         position = end.text,
-        "the job that follows didn't get there in time"
+        "timed out waiting for the CDC job to reach the source's position"
     );
     Ok(false)
 }

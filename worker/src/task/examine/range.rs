@@ -192,7 +192,7 @@ impl<'a> Range<'a> {
             return Ok(());
         }
         let found = batch.columns();
-        let what = format!("a reader yields {found} columns where the plan has {columns}");
+        let what = format!("the reader returned {found} columns, but the plan has {columns}");
         Err(Error::permanent(Code::Internal, what))
     }
 
@@ -250,7 +250,7 @@ impl<'a> Range<'a> {
             Ok((one, two)) => Ok(one.filter(|digest| two == Some(*digest))),
             // A server that can't (a row too long, a type without text) leaves it to us.
             Err(error) if error.class == ErrorClass::Permanent => {
-                tracing::info!(%error, "the range is read: a server can't fold it");
+                tracing::info!(%error, "the server-side checksum failed; reading the range's rows instead");
                 Ok(None)
             }
             Err(error) => Err(error),

@@ -65,7 +65,7 @@ pub async fn settle(
 ) -> Result<Settled> {
     let spec = &ctx.job.spec;
     if spec.reload.is_some() {
-        return Err(stop(ctx, drift, "it was being copied"));
+        return Err(stop(ctx, drift, "the table was being reloaded"));
     }
     let seen = source.inspect(Role::Source, spec).await?;
     if drift.tables.is_empty() {
@@ -97,7 +97,7 @@ pub async fn settle(
         aside: aside.collect(),
         newcomers: came.cloned().collect(),
     };
-    tracing::info!(lease = %ctx.lease, table = %drift.name, statement = %drift.statement, "set aside");
+    tracing::info!(lease = %ctx.lease, table = %drift.name, statement = %drift.statement, "replication of the table is suspended after a schema change");
     Ok(Settled::Apart(apart))
 }
 
@@ -124,7 +124,7 @@ fn unplanned(
     if ctx.job.spec.since().is_some() {
         return Err(stop(ctx, drift, &drift.why));
     }
-    tracing::info!(lease = %ctx.lease, table = %drift.name, "its rows are passed over: it isn't the job's");
+    tracing::info!(lease = %ctx.lease, table = %drift.name, "ignoring changes of a table that is not part of the job");
     strangers.retain(|name| !newcomers.contains(name));
     strangers.insert(drift.name.clone());
     Ok(Settled::Strangers(strangers))
@@ -232,7 +232,7 @@ async fn alter(
         } else if !redefine::in_place(ctx, buffer, &before, &table).await? {
             return Ok(None);
         }
-        tracing::info!(lease = %ctx.lease, table = %drift.name, "a column was added");
+        tracing::info!(lease = %ctx.lease, table = %drift.name, "added a new source column to the target table");
         return altered(table);
     }
     // Its user may have altered the target in the same way.
@@ -309,7 +309,7 @@ fn stop_at(
         return stopped(
             ctx,
             drift,
-            "the source has no such table now",
+            "the table no longer exists on the source",
             since::AS_IT_IS,
             came,
         );
@@ -327,7 +327,7 @@ fn stop_at(
 
 /// The error that ends the task; the target stands before the statement.
 pub fn stop(ctx: &TaskContext, drift: &Drift, why: &str) -> Error {
-    let then = "copies this table again, alone, and the job goes on";
+    let then = "reloads only this table, and the job continues";
     stopped(ctx, drift, why, then, &BTreeSet::new())
 }
 
@@ -343,8 +343,8 @@ fn stopped(
         name, statement, ..
     } = drift;
     let what = format!(
-        "{name} was altered at the source: {statement}; {why} (everything before it is applied, the \
-         position is kept)"
+        "{name} was altered on the source: {statement}; {why} (all earlier changes are \
+         applied, and the checkpoint is saved)"
     );
     let mut error = Error::permanent(Code::SchemaDrift, what);
     let mut tables: Vec<&str> = name.split(", ").collect();

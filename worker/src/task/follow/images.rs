@@ -49,7 +49,7 @@ impl Table {
             .map(|name| names.iter().position(|known| known == name));
         let key: Option<Vec<usize>> = places.collect();
         let missing = || {
-            let what = format!("the key of {} isn't among what is copied", rows.full_name());
+            let what = format!("the key of table {} includes a column that is not copied", rows.full_name());
             Error::permanent(Code::Internal, what)
         };
         let dialect = ctx.plan()?.source.engine.dialect();
@@ -112,7 +112,8 @@ impl Table {
 
     fn incomplete(&self) -> Error {
         let table = self.plan.source.full_name();
-        let what = format!("table {table} has no key, and its changes don't hold whole rows");
+        let what = format!("table {table} has no primary or unique key, and the source does not log its full \
+             rows");
         Error::permanent(Code::LogUnusable, what)
     }
 
@@ -142,8 +143,8 @@ impl Table {
             // What isn't logged can't be looked at; the source's server can be told to log it.
             let table = self.plan.source.full_name();
             let what = format!(
-                "a change of {table} doesn't hold the large values it didn't touch, and the job's \
-                 filter or computed columns need whole rows"
+                "an update of table {table} omits unchanged TOAST values, but the job's \
+                 filter or computed columns need full rows"
             );
             let fix = format!("ALTER TABLE {table} REPLICA IDENTITY FULL");
             return Err(Failure::new(Code::LogUnusable, what).fix(fix));

@@ -38,7 +38,7 @@ impl Follow<'_> {
             found => found,
         };
         found.unwrap_or_else(|error| {
-            tracing::warn!(lease = %self.ctx.lease, %error, "labels that came can't be carried");
+            tracing::warn!(lease = %self.ctx.lease, %error, "cannot add the source's new enum values to the target");
             false
         })
     }
@@ -52,7 +52,7 @@ impl Follow<'_> {
         }
         let (kind, objects) = (TaskKind::Objects, types.clone());
         self.ctx.define_with(kind, Vec::new(), objects).await?;
-        tracing::info!(lease = %self.ctx.lease, "enum types got labels");
+        tracing::info!(lease = %self.ctx.lease, "added new enum values to the target's types");
         self.types = types;
         Ok(true)
     }
@@ -79,8 +79,8 @@ impl Follow<'_> {
             &buffer,
             no,
             &plan,
-            "an enum type got labels",
-            "the target refused a row with one of them",
+            "values were added to an enum type",
+            "the target rejected a row with a new enum value",
         );
         self.drifted(&mut buffer, &drift).await?;
         Ok(true)

@@ -35,7 +35,7 @@ impl Reading {
         if let Some(event) = self.event().await {
             return Ok(event);
         }
-        let cut = || Error::transient(Code::Internal, "the stream of changes was cut short");
+        let cut = || Error::transient(Code::Internal, "the change stream ended unexpectedly");
         match self.task.join_next().await {
             Some(Ok(Err(error))) => Err(error),
             // The same place of the log would make it panic again.

@@ -21,7 +21,7 @@ use crate::task::inspect;
 use crate::unit::TaskContext;
 
 /// Why a table is copied again.
-const OTHERWISE: &str = "its constraints or defaults are others";
+const OTHERWISE: &str = "its constraints or defaults changed";
 
 /// Whether the job gives the target what the source's tables get: it was told to, and has made them itself.
 pub fn is_asked(ctx: &TaskContext) -> Result<bool> {
@@ -52,7 +52,7 @@ pub async fn carry(
     }
     if may_copy {
         for no in moved(ctx.plan()?, buffer, tables) {
-            let why = "it has another place among partitions or heirs".to_owned();
+            let why = "its partition bounds or parent tables changed".to_owned();
             apart.aside.insert(no, Aside { why, gone: false });
         }
     }

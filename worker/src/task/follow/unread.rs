@@ -31,8 +31,8 @@ impl Follow<'_> {
             &buffer,
             no,
             &plan,
-            "it is gone, or has another name or other columns",
-            "values that the log leaves out can't be read from it any more",
+            "the table was dropped or renamed, or its columns changed",
+            "values that the change log omits can no longer be read from the table",
         );
         self.drifted(&mut buffer, &drift).await?;
         Ok(self.has_news(&buffer).then(|| buffer.checkpoint().clone()))

@@ -26,7 +26,7 @@ pub fn idle_excludes(
         .collect();
     let idle = spec.idle_excludes(&names).into_iter();
     let idle = idle.filter(|glob| !of_objects.contains(&glob.as_str()));
-    idle.map(|glob| format!("nothing is left out by {glob:?}: no table of the source matches it"))
+    idle.map(|glob| format!("exclude pattern {glob:?} has no effect: no source table matches it"))
         .collect()
 }
 
@@ -49,15 +49,17 @@ pub fn choose(
             listed(&all)
         };
         let unmatched = unmatched.join(", ");
-        let what = format!("no table of the source matches {unmatched}: it has {there}");
+        let what = format!("no source table matches {unmatched}; the source contains {there}");
         return Err(Error::permanent(Code::NoTableMatches, what));
     }
     if tables.is_empty() && carried == 0 {
-        let what = "it holds no tables, nor anything else that can be carried to this target";
+        let what = "the source contains no tables and no other objects that can be migrated to this \
+             target";
         return Err(Error::permanent(Code::NothingToCopy, what));
     }
     if tables.is_empty() && spec.follow == FollowMode::Live {
-        let what = "it holds no tables whose changes could be followed: copy it without --follow";
+        let what = "the source contains no tables to replicate; copy its other objects without \
+             --follow";
         return Err(Error::permanent(Code::NothingToCopy, what));
     }
     if chosen.is_empty() && !tables.is_empty() {
@@ -104,15 +106,16 @@ pub fn refuse_parts(
         let (is, others) = match table.member {
             Some(_) => (
                 "is a partition of",
-                ", and leave its other partitions out with -x",
+                " and exclude its other partitions with -x",
             ),
-            None => ("inherits from", " too, or leave both out with -x"),
+            None => ("inherits from", " too, or exclude both tables with -x"),
         };
         let whole = parent.full_name();
-        let what = format!("{name} {is} {whole}, which isn't copied, nor at the target");
+        let what = format!("table {name} {is} {whole}, which is not selected for copying and does not exist \
+             on the target");
         let mut error = Error::permanent(Code::UnsupportedTable, what);
         let fix = format!(
-            "choose -t {}{others}",
+            "select the parent table with -t {}{others}",
             naming::as_typed(&common::job::only(&whole))
         );
         error.failure.fixes.push(fix);
@@ -153,8 +156,9 @@ pub fn cascaded_from_outside(tables: &[TableSchema], others: &[String]) -> Vec<S
                 cascade::acts(key).filter(|_| !names.contains(&parent.to_lowercase()))
             {
                 notes.push(format!(
-                    "what {rule} does to {child} meanwhile isn't in the log, and is missed unless {parent} is copied too: \
-                     the proof stops the job then"
+                    "changes that {rule} makes to {child} are not in the change log and are \
+                     replicated only if {parent} is copied too: verification fails if any are \
+                     missed"
                 ));
             }
         }
@@ -172,7 +176,8 @@ pub fn cut_dangling_keys(tables: &mut [TableSchema], others: &[String]) -> Vec<S
             let kept = names.contains(&key.references_table.to_lowercase());
             if !kept {
                 notes.push(format!(
-                    "the foreign key {} of {name} references {}, which is not copied: it is left out",
+                    "foreign key {} of {name} references {}, which is not copied: the foreign \
+                     key is not created",
                     key.name, key.references_table
                 ));
             }
@@ -220,12 +225,12 @@ mod tests {
         let chosen = choose(&spec(&["ord*"]), Engine::Sqlite, tables(), 0).expect("one matches");
         assert_eq!(chosen.len(), 1);
         let error = choose(&spec(&["ord*", "nope*"]), Engine::Sqlite, tables(), 0)
-            .expect_err("one does not");
+            .expect_err("one pattern matches nothing");
         assert_eq!(error.failure.code, Code::NoTableMatches);
         assert!(error.failure.what.contains("nope*"), "{error}");
         let error = choose(&spec(&[]), Engine::Sqlite, Vec::new(), 0).expect_err("nothing there");
         assert_eq!(error.failure.code, Code::NothingToCopy);
-        let views = choose(&spec(&[]), Engine::Sqlite, Vec::new(), 2).expect("they are carried");
+        let views = choose(&spec(&[]), Engine::Sqlite, Vec::new(), 2).expect("a database with only views can be migrated");
         assert!(views.is_empty());
     }
 

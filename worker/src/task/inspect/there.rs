@@ -26,8 +26,9 @@ pub fn called_there(
         let missed = naming::missed(&places, there, to);
         if !missed.is_empty() {
             notes.push(format!(
-                "the target has tables that differ from the job's in case alone, and stay as they are: {}; to \
-                 fill these, --target-mode truncate",
+                "the target has tables whose names differ from the job's only in letter case, \
+                 and they will not be used: {}; to empty and load them instead, use \
+                 --target-mode truncate",
                 missed.join(", ")
             ));
         }

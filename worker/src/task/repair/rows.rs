@@ -41,7 +41,7 @@ impl<'a, 'b> Moved<'a, 'b> {
     pub async fn open(range: &'a Range<'b>, table: TableNo, number: u32) -> Result<Moved<'a, 'b>> {
         let ctx = range.ctx;
         let Unit::Task(task) = ctx.lease.unit else {
-            let what = format!("{} was ordered to repair", ctx.lease.unit);
+            let what = format!("a repair requires a task lease, but work unit {} is a partition", ctx.lease.unit);
             return Err(Error::permanent(Code::Internal, what));
         };
         let work = ApplyWork {

@@ -150,7 +150,7 @@ pub async fn a_zombie_commits_nothing_and_its_successor_reads_the_truth(ground: 
         let marks = next.begin().await.expect("begun");
         assert_eq!(marks.lanes[&0], "one");
         let late = first.commit(&[(0, "two".into())]).await;
-        let late = late.expect_err("it has a successor");
+        let late = late.expect_err("a newer owner has taken over");
         assert_ne!(late.class, ErrorClass::Permanent, "{late}");
         assert_eq!(there(&case).await.len(), 1);
         first = next;
@@ -159,7 +159,7 @@ pub async fn a_zombie_commits_nothing_and_its_successor_reads_the_truth(ground: 
     let error = old.begin().await.expect_err("an older epoch");
     assert_eq!(error.class, ErrorClass::Fenced);
     drop(old);
-    case.resolve(0, 9, None, true).await.expect("the job ends");
+    case.resolve(0, 9, None, true).await.expect("the job should be cleaned up");
     first.commit(&[(0, "x".into())]).await.expect_err("gone");
     assert_eq!(there(&case).await.len(), 1);
 }
@@ -236,7 +236,7 @@ pub async fn a_stranger_s_rows_are_told_from_the_job_s(ground: &dyn Ground) {
     let Some(case) = Case::of(ground, "strangers", &tables).await else {
         return;
     };
-    let guard = case.target.guardable().expect("its writers can be stopped");
+    let guard = case.target.guardable().expect("the engine should support write blocks");
     let tables = { case.plan.tables.iter() }.map(|plan| plan.target.clone());
     let mut work = guard_work(&case.job, 1, &tables.collect::<Vec<_>>());
     work.end = End::Target;
@@ -275,7 +275,7 @@ pub async fn a_stranger_s_rows_are_told_from_the_job_s(ground: &dyn Ground) {
             .run(&case.to, &["INSERT INTO z VALUES (1)"])
             .await;
         // A server may count a session's rows when that is gone.
-        until("the stranger to be told of", secs(30), || async {
+        until("the external write to be detected", secs(30), || async {
             let found = others().await;
             matches!(&found, Others::Wrote { what, sure: true, .. } if what.contains('z'))
                 .then_some(())

@@ -88,7 +88,7 @@ impl<'a> Case<'a> {
     }
 
     pub fn writable(&self) -> &dyn Writable {
-        self.target.writable().expect("it can be a target")
+        self.target.writable().expect("the engine should be usable as a target")
     }
 
     /// T survives its session.

@@ -97,7 +97,7 @@ impl<'a> Pair<'a> {
 }
 
 pub fn followable<'c>(case: &'c Case<'_>) -> &'c dyn Followable {
-    case.source.followable().expect("it can be followed")
+    case.source.followable().expect("the source should support CDC")
 }
 
 /// Has the source keep its log for the job.
@@ -142,7 +142,7 @@ impl Follower {
 
     pub async fn event(&mut self) -> Result<Event> {
         let waited = tokio::time::timeout(Duration::from_secs(120), self.stream.next()).await;
-        waited.expect("an event in time")
+        waited.expect("an event should arrive before the timeout")
     }
 
     /// Takes one event; a commit is applied at once.
@@ -236,7 +236,7 @@ fn multiset(table: TableNo, width: usize, ops: Vec<(Op, Vec<Row>)>, strict: bool
             Op::Insert => &[1],
             Op::Delete => &[-1],
             Op::Update => &[-1, 1],
-            Op::Truncate => panic!("no case truncates"),
+            Op::Truncate => panic!("no test truncates a table"),
         };
         for (row, sign) in rows.into_iter().zip(signs) {
             *counts.entry(row).or_default() += sign;

@@ -160,9 +160,9 @@ pub async fn a_second_follower_fences_the_first_and_a_missing_row_is_named(groun
     let (mut first, _) = pair.applier(1).await;
     let (mut second, _) = pair.applier(2).await;
     let late = first.commit(&[(0, "{}".to_owned())]).await;
-    let late = late.expect_err("it has a successor");
+    let late = late.expect_err("a newer owner has taken over");
     assert_ne!(late.class, ErrorClass::Permanent, "{late}");
-    second.commit(&[]).await.expect("the newer one may");
+    second.commit(&[]).await.expect("the newer owner should be able to commit");
     drop((first, second));
     pair.catch_up(3, false).await.expect("replayed");
     let (from, to) = (&pair.case.from, &pair.case.to);
@@ -208,6 +208,6 @@ pub async fn securing_is_repeated_and_taken_back(ground: &dyn Ground) {
     assert!(second.position.order >= first.position.order);
     let (source, job) = (followable(&case), &case.job);
     source.release(job).await.expect("released");
-    source.release(job).await.expect("there is nothing left");
+    source.release(job).await.expect("releasing twice should succeed");
     assert_eq!(ground.left(&case.from, job).await, Vec::<String>::new());
 }

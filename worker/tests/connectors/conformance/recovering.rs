@@ -35,7 +35,7 @@ pub async fn a_take_over_cut_off_anywhere_is_repeated(ground: &dyn Ground) {
         assert_eq!(next.begin(None).await.expect("begun"), Recovered::Absent);
         assert_eq!(case.prepared().await, [], "{polls}");
         if let Some(mut zombie) = alive {
-            zombie.commit().await.expect_err("it was rolled back");
+            zombie.commit().await.expect_err("the transaction was rolled back");
         }
         let loaded = case.load(next.as_mut()).await.expect("loaded");
         next.prepare(loaded).await.expect("prepared");
@@ -78,7 +78,7 @@ pub async fn a_commit_cut_off_anywhere_is_whole_or_nothing(ground: &dyn Ground) 
                 assert_eq!((epoch, case.rows().await), (Epoch(1), ROWS), "{polls}");
             }
             Recovered::Absent => {
-                assert!(!case.is_durable(), "it was decided, and prepared");
+                assert!(!case.is_durable(), "a durably prepared transaction with a commit decision was lost");
                 assert_eq!(case.rows().await, 0, "{polls}");
                 let loaded = case.load(next.as_mut()).await.expect("loaded");
                 next.prepare(loaded).await.expect("prepared");
@@ -147,7 +147,7 @@ async fn resolvers_cut_off(case: &Case<'_>) {
         let whole = cut(polls, resolve()).await;
         assert_eq!(resolve().await.expect("resolved"), (0, 0), "{polls}");
         let late = case.writer(epoch).await.begin(None).await;
-        let late = late.expect_err("the fence is higher");
+        let late = late.expect_err("the fence has a higher epoch");
         assert_eq!(late.class, ErrorClass::Fenced, "{polls}");
         assert_eq!(case.rows().await, 0, "{polls}");
         if let Some(whole) = whole {
@@ -195,7 +195,7 @@ pub async fn a_late_resolver_leaves_newer_owners_alone(ground: &dyn Ground) {
         assert_eq!(late.expect_err("stale").class, ErrorClass::Fenced);
         assert_eq!(case.prepared().await, [case.txn(3)]);
     }
-    owner.commit().await.expect("its session was left alone");
+    owner.commit().await.expect("the owner's session should still be open");
     assert_eq!(case.rows().await, ROWS);
     // What is left of a partition that is committed goes, whatever its epoch.
     case.resolve(7, 3, None, true).await.expect("resolved");
@@ -281,7 +281,7 @@ pub async fn bookkeeping_that_is_gone_is_named(ground: &dyn Ground) {
     assert_eq!(error.class, ErrorClass::Permanent, "{error}");
     let index = case.work(1, case.index());
     let error = job::define(case.target.as_ref(), index).await;
-    let error = error.expect_err("no row of the job");
+    let error = error.expect_err("the job has no fence row");
     assert_eq!(error.class, ErrorClass::Permanent, "{error}");
     assert_eq!(case.rows().await, 0);
 }

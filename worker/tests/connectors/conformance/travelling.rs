@@ -123,7 +123,7 @@ pub async fn a_create_task_is_repeated_and_its_zombie_fenced(ground: &dyn Ground
         work.epoch = Epoch(epoch);
         job::define(case.target.as_ref(), work).await
     };
-    create(2).await.expect("a second owner finds its work done");
+    create(2).await.expect("repeating the task with a higher epoch should succeed");
     let zombie = create(1).await.expect_err("an older epoch");
     assert_eq!(zombie.class, ErrorClass::Fenced, "{zombie}");
     // Its tables are made: whoever creates now has slept.
@@ -151,7 +151,7 @@ pub async fn what_is_only_looked_at_stays_as_it_is(ground: &dyn Ground) {
     reader.next().await.expect("read").expect("rows");
     drop(reader);
     let end = case.resolve(0, 9, None, true).await;
-    end.expect("nothing is in its way");
+    end.expect("no lock should block the cleanup");
     assert_eq!(case.left().await, Vec::<String>::new());
     assert_eq!(case.rows().await, ROWS);
 }

@@ -57,7 +57,7 @@ pub async fn copies_go_one_by_one(
     let there = read(target, ReadRequest::target(plan)).await.expect("read");
     let left = there.into_iter().map(|row| row[1].clone());
     assert_eq!(left.collect::<Vec<Cell>>(), ["X", "x", "x "].map(text));
-    let error = applier.apply(net).await.expect_err("one is left");
+    let error = applier.apply(net).await.expect_err("only one matching row remains");
     assert_eq!(error.failure.code, Code::ReplayMismatch, "{error}");
 }
 
@@ -134,7 +134,7 @@ impl Table<'_> {
             if let (Some(key), Some(_)) = (places, &self.unique) {
                 self.is_patched(applier.as_mut(), key).await;
             }
-            assert_eq!(self.there().await, 0, "{}: some are left", self.name());
+            assert_eq!(self.there().await, 0, "{}: some rows were not deleted", self.name());
         }
     }
 
@@ -179,7 +179,7 @@ impl Table<'_> {
                 self.apply(applier, net).await;
             }
             applier.commit(&[]).await.expect("committed");
-            self.assert_there(self.rows, "not the rows that came").await;
+            self.assert_there(self.rows, "the target rows differ from the inserted rows").await;
             for part in self.rows.chunks(300) {
                 let mut net = self.none(key);
                 for row in part {
@@ -219,7 +219,7 @@ impl Table<'_> {
             self.apply(applier, net).await;
         }
         applier.commit(&[]).await.expect("committed");
-        self.assert_there(some, "not the patched rows").await;
+        self.assert_there(some, "the target rows differ from the patched rows").await;
         let mut net = self.none(Some(key));
         net.truncate = true;
         self.apply(applier, net).await;

@@ -16,15 +16,15 @@ pub async fn rows_and_ledger_come_together_or_not_at_all(ground: &dyn Ground) {
     };
     let (mut writer, loaded) = case.loaded(1).await;
     writer.prepare(loaded).await.expect("prepared");
-    assert_eq!(case.rows().await, 0, "nobody sees it before the decision");
+    assert_eq!(case.rows().await, 0, "rows must be invisible before the commit");
     writer.commit().await.expect("committed");
-    writer.commit().await.expect("again changes nothing");
+    writer.commit().await.expect("commit should be idempotent");
     assert_eq!(case.rows().await, ROWS);
     let back = super::job::read_back(case.target.as_ref(), case.table()).await;
     assert_eq!(back, loaded.digest);
     // Whoever comes later learns it from the ledger.
     let mut late = case.writer(1).await;
-    late.commit().await.expect("the ledger has it");
+    late.commit().await.expect("the ledger should record the commit");
     let mut next = case.writer(2).await;
     let begun = next.begin(Some(Epoch(1))).await.expect("begun");
     assert_eq!(begun, Recovered::Committed(Epoch(1)));
@@ -85,9 +85,9 @@ pub async fn another_worker_commits_what_was_prepared(ground: &dyn Ground) {
     let mut other = case.writer(1).await;
     other.commit().await.expect("committed");
     assert_eq!(case.rows().await, ROWS);
-    other.commit().await.expect("again is as good");
+    other.commit().await.expect("commit should be idempotent");
     let late = owner.commit().await;
-    late.expect("the owner's late commit finds it done");
+    late.expect("the original owner's late commit should succeed");
     owner.rollback().await.expect("nothing to undo");
     assert_eq!(case.rows().await, ROWS);
 }
@@ -103,7 +103,7 @@ pub async fn a_live_owner_is_followed_by_one(ground: &dyn Ground) {
         first.prepare(loaded).await.expect("prepared");
         let mut waiting = Box::pin(owner.begin(None));
         let early = timeout(Duration::from_millis(300), &mut waiting).await;
-        early.expect_err("there is one writer");
+        early.expect_err("the engine allows only one writer");
         first.commit().await.expect("committed");
         let begun = waiting.await.expect("its turn");
         assert_eq!(begun, Recovered::Committed(Epoch(1)));
@@ -113,10 +113,10 @@ pub async fn a_live_owner_is_followed_by_one(ground: &dyn Ground) {
     let begun = begun.expect("in time").expect("begun");
     assert_eq!(begun, Recovered::Absent);
     let late = first.prepare(loaded).await;
-    late.expect_err("its session is gone");
+    late.expect_err("the old owner's session was terminated");
     first.rollback().await.expect("rolled back");
     let late = case.writer(1).await.begin(None).await;
-    let late = late.expect_err("the fence is higher");
+    let late = late.expect_err("the fence has a higher epoch");
     assert_eq!(late.class, ErrorClass::Fenced);
     let loaded = case.load(owner.as_mut()).await.expect("loaded");
     owner.prepare(loaded).await.expect("prepared");
@@ -137,7 +137,7 @@ pub async fn an_owner_that_was_complete_commits_nothing_late(ground: &dyn Ground
         return zombie.rollback().await.expect("rolled back");
     }
     case.copied(2).await;
-    let late = zombie.commit().await.expect_err("the other one did it");
+    let late = zombie.commit().await.expect_err("a newer owner committed the partition");
     assert_eq!(late.class, ErrorClass::Fenced, "{late}");
     assert_eq!(case.rows().await, ROWS);
 }
@@ -170,13 +170,13 @@ pub async fn a_row_that_is_there_already_poisons_the_transaction(ground: &dyn Gr
         Ok(mut more) => {
             more.bytes += loaded.bytes;
             more.digest += loaded.digest;
-            writer.prepare(more).await.expect_err("every key twice")
+            writer.prepare(more).await.expect_err("every key is duplicated")
         }
     };
     assert_eq!(refused.class, ErrorClass::Permanent, "{refused}");
     assert_eq!(refused.failure.code, Code::TargetRejected, "{refused}");
-    writer.prepare(loaded).await.expect_err("it is poisoned");
-    writer.commit().await.expect_err("it is poisoned");
+    writer.prepare(loaded).await.expect_err("the transaction has already failed");
+    writer.commit().await.expect_err("the transaction has already failed");
     writer.rollback().await.expect("rolled back");
     assert_eq!(case.rows().await, 0);
     assert_eq!(case.prepared().await, []);
@@ -190,7 +190,7 @@ pub async fn rows_that_did_not_arrive_are_noticed(ground: &dyn Ground) {
     loaded.digest.rows += 1;
     let refused = writer.prepare(loaded).await;
     refused.expect_err("one row is missing");
-    writer.commit().await.expect_err("it is poisoned");
+    writer.commit().await.expect_err("the transaction has already failed");
     writer.rollback().await.expect("rolled back");
     assert_eq!(case.rows().await, 0);
 }
@@ -202,7 +202,7 @@ pub async fn rolling_back_leaves_nothing(ground: &dyn Ground) {
     let (mut writer, loaded) = case.loaded(3).await;
     writer.prepare(loaded).await.expect("prepared");
     writer.rollback().await.expect("rolled back");
-    writer.rollback().await.expect("twice is once");
+    writer.rollback().await.expect("rollback should be idempotent");
     assert_eq!(case.rows().await, 0);
     assert_eq!(case.prepared().await, []);
     let mut fresh = case.writer(3).await;

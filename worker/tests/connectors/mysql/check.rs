@@ -149,7 +149,7 @@ impl Scene {
             .into_iter()
             .filter(|fix| !fix.starts_with("--"))
             .collect();
-        assert!(!fixes.is_empty(), "nothing to run: {bad:#?}");
+        assert!(!fixes.is_empty(), "the check suggests no executable fix: {bad:#?}");
         run_at(self.port, DATABASE, &fixes).await;
         self.becomes_good().await;
     }

@@ -90,7 +90,7 @@ impl Followed {
     }
 
     pub async fn rest(&self, stream: &mut Box<dyn ChangeStream>) -> (Vec<Told>, Position) {
-        let end = self.source.log_end().await.expect("there is one");
+        let end = self.source.log_end().await.expect("the binlog position should be readable");
         let mut found = Vec::new();
         loop {
             match one(stream, &self.tables).await {

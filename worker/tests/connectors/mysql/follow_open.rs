@@ -106,7 +106,7 @@ async fn securing_gets_past_a_statement_with_an_emoji() {
     });
     assert!(
         refused,
-        "the server has learnt it: what gets past it can go"
+        "the server no longer has this bug, so the workaround can be removed"
     );
     // Committed after P0 was read.
     let (found, _) = followed.all(&secured.position).await;

@@ -89,7 +89,7 @@ async fn a_table_that_is_not_shown_is_not_taken_for_one_that_is_gone() {
         let source = Mysql::new(&endpoint, &Secrets::default()).expect("a valid URL");
         for (name, is_gone) in [("gone", true), ("secret", false), ("seen", true)] {
             let table = followed.tables.iter().find(|t| t.source.name == name);
-            let place = table.expect("it was planned").source.place();
+            let place = table.expect("the table should be in the plan").source.place();
             match source.confirm_gone(&place).await {
                 Ok(()) => assert!(is_gone, "{name}"),
                 Err(error) => {
@@ -119,7 +119,7 @@ async fn one_statement_grants_all_that_following_needs() {
             source.log_facts(&[], &spec()).await.expect("asked")
         };
         let LogFacts::Unusable(refused) = facts().await else {
-            panic!("who may only select may follow");
+            panic!("an account with only SELECT was allowed to use CDC");
         };
         followed.run(&[&refused.fixes[0]]).await;
         assert_eq!(facts().await, LogFacts::Usable, "after {refused}");

@@ -146,7 +146,7 @@ async fn a_log_that_is_gone_is_an_error_by_name() {
         followed.run(&["PURGE BINARY LOGS TO 'bin.000002'"]).await;
         match followed.open(&p0.position).await {
             Err(error) => break error,
-            Ok(_) if Instant::now() > deadline => panic!("it is still there"),
+            Ok(_) if Instant::now() > deadline => panic!("the binlog file was not purged"),
             Ok(_) => tokio::time::sleep(Duration::from_millis(50)).await,
         }
     };
@@ -184,7 +184,7 @@ async fn a_position_is_between_transactions_while_others_write() {
             while said.len() < 3 {
                 match stream.next().await.expect("read") {
                     Event::Idle { position } => said.push(position),
-                    event => panic!("nothing of ours was written: {event:?}"),
+                    event => panic!("unexpected event, since no table of the job was modified: {event:?}"),
                 }
             }
             ended.store(true, Ordering::Relaxed);
@@ -214,12 +214,12 @@ async fn a_reader_that_stands_still_does_not_keep_the_log_from_the_next() {
         );
         (ask_at(server.port, "", &sql).await == "1").then_some(())
     };
-    until("its socket to be full", secs(60), || {
+    until("the stalled reader's socket buffer to fill", secs(60), || {
         is_stuck("Binlog Dump")
     })
     .await;
     let _silent = followed.open(&p0.position).await.expect("opened");
-    until("the server to tell it to end", secs(60), || {
+    until("the server to kill the stalled reader", secs(60), || {
         is_stuck("Killed")
     })
     .await;

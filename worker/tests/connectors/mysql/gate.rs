@@ -102,7 +102,7 @@ async fn nothing_comes_late(port: u16, name: &str) {
         let rows = ask_at(port, database, sql).await;
         writers.are_refused().await;
         let later = ask_at(port, database, sql).await;
-        assert_eq!(later, rows, "a row came late in round {round}");
+        assert_eq!(later, rows, "a row was written after the write block in round {round}");
         last = Some((end, rows));
         work.turn += 1;
         if round + 1 < ROUNDS {
@@ -152,12 +152,12 @@ async fn a_guard_that_was_removed_is_missed_before_anybody_is_stopped() {
     tables.push(upper);
     let work = guard_work(&followed.job, 1, &tables);
     source.arm(&work, false).await.expect("armed");
-    source.still_guarded(&work).await.expect("all are there");
+    source.still_guarded(&work).await.expect("all triggers should exist");
     // The first is that of `A`.
     let removed = format!("DROP TRIGGER sterna_guard_{}_1", followed.job);
     followed.run(&[removed.as_str()]).await;
     let error = source.still_guarded(&work).await;
-    let error = error.expect_err("one is missing");
+    let error = error.expect_err("one trigger is missing");
     assert_eq!(error.failure.code, Code::CheckFound, "{error}");
     followed.run(&["INSERT INTO c VALUES (1, 1)"]).await;
     source.disarm(&work).await.expect("disarmed");
@@ -207,7 +207,7 @@ async fn a_closed_gate_lasts_and_nothing_gets_around_it() {
         .await;
     let source = &followed.source;
     let mut work = guard_work(&followed.job, 7, &schemas(&followed));
-    let error = source.close(&work).await.expect_err("it has no gate");
+    let error = source.close(&work).await.expect_err("the write block is not installed");
     assert_eq!(error.failure.code, Code::CheckFound, "{error}");
     source.arm(&work, false).await.expect("armed");
     // MariaDB lets go of its locks when it is prepared: it could be committed at any time.
@@ -216,7 +216,7 @@ async fn a_closed_gate_lasts_and_nothing_gets_around_it() {
     let bad = found.iter().filter(|check| check.grade == Grade::Failed);
     let bad: Vec<&str> = bad.map(|check| check.name.as_str()).collect();
     assert_eq!(bad, ["write-stop-prepared"], "{found:?}");
-    let error = source.close(&work).await.expect_err("one is prepared");
+    let error = source.close(&work).await.expect_err("a prepared transaction exists");
     assert_eq!(
         (error.class, error.failure.code),
         (ErrorClass::Permanent, Code::OpenTransaction),
@@ -241,17 +241,17 @@ async fn a_closed_gate_lasts_and_nothing_gets_around_it() {
         assert!(error.to_string().contains("read-only"), "{sql}: {error}");
     }
     work.turn = 6;
-    let late = source.open(&work).await.expect_err("an older turn");
+    let late = source.open(&work).await.expect_err("the fencing token is stale");
     assert_eq!(late.class, ErrorClass::Fenced, "{late}");
     work.turn = 8;
     source.open(&work).await.expect("opened");
     let rows = ["INSERT INTO t VALUES ()", "DELETE FROM parent"];
     followed.run(&rows).await;
     let newest = ask_at(server.port, &followed.database, "SELECT MAX(id) FROM t");
-    assert_eq!(newest.await, "70", "a counter that was raised stays so");
+    assert_eq!(newest.await, "70", "the raised AUTO_INCREMENT value must survive the crash");
     source.disarm(&work).await.expect("disarmed");
-    source.disarm(&work).await.expect("nothing is left");
-    source.open(&work).await.expect("nothing is closed");
+    source.disarm(&work).await.expect("removing the write block twice should succeed");
+    source.open(&work).await.expect("unblocking should succeed without a write block");
 }
 
 /// Numbers that were given out and whose rows are gone, in tables that refuse half a row. After a restart
@@ -330,7 +330,7 @@ async fn what_a_stream_applies_passes() {
     assert_eq!(case.ask("SELECT id FROM t").await, "7");
     let mut other = connect_at(port(), "passes_t").await;
     let refused = other.query_drop("DELETE FROM t").await;
-    refused.expect_err("the gate is closed");
+    refused.expect_err("writes are blocked");
     case.target.disarm(&work).await.expect("disarmed");
 }
 
@@ -355,7 +355,7 @@ async fn a_purged_log_still_tells_of_a_stranger() {
     ];
     run_at(server.port, "purged_t", &written).await;
     // The server keeps a file for a moment longer than it writes to it.
-    let anew = until("the log to be purged", secs(30), || async {
+    let anew = until("the binlog to be purged", secs(30), || async {
         let purge = "PURGE BINARY LOGS BEFORE '2037-01-01'";
         run_at(server.port, "purged_t", &[purge]).await;
         let anew = guard.watch(&watched, noted.as_deref()).await;

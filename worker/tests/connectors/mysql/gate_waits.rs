@@ -61,7 +61,7 @@ async fn a_writer_s_end_is_noticed_where_others_stop_the_writers() {
     }
     run_at(server.port, "", &LOG_ON).await;
     let closing = async {
-        followed.source.close(&work).await.expect("it has ended");
+        followed.source.close(&work).await.expect("the write block should succeed after the writer commits");
         ask_at(server.port, &followed.database, "SELECT COUNT(*) FROM t").await
     };
     let ending = async {
@@ -69,5 +69,5 @@ async fn a_writer_s_end_is_noticed_where_others_stop_the_writers() {
         app.query_drop("COMMIT").await.expect("committed");
     };
     let (rows, ()) = tokio::join!(closing, ending);
-    assert_eq!(rows, "1", "closed before the writer had ended");
+    assert_eq!(rows, "1", "the write block was confirmed before the writer committed");
 }

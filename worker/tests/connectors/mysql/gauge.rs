@@ -31,7 +31,7 @@ async fn a_server_is_told_from_its_locks_and_known_by_any_name() {
     let mut other = connect("gauge").await;
     let lock = other.query_drop("LOCK TABLES t WRITE").await;
     lock.expect("locked");
-    assert!(!one.read(Some(&table)).await.expect("a lock is no fault"));
+    assert!(!one.read(Some(&table)).await.expect("a locked table should not cause an error"));
     assert!(one.read(None).await.expect("answered"));
     let unlock = other.query_drop("UNLOCK TABLES").await;
     unlock.expect("unlocked");

@@ -17,7 +17,7 @@ pub const MYSQL9: OnServer = OnServer(|| Some(Mysql9::shared()?.port));
 
 impl OnServer {
     fn port(&self) -> u16 {
-        (self.0)().expect("it has given a place")
+        (self.0)().expect("the server should be running, since it provided a database")
     }
 }
 

@@ -103,7 +103,7 @@ async fn check(target: &Mysql, job: &JobUid, plans: &[TablePlan], no: usize, all
         });
         left.push(changed);
     }
-    applier.apply(gone).await.expect("one row each");
+    applier.apply(gone).await.expect("each change should match exactly one row");
     applier
         .commit(&[(0, "end".into())])
         .await
@@ -111,7 +111,7 @@ async fn check(target: &Mysql, job: &JobUid, plans: &[TablePlan], no: usize, all
     left.sort();
     let there = read(target, ReadRequest::target(plan)).await;
     let ddl = &plan.source.native_ddl;
-    assert!(there == left, "{ddl:?}: {there:?} in place of {left:?}");
+    assert!(there == left, "{ddl:?}: found {there:?}, expected {left:?}");
 }
 
 #[tokio::test]

@@ -30,7 +30,7 @@ async fn rights(followed: &Followed) -> (Grade, String) {
     let found = followed.source.findings(&work(followed), Place::Old).await;
     let mut found = found.into_iter();
     let rights = found.find(|check| check.name == "write-stop-rights");
-    let rights = rights.expect("it was asked");
+    let rights = rights.expect("the check should have run");
     (rights.grade, rights.found)
 }
 
@@ -38,9 +38,9 @@ async fn rights(followed: &Followed) -> (Grade, String) {
 async fn is_refused(neighbour: &Followed) {
     let (source, work) = (&neighbour.source, work(neighbour));
     let taken = source.close(&work).await;
-    let taken = taken.expect_err("another job has the server");
+    let taken = taken.expect_err("another job controls read_only on this server");
     assert_eq!(taken.failure.code, Code::CheckFound, "{taken}");
-    source.disarm(&work).await.expect("nothing of it is left");
+    source.disarm(&work).await.expect("cleanup of the rejected job should succeed");
 }
 
 /// An application that isn't root.
@@ -90,13 +90,13 @@ async fn a_read_only_mysql_takes_writes_of_ours_alone() {
     assert_eq!(ask_at(server.port, "", KEPT).await, "1");
     followed.run(&["INSERT INTO t VALUES (2)"]).await;
     work.turn = 6;
-    let late = source.open(&work).await.expect_err("an older turn");
+    let late = source.open(&work).await.expect_err("the fencing token is stale");
     assert_eq!(late.class, ErrorClass::Fenced, "{late}");
     work.turn = 8;
     source.open(&work).await.expect("opened");
     let _ = app.query_drop("ROLLBACK").await;
     let row = app.query_drop("INSERT INTO t VALUES (3)").await;
-    row.expect("it may write again");
+    row.expect("the application should be able to write again");
     source.disarm(&work).await.expect("disarmed");
     assert_eq!(ask_at(server.port, "", KEPT).await, "0");
     let rows = "SELECT GROUP_CONCAT(id ORDER BY id) FROM t";
@@ -118,7 +118,7 @@ async fn a_read_only_mysql_takes_writes_of_ours_alone() {
     }
     // Once its session is gone nobody is listed who has written.
     drop(prepared);
-    let error = source.close(&others).await.expect_err("one is prepared");
+    let error = source.close(&others).await.expect_err("a prepared transaction exists");
     assert_eq!(error.failure.code, Code::OpenTransaction, "{error}");
 }
 

@@ -113,9 +113,9 @@ async fn a_killed_load_is_tried_again() {
         // One that wasn't killed in time has waited too long for its lock, which is as good.
         let loaded = tokio::select! {
             loaded = writer.load(batch) => loaded,
-            () = kill_loads(&mut rival) => unreachable!("it goes on"),
+            () = kill_loads(&mut rival) => unreachable!("the kill loop never returns"),
         };
-        let error = loaded.expect_err("it was killed");
+        let error = loaded.expect_err("the load was killed");
         assert_eq!(error.class, ErrorClass::Transient, "{error}");
         assert_eq!(error.failure.code, Code::TargetRejected, "{error}");
         drop(rival);

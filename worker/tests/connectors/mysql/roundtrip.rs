@@ -169,10 +169,10 @@ async fn planted(name: &str, create: &str, cells: &[Option<&str>]) -> Code {
             None => batch.push_null(),
         }
     }
-    let error = writer.load(batch).await.expect_err("it does not fit");
+    let error = writer.load(batch).await.expect_err("the row is invalid");
     assert!(error.failure.what.contains("table t"), "{error}");
     let refused = writer.prepare(common::plan::Loaded::default()).await;
-    refused.expect_err("an error poisons the writer");
+    refused.expect_err("a writer cannot prepare after an error");
     writer.rollback().await.expect("rolled back");
     assert_eq!(prepared(&target, &job).await, []);
     assert_eq!(

@@ -89,7 +89,7 @@ impl Net {
                     add(-1);
                     add(1);
                 }
-                Op::Truncate => panic!("no row event truncates"),
+                Op::Truncate => panic!("a row event cannot be a TRUNCATE"),
             }
         }
     }
@@ -226,7 +226,7 @@ async fn differences(port: u16, database: &str, from: &(Vec<u8>, u64)) -> Vec<St
                             .collect()
                     };
                     differences.push(format!(
-                        "{place}: read {:?} but the log has {:?}",
+                        "{place}: the reader returned {:?}, but the binlog has {:?}",
                         gone(&read, &net.rows),
                         gone(&net.rows, &read)
                     ));

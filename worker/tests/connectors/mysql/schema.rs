@@ -320,7 +320,7 @@ async fn a_reader_dropped_half_way_is_gone_at_once() {
     while ask("", count).await != "0" {
         assert!(
             std::time::Instant::now() < deadline,
-            "the session is still there"
+            "the reader's session is still open"
         );
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     }
@@ -352,7 +352,7 @@ async fn a_mark_moves_with_what_is_written_and_with_nothing_else() {
         "TRUNCATE TABLE t",
     ] {
         let before = mark().await;
-        assert_eq!(mark().await, before, "nothing came before {written}");
+        assert_eq!(mark().await, before, "the write counters changed before {written}");
         let statements: Vec<&str> = written.split("; ").collect();
         run_at(port, database, &statements).await;
         assert_ne!(mark().await, before, "{written}");
@@ -370,7 +370,7 @@ async fn a_mark_moves_with_what_is_written_and_with_nothing_else() {
             tokio::time::sleep(std::time::Duration::from_millis(20)).await;
         }
     }
-    panic!("it tidies nothing up");
+    panic!("no background activity advanced the redo log");
 }
 
 /// Where the log of a server ends.

@@ -164,7 +164,7 @@ pub fn plan_of(inspection: &Inspection, table: &str) -> TablePlan {
     let mut tables = inspection.tables.iter();
     let schema = tables
         .find(|found| found.name == table)
-        .expect("the table is there");
+        .expect("the table should exist");
     as_it_is(schema)
 }
 

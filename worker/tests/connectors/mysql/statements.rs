@@ -38,7 +38,7 @@ pub fn written() -> Vec<(&'static str, &'static str, [&'static str; 2])> {
         }
         let mut parts = line.split(" | ");
         let sql = parts.next().expect("a statement");
-        let in_mariadb = parts.next().expect("what it is told as");
+        let in_mariadb = parts.next().expect("each statement should have an expected effect");
         let in_mysql = parts.next().unwrap_or(in_mariadb);
         found.push((before, sql, [in_mariadb, in_mysql]));
     }

@@ -51,8 +51,8 @@ fn table() -> String {
 
 #[test]
 fn the_page_of_statements_is_up_to_date() {
-    let page = std::fs::read_to_string(PAGE).expect("it is there");
-    let (before, rest) = page.split_once(BEGIN).expect("a place for the table");
+    let page = std::fs::read_to_string(PAGE).expect("the page should exist");
+    let (before, rest) = page.split_once(BEGIN).expect("the page should contain the marker for generated tables");
     let (_, after) = rest.split_once(END).expect("its end");
     let wanted = format!("{before}{BEGIN}{}\n{END}{after}", table());
     if std::env::var_os("UPDATE").is_some() {

@@ -37,7 +37,7 @@ pub async fn loaded(server: u16) -> Turn {
 
 /// Loads the torture database (and a second one with a hostile name) into a server.
 pub fn load(port: u16) {
-    let sql = std::fs::File::open(SQL).expect("the torture database");
+    let sql = std::fs::File::open(SQL).expect("the edge-case SQL script should exist");
     let loaded = Command::new("mariadb")
         .args(["--no-defaults", "-h127.0.0.1", "-uroot"])
         .args(["--default-character-set=utf8mb4", "--binary-mode"])
@@ -73,7 +73,7 @@ async fn copied(port: u16, from: (&str, &str), to: (&str, &str)) -> (Vec<String>
     let after = compare::definitions(&mut conn, to.0).await;
     assert!(before.len() > tables.len() || from.0 != "torture");
     eprintln!(
-        "port {port}: {} tables ({} cut by key), {} definitions, {took:?}",
+        "port {port}: {} tables ({} split by key), {} definitions, {took:?}",
         tables.len(),
         copied.cut,
         before.len()
@@ -99,7 +99,7 @@ async fn torture(port: u16) -> Vec<String> {
     let (from, to) = (("torture", "torture"), ("torture_copy", "torture_copy"));
     let (differences, copied) = copied(port, from, to).await;
     run_at(port, "", &["DROP EVENT torture.`ev 1`"]).await;
-    assert!(copied.cut >= 20, "{} tables were cut", copied.cut);
+    assert!(copied.cut >= 20, "only {} tables were split", copied.cut);
     let from = ("tort`ure \"2\"; -- x", "tort%60ure%20%222%22%3B%20--%20x");
     let to = ("tort`ure '3", "tort%60ure%20'3");
     let (none, _) = self::copied(port, from, to).await;

@@ -35,7 +35,7 @@ async fn plan_of(source: &Postgres, table: &str) -> TablePlan {
     let inspected = source.inspect(Role::Source, &spec()).await;
     let inspected = inspected.expect("inspected");
     let found = inspected.tables.iter().find(|found| found.name == table);
-    plan(found.expect("the table is there"), CellForm::Native)
+    plan(found.expect("the table should exist"), CellForm::Native)
 }
 
 fn work(job: &JobUid, task: u32, kind: TaskKind, tables: &[TablePlan]) -> DefineWork {
@@ -66,7 +66,7 @@ impl Case {
         target.define(create).await.expect("created");
         for (no, table) in (900..).zip((0..plans.len() as u32).map(TableNo)) {
             let key = work(&job, no, TaskKind::Key { table }, &plans);
-            target.define(key).await.expect("its key is made");
+            target.define(key).await.expect("the primary key should be created");
         }
         Case {
             job,
@@ -130,7 +130,7 @@ async fn a_row_of_a_partition_is_no_stranger_s_in_the_table_above_it() {
         tables,
     };
     let mut applier = case.begun().await;
-    let guard = case.target.guardable().expect("its writers can be stopped");
+    let guard = case.target.guardable().expect("the engine should support write blocks");
     let Some(noted) = guard.watch(&watched, None).await.expect("asked") else {
         return;
     };

@@ -155,7 +155,7 @@ pub fn sides(plans: &[TablePlan], events: &[Event]) -> Sides {
                     new.extend(rows.pop());
                     old.extend(rows.pop());
                 }
-                Op::Truncate => panic!("nothing was truncated"),
+                Op::Truncate => panic!("unexpected TRUNCATE"),
             }
         }
     }

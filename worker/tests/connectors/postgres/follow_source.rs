@@ -102,7 +102,7 @@ async fn a_quiet_slot_moves_on() {
             }
         }
     };
-    timeout(PATIENCE, moved).await.expect("the slot moves");
+    timeout(PATIENCE, moved).await.expect("the replication slot should advance");
     // The server is shared: others write to its log meanwhile.
     let behind = format!("SELECT pg_wal_lsn_diff(pg_current_wal_insert_lsn(), '{end}')::bigint");
     let behind = || -> u64 { server.sql("quiet", &behind).parse().expect("bytes") };
@@ -310,9 +310,9 @@ async fn rows_come_by_key_as_the_reader_gives_them() {
         let mut found = rows(&held.fetch(request.clone()).await.expect("fetched"));
         found.sort();
         let expected: Vec<Row> = all.iter().skip(10).cloned().collect();
-        assert_eq!(found, expected, "{form:?}: as they were");
+        assert_eq!(found, expected, "{form:?}: the rows must be as of the snapshot");
         server.sql("fetch", "ALTER TABLE t DROP x; VACUUM FULL t");
-        let refused = held.fetch(request).await.expect_err("its rows may be gone");
+        let refused = held.fetch(request).await.expect_err("the table was rewritten after the snapshot");
         assert_eq!(refused.class, common::code::ErrorClass::Transient);
     }
 }
@@ -380,7 +380,7 @@ async fn securing_waits_for_open_transactions_and_can_be_repeated() {
     assert!(!securing.is_finished());
     for waiting in [Waiting::Open, Waiting::Lock] {
         let named = source.waits_for(waiting).await.expect("asked");
-        let named = named.expect("somebody is waited for");
+        let named = named.expect("a blocking transaction should be reported");
         assert!(named.contains("prepared transaction 'held'"), "{named}");
     }
     server.sql("open", "COMMIT PREPARED 'held'");

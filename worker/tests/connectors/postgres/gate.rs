@@ -105,7 +105,7 @@ async fn no_write_comes_after_the_gate_has_closed() {
         let end = source.log_end().await.expect("an end");
         let rows = count();
         writers.are_refused().await;
-        assert_eq!(count(), rows, "a row came late in round {round}");
+        assert_eq!(count(), rows, "a row was written after the write block in round {round}");
         last = Some((end, rows));
         work.turn += 1;
         if round + 1 < ROUNDS {
@@ -148,7 +148,7 @@ async fn a_closed_gate_lasts_and_nothing_gets_around_it() {
     let mut work = guard_work(&job(), 7, &tables);
     source.arm(&work, false).await.expect("armed");
     let bare = guard_work(&job(), 1, &tables);
-    let error = source.close(&bare).await.expect_err("it has no gate");
+    let error = source.close(&bare).await.expect_err("the write block is not installed for this job");
     assert_eq!(error.failure.code, Code::CheckFound, "{error}");
     source.close(&work).await.expect("closed");
     server.kill();
@@ -177,14 +177,14 @@ async fn a_closed_gate_lasts_and_nothing_gets_around_it() {
         "SET sterna.pass = 'on'; INSERT INTO child VALUES (3, 1)",
     );
     work.turn = 6;
-    let late = source.open(&work).await.expect_err("an older turn");
+    let late = source.open(&work).await.expect_err("the fencing token is stale");
     assert_eq!(late.class, common::code::ErrorClass::Fenced, "{late}");
     work.turn = 8;
     source.open(&work).await.expect("opened");
     server.sql("shut", "INSERT INTO p1 VALUES (2, 2); DELETE FROM parent");
     source.disarm(&work).await.expect("disarmed");
-    source.disarm(&work).await.expect("nothing is left");
-    source.open(&work).await.expect("nothing is closed");
+    source.disarm(&work).await.expect("removing the write block twice should succeed");
+    source.open(&work).await.expect("unblocking should succeed without a write block");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -210,7 +210,7 @@ async fn what_is_in_the_way_is_found_before_anybody_is_stopped() {
         ["write-stop-rights", "way-back-triggers"],
         "{found:?}"
     );
-    let error = small.arm(&work, false).await.expect_err("it may not");
+    let error = small.arm(&work, false).await.expect_err("the role lacks the required privileges");
     assert_eq!(error.failure.code, Code::Privileges, "{error}");
     // A reader that stays is nobody's hindrance, a writer that stays is named.
     let mut reader = PgConnection::connect(&url).await.expect("connected");
@@ -238,11 +238,11 @@ async fn a_writer_is_who_has_written() {
     let named = async || {
         let found = connector(&url).findings(&work, Place::New).await;
         let found = found.iter().find(|check| check.name == "other-writers");
-        found.expect("it was asked").grade == Grade::Failed
+        found.expect("the check should have run").grade == Grade::Failed
     };
     let locks = "BEGIN; LOCK TABLE t IN ROW EXCLUSIVE MODE";
     let ran = sqlx::raw_sql(locks).execute(&mut other).await;
-    ran.expect("what a refused statement has for a moment");
+    ran.expect("the lock that a rejected write briefly holds should be granted");
     assert!(!named().await);
     let ran = sqlx::raw_sql("INSERT INTO t VALUES (1)");
     ran.execute(&mut other).await.expect("written");

@@ -36,7 +36,7 @@ async fn a_server_is_told_from_its_locks_and_known_by_any_name() {
     };
     let url = server.url("gauge");
     let mut one = gauge(&url).await;
-    assert!(!one.read(Some(&table)).await.expect("a lock is no fault"));
+    assert!(!one.read(Some(&table)).await.expect("a locked table should not cause an error"));
     assert!(one.read(None).await.expect("answered"));
     server.sql("gauge", "ROLLBACK PREPARED 'gauge'");
     assert!(one.read(Some(&table)).await.expect("answered"));
@@ -165,7 +165,7 @@ impl Replica {
             let kind = self.0.read_u8().await.expect("a message");
             let length = self.0.read_u32().await.expect("its length");
             let mut body = vec![0; length as usize - 4];
-            self.0.read_exact(&mut body).await.expect("all of it");
+            self.0.read_exact(&mut body).await.expect("the complete message body");
             assert_ne!(kind, b'E', "{}", String::from_utf8_lossy(&body));
             if kind == awaited {
                 return;

@@ -47,10 +47,10 @@ async fn they_have_the_values_that_the_source_gave_them() {
     server.sql("generated", CHANGES);
     let end = source.log_end().await.expect("an end");
     let events = until(open(&source, &job, &tables, &from).await.as_mut(), &end).await;
-    let (old, mut new) = sides(&tables, &events).remove("t").expect("it was changed");
+    let (old, mut new) = sides(&tables, &events).remove("t").expect("the table should have changes");
     for gone in &old {
         let at = new.iter().position(|row| row == gone);
-        new.remove(at.expect("an old row is one that came, whole"));
+        new.remove(at.expect("each old row image should equal an earlier new row image"));
     }
     let mut there = read(&source, &tables[0]).await;
     there.sort();

@@ -27,7 +27,7 @@ fn parts(at: &Place) -> (&'static Server, &str) {
     let servers = [support::server, follow::server, support::held_server];
     let found = { servers.iter() }.find(|server| url.starts_with(&server().url("")));
     let (_, name) = url.rsplit_once('/').expect("a database");
-    (found.expect("one of ours")(), name)
+    (found.expect("the URL should belong to a test server")(), name)
 }
 
 #[async_trait]

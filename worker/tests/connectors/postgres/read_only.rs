@@ -72,7 +72,7 @@ async fn no_write_comes_after_a_database_was_made_read_only() {
         let end = source.log_end().await.expect("an end");
         let rows = count();
         writers.are_refused().await;
-        assert_eq!(count(), rows, "a row came late in round {round}");
+        assert_eq!(count(), rows, "a row was written after the write block in round {round}");
         last = Some((end, rows));
         work.turn += 1;
         if round + 1 < ROUNDS {
@@ -134,20 +134,20 @@ async fn a_read_only_database_stays_so_and_says_who_gets_past() {
     // Whoever ended first would let the other's writers go on.
     let other = read_only(guard_work(&job(), 1, &tables));
     let taken = source.close(&other).await;
-    let taken = taken.expect_err("another job has it");
+    let taken = taken.expect_err("another job has made the database read-only");
     assert_eq!(taken.failure.code, Code::CheckFound, "{taken}");
-    source.disarm(&other).await.expect("nothing of it is left");
+    source.disarm(&other).await.expect("cleanup of the rejected job should succeed");
     server.kill();
     server.restart();
     let refused = server.try_sql("closed", "INSERT INTO t (v) VALUES (2)");
     assert!(refused.is_err_and(|said| said.contains("read-only")));
     assert_eq!(server.sql("closed", "SELECT count(*) FROM t"), "0");
     work.turn = 6;
-    let late = source.open(&work).await.expect_err("an older turn");
+    let late = source.open(&work).await.expect_err("the fencing token is stale");
     assert_eq!(late.class, ErrorClass::Fenced, "{late}");
     work.turn = 8;
     source.open(&work).await.expect("opened");
     server.sql("closed", "INSERT INTO t (v) VALUES (3)");
     source.disarm(&work).await.expect("disarmed");
-    source.open(&work).await.expect("nothing is closed");
+    source.open(&work).await.expect("unblocking should succeed without a write block");
 }

@@ -86,7 +86,7 @@ async fn rights_taken_away_are_named_and_come_back() {
         };
         assert_eq!((error.class, error.failure.code), (class, code), "{error}");
         server.sql(&name, give);
-        denied.rollback().await.expect("nothing is left");
+        denied.rollback().await.expect("rollback should succeed");
     }
     case.copied(epoch + 1).await;
     assert_eq!(case.rows(), "1000");

@@ -44,14 +44,14 @@ async fn questions_share_sessions_and_those_that_were_ended_are_not_missed() {
     assert!(sessions < 20, "{sessions} sessions");
     let end = format!("SELECT pg_terminate_backend(pid, 60000) {OURS}");
     server().sql("shared", &end);
-    source.mark().await.expect("asked in a new session");
+    source.mark().await.expect("the query should succeed in a new session");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_that_rests_holds_no_lock() {
     let source = database(server(), "unlocked");
     // On a slow machine it may be gone before it is seen.
-    until("a session without its lock", secs(60), || async {
+    until("a pooled session that has released its lock", secs(60), || async {
         let pid = attending(&source, "unlocked", async |pid| pid).await;
         let rests = format!(
             "SELECT EXISTS (SELECT {OURS} AND pid = {pid} AND state = 'idle' AND query LIKE \

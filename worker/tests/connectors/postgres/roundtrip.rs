@@ -443,7 +443,7 @@ async fn a_reader_dropped_half_way_leaves_no_session() {
             return;
         }
     }
-    panic!("the session is still there");
+    panic!("the reader's session is still open");
 }
 
 #[tokio::test]

@@ -158,5 +158,5 @@ async fn asking_for_the_log_s_end_moves_no_mark() {
             return;
         }
     }
-    panic!("the mark moved every time");
+    panic!("the write counters changed on every attempt");
 }

@@ -98,7 +98,7 @@ async fn a_session_killed_before_the_commit() {
     let (mut owner, loaded) = case.loaded(1).await;
     owner.prepare(loaded).await.expect("prepared");
     case.terminate();
-    owner.commit().await.expect("it was prepared");
+    owner.commit().await.expect("the prepared transaction should survive");
     assert_eq!(case.rows(), "1000");
     assert_eq!(case.prepared().await, []);
 
@@ -107,9 +107,9 @@ async fn a_session_killed_before_the_commit() {
     owner.prepare(loaded).await.expect("complete");
     assert_eq!(case.rows(), "0");
     case.terminate();
-    let error = owner.commit().await.expect_err("it was only held");
+    let error = owner.commit().await.expect_err("the transaction was not durably prepared");
     assert_eq!(error.class, ErrorClass::Transient, "{error}");
-    owner.rollback().await.expect("nothing is left");
+    owner.rollback().await.expect("rollback should succeed");
     assert_eq!(case.rows(), "0");
     case.copied(2).await;
     assert_eq!(case.rows(), "1000");
@@ -126,7 +126,7 @@ async fn a_server_killed_between_prepare_and_commit() {
     let error = owner.commit().await.expect_err("nobody answers");
     assert_eq!(error.class, ErrorClass::Transient, "{error}");
     server.restart();
-    owner.commit().await.expect("it was prepared");
+    owner.commit().await.expect("the prepared transaction should survive");
     assert_eq!(case.rows(), "1000");
     assert_eq!(case.prepared().await, []);
     server.kill();
@@ -143,8 +143,8 @@ async fn a_failed_transaction_is_neither_prepared_nor_committed() {
         let error = refusal(writer.as_mut(), batch, loaded).await;
         assert_eq!(error.failure.code, Code::TargetRejected);
         assert!(error.failure.what.contains("(id)=(7)"), "{error}");
-        writer.prepare(loaded).await.expect_err("it is poisoned");
-        writer.commit().await.expect_err("it is poisoned");
+        writer.prepare(loaded).await.expect_err("the transaction has already failed");
+        writer.commit().await.expect_err("the transaction has already failed");
         writer.rollback().await.expect("rolled back");
         assert_eq!(case.rows(), "0");
         assert_eq!(case.prepared().await, []);

@@ -100,6 +100,6 @@ fn run_planned(server: &Server, statements: Vec<String>) {
     }
     assert!(failed.len() <= 3, "{failed:?}");
     failed.iter().for_each(|statement| {
-        run(statement).expect("now it can");
+        run(statement).expect("the function should be created once its tables exist");
     });
 }

@@ -130,7 +130,7 @@ async fn good_files_pass_and_nothing_stays() {
     there.is_good().await;
     let new = Scene::target(dir.path().join("new.db"), source.tables.clone());
     new.is_good().await;
-    assert!(!new.path.exists(), "a check made the target");
+    assert!(!new.path.exists(), "a check created the target file");
     let names: Vec<String> = std::fs::read_dir(dir.path())
         .expect("readable")
         .map(|entry| {

@@ -336,7 +336,7 @@ async fn the_torture_database_arrives_exactly() {
     )
     .await;
     let inspection = copy(&from, &to).await.expect("copied");
-    assert!(inspection.tables.len() > 30, "the file has its tables");
+    assert!(inspection.tables.len() > 30, "the edge-case tables were not all created");
     for table in &inspection.tables {
         let equal = dump(&from, table).await == dump(&to, table).await;
         assert!(equal, "{}", table.name);

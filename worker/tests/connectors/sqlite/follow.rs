@@ -74,7 +74,7 @@ async fn a_file_that_is_written_to_in_every_way_is_followed() {
         }
         let committed = ended(writers);
         assert!(committed > 100, "{committed}");
-        let end = pair.catch_up(7, true).await.expect("followed to the end");
+        let end = pair.catch_up(7, true).await.expect("CDC should catch up");
         // As those see it who only look; nobody follows into the source.
         let mark = pair
             .case
@@ -83,7 +83,7 @@ async fn a_file_that_is_written_to_in_every_way_is_followed() {
             .await
             .expect("read");
         assert_eq!(mark.map(|mark| mark.position), Some(end));
-        let source = pair.case.source.writable().expect("it could be a target");
+        let source = pair.case.source.writable().expect("SQLite should be usable as a target");
         let none = source.follow_mark(&pair.case.job).await;
         assert_eq!(none.expect("read"), None);
         assert_equal(&from, &to, &pair.case.plan.tables).await;
@@ -121,7 +121,7 @@ async fn a_transaction_of_200_000_rows_arrives_whole_and_its_log_goes() {
     while texts(&from, "SELECT count(*) || '' FROM sterna_changes").await != ["1"] {
         assert!(
             std::time::Instant::now() < deadline,
-            "the log is not emptied"
+            "the change log was not purged"
         );
         follower.step(&pair, true).await.expect("idle");
     }
@@ -139,7 +139,7 @@ async fn a_second_follower_fences_the_first_and_a_stray_row_is_named() {
         .await
         .expect_err("fenced");
     assert_eq!(late.class, common::code::ErrorClass::Fenced);
-    second.commit(&[]).await.expect("the newer one may");
+    second.commit(&[]).await.expect("the newer owner should be able to commit");
     drop((first, second));
     pair.catch_up(3, false).await.expect("replayed");
     script(&to, "DELETE FROM alias WHERE id = 7").await;
@@ -198,7 +198,7 @@ async fn the_log_does_not_go_back_when_jobs_come_and_go() {
     script(&from, TABLES).await;
     let pair = copied(&from, &to, async |_| ()).await;
     let source = connector(&from);
-    let log = source.followable().expect("it is followed");
+    let log = source.followable().expect("the source should support CDC");
     let mut end = pair.p0.position.order;
     for round in 1..=2 {
         let job = JobUid(format!("{round:032x}"));
@@ -212,7 +212,7 @@ async fn the_log_does_not_go_back_when_jobs_come_and_go() {
         assert!(begun > end, "{begun:?} after {end:?}");
         script(&from, &format!("INSERT INTO seq VALUES ({round}, 1);")).await;
         log.release(&job).await.expect("released");
-        end = log.log_end().await.expect("it is there").order;
+        end = log.log_end().await.expect("the change log should exist").order;
     }
 }
 
@@ -265,10 +265,10 @@ async fn a_reload_does_not_hide_that_another_table_was_made_anew() {
     script(&from, "INSERT INTO word VALUES ('later', 1)").await;
     let tables: Vec<_> = pair.case.plan.tables.iter().cloned().map(Some).collect();
     let source = connector(&from);
-    let log = source.followable().expect("it is followed");
+    let log = source.followable().expect("the source should support CDC");
     let watching = log.watch(&pair.case.job, &tables, &[TableNo(0)]);
     watching.await.expect("watched");
-    let error = pair.catch_up(2, true).await.expect_err("it is another one");
+    let error = pair.catch_up(2, true).await.expect_err("the table was recreated");
     assert!(
         error.failure.what.starts_with("swap: it was made anew"),
         "{error}"

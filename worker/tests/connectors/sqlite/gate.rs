@@ -103,7 +103,7 @@ async fn no_write_comes_after_the_gate_has_closed_and_ours_go_on() {
         let rows = texts(&from, COUNT).await;
         writers.are_refused().await;
         let later = texts(&from, COUNT).await;
-        assert_eq!(later, rows, "a row came late in round {round}");
+        assert_eq!(later, rows, "a row was written after the write block in round {round}");
         work.turn += 1;
         if round + 1 < ROUNDS {
             source.open(&work).await.expect("opened");
@@ -111,13 +111,13 @@ async fn no_write_comes_after_the_gate_has_closed_and_ours_go_on() {
     }
     while follower.position.order < end.order {
         let step = follower.step(&pair, false).await;
-        step.expect("what is applied passes");
+        step.expect("CDC changes should pass through the write block");
     }
     drop(follower);
     assert_equal(&from, &to, plans).await;
     let mut other = connect(&to).await;
     let other = sqlx::raw_sql("DELETE FROM a").execute(&mut other).await;
-    let said = other.expect_err("the gate is closed").to_string();
+    let said = other.expect_err("writes are blocked").to_string();
     assert!(said.contains("read-only"), "{said}");
     // The numbers that were given out, not the rows that are there.
     source.open(&work).await.expect("opened");
@@ -151,17 +151,17 @@ async fn older_turns_and_virtual_tables_are_named() {
     let source = connector(&from);
     let tables = inspect_for(&from, "sqlite:/t").await.tables;
     let mut work = guard_work(&uid(), 5, &tables);
-    let error = source.close(&work).await.expect_err("it has no gate");
+    let error = source.close(&work).await.expect_err("the write block is not installed");
     assert_eq!(error.failure.code, Code::CheckFound, "{error}");
     source.arm(&work, true).await.expect("armed");
     work.turn = 4;
     for late in [source.open(&work).await, source.disarm(&work).await] {
-        let late = late.expect_err("an older turn");
+        let late = late.expect_err("the fencing token is stale");
         assert_eq!(late.class, ErrorClass::Fenced, "{late}");
     }
     work.turn = 6;
     source.disarm(&work).await.expect("disarmed");
-    source.open(&work).await.expect("nothing is closed");
+    source.open(&work).await.expect("unblocking should succeed without a write block");
     let found = source.findings(&work, Place::Old).await;
     let bad = found.iter().filter(|check| check.grade != Grade::Passed);
     let bad: Vec<&str> = bad.map(|check| check.name.as_str()).collect();
@@ -178,7 +178,7 @@ async fn a_file_can_t_be_read_only_and_who_writes_is_waited_for() {
     work.stop = Stop::ReadOnly;
     let found = source.findings(&work, Place::Old).await;
     let mut bad = found.iter().filter(|check| check.grade == Grade::Failed);
-    let bad = bad.next().expect("it is refused");
+    let bad = bad.next().expect("read-only mode should fail a check");
     assert!(bad.found.contains("read-only"), "{bad:?}");
     work.stop = Stop::ByHand;
     source.close(&work).await.expect("nobody writes");
@@ -196,7 +196,7 @@ async fn a_guard_that_was_removed_is_missed_before_anybody_is_stopped() {
     let one = "SELECT name FROM sqlite_master WHERE type = 'trigger' AND tbl_name = 'b' LIMIT 1";
     let removed = format!("DROP TRIGGER \"{}\"", texts(&from, one).await[0]);
     script(&from, &removed).await;
-    let error = source.close(&work).await.expect_err("one is missing");
+    let error = source.close(&work).await.expect_err("one trigger is missing");
     assert_eq!(error.failure.code, Code::CheckFound, "{error}");
     assert!(error.failure.what.starts_with("b lacks"), "{error}");
     script(&from, "INSERT INTO a (v) VALUES (1)").await;

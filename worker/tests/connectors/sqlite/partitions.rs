@@ -94,7 +94,7 @@ async fn ranges_hold_all(is_living: bool) {
             sum += part;
         }
         assert_eq!(sum, whole_table, "{}", table.name);
-        assert!(largest < rows, "{}: all in one partition", table.name);
+        assert!(largest < rows, "{}: all rows are in one partition", table.name);
     }
 }
 

@@ -51,7 +51,7 @@ async fn a_renamed_table_keeps_its_clauses() {
     let source = connector(&from);
     let inspection = source.inspect(Role::Source, &job).await.expect("a source");
     let parent = { inspection.tables.iter() }.find(|table| table.name == "parent");
-    let parent = parent.expect("it is there").clone();
+    let parent = parent.expect("the table should exist").clone();
     // Only what the rule is about has a type of its own; the rest stays SQLite's.
     let kinds: Vec<&CanonicalType> = { parent.columns.iter() }
         .map(|column| &column.canonical)
@@ -71,7 +71,7 @@ async fn a_renamed_table_keeps_its_clauses() {
         ..plan(&parent, &people, CellForm::Canonical)
     };
     let child = { inspection.tables.iter() }.find(|table| table.name == "child");
-    let child = child.expect("it is there");
+    let child = child.expect("the table should exist");
     let plans = [plan(child, child, CellForm::Native), ruled];
     let target = connector(&to);
     let create = work(TaskKind::Create, 0, &plans);

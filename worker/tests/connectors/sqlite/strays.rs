@@ -207,7 +207,7 @@ async fn declared_bounds_give_way_to_the_values() {
     );
     let nokey = table(&inspection.tables, "nokey");
     assert!(nokey.primary_key.is_empty());
-    let made = nokey.indexes.last().expect("the key as an index");
+    let made = nokey.indexes.last().expect("the primary key should become an index");
     assert!(made.unique && made.columns[0].name == "k");
     assert!(read(&source, nokey, &[]).await.is_ok());
     // A generated column is an ordinary one to another engine: its values are there to be read.

@@ -43,7 +43,7 @@ impl Job {
         target
             .define(create)
             .await
-            .expect("a second Create finds its work done");
+            .expect("the create task should be idempotent");
         Job {
             _keep: keep,
             source,

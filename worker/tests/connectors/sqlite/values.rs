@@ -145,7 +145,7 @@ async fn any_value_in_any_type_arrives_exactly() {
                 .collect();
             let sql = format!("INSERT INTO any VALUES ({})", marks.join(", "));
             let query = sqlx::query_with(AssertSqlSafe(sql), arguments);
-            query.execute(&mut conn).await.expect("any value is taken");
+            query.execute(&mut conn).await.expect("SQLite should accept any value");
         }
         sqlx::query("COMMIT")
             .execute(&mut conn)
@@ -302,7 +302,7 @@ fn random_cell(random: &mut Random, ty: &CanonicalType) -> Vec<u8> {
         T::Uuid => "a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11".to_owned(),
         T::Inet => (*random.pick(&["10.0.0.0/8", "::1", "2001:db8::/32", "1.2.3.4"])).to_owned(),
         T::Bit { width } => (random.next() >> (64 - width)).to_string(),
-        T::Enum { .. } | T::Set { .. } | T::Any => unreachable!("not among the types"),
+        T::Enum { .. } | T::Set { .. } | T::Any => unreachable!("this test does not use the type"),
     };
     text.into_bytes()
 }

@@ -27,7 +27,7 @@ pub fn translate(table: &str, column: &mut Column, mapping: &mut Mapping) {
         let name = &column.name;
         mapping
             .notes
-            .push(format!("{table}.{name}: the default {text} is left out"));
+            .push(format!("{table}.{name}: the default {text} is not migrated"));
         column.default = None;
     }
 }

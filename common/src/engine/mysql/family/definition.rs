@@ -7,17 +7,17 @@ use crate::schema::{ColumnDefault, Engine, Index, IndexColumn, TableSchema};
 pub const PREFIXED_KEY: &str = "primary_prefix";
 /// What follows the columns in a definition, or stands within one, and isn't made again.
 const CLAUSES: [(&str, &str); 5] = [
-    ("INVISIBLE", "the invisibility of columns"),
-    ("PERIOD FOR ", "periods"),
-    (" SRID ", "the SRIDs of columns"),
-    (" COLUMN_FORMAT ", "column formats"),
-    (" NOT ENFORCED", "CHECK constraints that aren't enforced"),
+    ("INVISIBLE", "the INVISIBLE attribute of columns"),
+    ("PERIOD FOR ", "PERIOD definitions"),
+    (" SRID ", "column SRIDs"),
+    (" COLUMN_FORMAT ", "COLUMN_FORMAT attributes"),
+    (" NOT ENFORCED", "NOT ENFORCED CHECK constraints"),
 ];
 /// The same of an index.
 const OF_INDEXES: [(&str, &str); 3] = [
     (" COMMENT ", "the comment"),
-    (" INVISIBLE", "the invisibility"),
-    (" IGNORED", "the invisibility"),
+    (" INVISIBLE", "the INVISIBLE attribute"),
+    (" IGNORED", "the IGNORED attribute"),
 ];
 
 /// Has columns and indexes say what they can of it.
@@ -68,17 +68,17 @@ pub fn left_out(table: &TableSchema, mapping: &mut Mapping) {
     for index in &table.indexes {
         let line = unquoted(index.native.as_deref().unwrap_or_default());
         let found = OF_INDEXES.iter().filter(|(word, _)| line.contains(word));
-        lost.extend(found.map(|(_, what)| format!("{what} of the index {}", index.name)));
+        lost.extend(found.map(|(_, what)| format!("{what} of index {}", index.name)));
     }
     if table.native_options.contains("PARTITION BY") {
-        lost.push("partitions".to_owned());
+        lost.push("table partitions".to_owned());
     }
     if table.native_options.contains("WITH SYSTEM VERSIONING") {
         lost.push("system versioning".to_owned());
     }
     if !lost.is_empty() {
         mapping.notes.push(format!(
-            "{}: {} are not carried to another server than its own",
+            "{}: not migrated to a different database product: {}",
             table.full_name(),
             lost.join(", ")
         ));

@@ -53,10 +53,12 @@ pub async fn for_restore(archive: &Bucket, wanted: &Selection) -> Result<Chosen>
             });
         }
         Some(name) => format!(
-            "{newest} is partial, and {name}, which has all requested data, is more than {} days older",
+            "the latest backup {newest} is partial, and backup {name}, which has all \
+             requested data, is more than {} days older",
             STALE_MS / 86_400_000
         ),
-        None => format!("{newest} lacks data that other backups have, and none has all of it"),
+        None => format!("the latest backup {newest} lacks data that other backups have, and no single \
+             backup has all requested data"),
     };
     Err(Error::permanent(Code::AmbiguousBackup, what))
 }
@@ -170,6 +172,6 @@ async fn recent(
 }
 
 fn no_backup(archive: &Bucket) -> Error {
-    let what = format!("{} holds no whole backup", archive.url());
+    let what = format!("archive {} contains no complete backup", archive.url());
     Error::permanent(Code::NoSuchBackup, what)
 }

@@ -129,8 +129,8 @@ fn refuse_unknown(column: &Column, plan: &TablePlan) -> Result<()> {
         return Ok(());
     }
     let what = format!(
-        "{}.{}: what a new column holds in the rows that were there is known at the source only \
-         (its default isn't a plain value)",
+        "cannot add column {}.{} on the target: its default is not a constant, so its values \
+         in existing rows are known only on the source",
         plan.target.full_name(),
         column.name
     );

@@ -10,7 +10,7 @@ use flate2::read::{DeflateDecoder, ZlibDecoder};
 use crate::connector::{Error, Result};
 
 fn damaged(what: &str) -> Error {
-    let what = format!("the source's log holds compressed bytes that can't be read: {what}");
+    let what = format!("cannot decompress data in the source binlog: {what}");
     Error::permanent(Code::SourceFailed, what)
 }
 
@@ -22,7 +22,7 @@ pub fn uncompress(kind: u8, data: &[u8]) -> Result<(u8, Vec<u8>)> {
         166 => (23, before_rows(data, 1)),
         167 => (24, before_rows(data, 2)),
         168 => (25, before_rows(data, 1)),
-        _ => return Err(damaged(&format!("an event of type {kind}"))),
+        _ => return Err(damaged(&format!("unsupported event type {kind}"))),
     };
     let parts = before.and_then(|before| data.split_at_checked(before));
     let (before, part) = parts.ok_or_else(|| damaged("the event is too short"))?;
@@ -55,9 +55,9 @@ fn before_rows(data: &[u8], images: usize) -> Option<usize> {
 
 /// A byte of algorithm and size of the length, the length (big-endian), the bytes.
 fn uncompress_part(data: &[u8], plain: &mut Vec<u8>) -> Result<()> {
-    let (head, rest) = data.split_first().ok_or_else(|| damaged("nothing there"))?;
+    let (head, rest) = data.split_first().ok_or_else(|| damaged("the compressed payload is empty"))?;
     if head & 0x80 == 0 || (head & 0x70) >> 4 != 0 {
-        return Err(damaged(&format!("unknown algorithm {head:#04x}")));
+        return Err(damaged(&format!("unknown compression algorithm {head:#04x}")));
     }
     let (length, packed) = length_of(rest, usize::from(head & 0x07))?;
     inflate(ZlibDecoder::new(packed), length, plain)
@@ -78,14 +78,14 @@ pub fn uncompress_value(data: &[u8], plain: &mut Vec<u8>) -> Result<()> {
                 _ => inflate(DeflateDecoder::new(packed), length, plain)?,
             }
         }
-        method => return Err(damaged(&format!("unknown method {method}"))),
+        method => return Err(damaged(&format!("unknown compression method {method}"))),
     }
     Ok(())
 }
 
 fn length_of(rest: &[u8], bytes: usize) -> Result<(usize, &[u8])> {
     if !(1..=4).contains(&bytes) || rest.len() < bytes {
-        return Err(damaged("its length is missing"));
+        return Err(damaged("the length field is missing"));
     }
     let (length, packed) = rest.split_at(bytes);
     let length = length
@@ -95,7 +95,7 @@ fn length_of(rest: &[u8], bytes: usize) -> Result<(usize, &[u8])> {
         Ok((length, packed))
     } else {
         Err(damaged(&format!(
-            "{length} bytes are more than a row may have"
+            "the uncompressed size of {length} bytes exceeds the row size limit"
         )))
     }
 }
@@ -107,7 +107,7 @@ fn inflate(reader: impl Read, length: usize, plain: &mut Vec<u8>) -> Result<()> 
     let read = reader.take(length as u64 + 1).read_to_end(plain);
     match read {
         Ok(_) if plain.len() - before == length => Ok(()),
-        Ok(_) => Err(damaged("they are longer or shorter than they say")),
+        Ok(_) => Err(damaged("the uncompressed size differs from the declared size")),
         Err(error) => Err(damaged(&error.to_string())),
     }
 }
@@ -132,7 +132,7 @@ mod tests {
         let (kind, whole) = uncompress(166, &event(&part)).expect("whole");
         assert_eq!((kind, whole), (23, event(&plain)));
         part[2] += 1;
-        uncompress(166, &event(&part)).expect_err("shorter than it says");
+        uncompress(166, &event(&part)).expect_err("the data is shorter than declared");
         uncompress(166, b"tttttt").expect_err("no columns");
         part[2] -= 1;
         let mut out = Vec::new();

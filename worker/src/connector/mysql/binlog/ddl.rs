@@ -80,9 +80,9 @@ impl fmt::Display for Xid {
     }
 }
 
-const GONE: &str = "the table was dropped, or another one took its place";
-const MADE: &str = "a table was made under its name";
-const NOT_KNOWN: &str = "what it does to the rows isn't known";
+const GONE: &str = "the table was dropped, renamed or replaced";
+const MADE: &str = "a table with this name was created";
+const NOT_KNOWN: &str = "the effect of this statement on existing rows is unknown";
 
 /// What `statement` means.
 pub fn meaning(names: &Names, statement: &Statement) -> Meaning {

@@ -28,7 +28,7 @@ const COMPLETED_XA: u8 = 0x80;
 const ATTEMPTS: u8 = 0x02 | 0x08;
 
 fn bad(what: &str) -> Error {
-    let what = format!("{what} of the log can't be read");
+    let what = format!("cannot parse {what} in the binlog");
     Error::permanent(Code::SourceFailed, what)
 }
 
@@ -54,7 +54,8 @@ impl Stream {
             }
             Kind::Rows if self.known.is_ours(data) => {
                 let Some(group) = &mut self.group else {
-                    let what = format!("rows before {} belong to no transaction", self.here);
+                    let what = format!("the rows event that ends at binlog position {} is outside any \
+                         transaction", self.here);
                     return Err(Error::permanent(Code::SourceFailed, what));
                 };
                 group.push(number, data);
@@ -63,7 +64,8 @@ impl Stream {
             Kind::Rows => return Ok(()),
             Kind::Partial if self.known.is_ours(data) => {
                 let what = format!(
-                    "the log holds parts of JSON values only, before {}",
+                    "the binlog contains a partial JSON update before position {}; CDC \
+                     requires complete JSON values",
                     self.here
                 );
                 return Err(unusable(what, "SET GLOBAL binlog_row_value_options = ''"));
@@ -77,7 +79,7 @@ impl Stream {
             42 => self.tagged_gtid(before, event),
             16 => self.end(End::Commit, header.timestamp()).await,
             38 => {
-                let (one_phase, xid) = prepared(data).ok_or_else(|| bad("an XA PREPARE"))?;
+                let (one_phase, xid) = prepared(data).ok_or_else(|| bad("an XA PREPARE event"))?;
                 let how = if one_phase {
                     End::Commit
                 } else {
@@ -116,7 +118,8 @@ impl Stream {
     fn begin(&mut self, start: Point) -> Result<&mut Group> {
         if self.group.is_some() {
             let what =
-                format!("a transaction begins at {start} before the one before it has ended");
+                format!("a transaction begins at binlog position {start}, but the previous \
+                     transaction has not ended");
             return Err(Error::permanent(Code::SourceFailed, what));
         }
         self.idle(&start, false);
@@ -178,7 +181,7 @@ impl Stream {
     /// Takes a statement; `more` bytes follow the event's usual head.
     async fn query(&mut self, data: &[u8], more: usize, seconds: u32) -> Result<()> {
         let statement = Statement::read(data, more, self.rows.mariadb);
-        let statement = statement.ok_or_else(|| bad("a statement"))?;
+        let statement = statement.ok_or_else(|| bad("a query event"))?;
         let sql = &statement.text;
         if self.group.as_ref().is_some_and(|group| group.is_attempt) {
             self.pass(seconds);
@@ -255,7 +258,7 @@ impl Stream {
             // The server began a new file after a restart: what it hadn't finished, it rolled back.
             15 => {
                 let parsed = event.read_event::<FormatDescriptionEvent<'_>>();
-                let parsed = parsed.map_err(|_| bad("a format description"))?;
+                let parsed = parsed.map_err(|_| bad("a format description event"))?;
                 self.fde = Some(parsed.into_owned().with_footer(event.footer()));
                 self.known.forget();
                 self.group = None;
@@ -264,7 +267,8 @@ impl Stream {
             4 => self.rotate(event),
             26 => {
                 let what = format!(
-                    "the server says before {} that changes are missing in its log (incident)",
+                    "an incident event before position {} reports that changes are missing \
+                     from the binlog",
                     self.here
                 );
                 Err(Error::permanent(Code::LogLost, what))
@@ -277,7 +281,8 @@ impl Stream {
             _ if header.flags().contains(EventFlags::LOG_EVENT_IGNORABLE_F) => Ok(()),
             number => {
                 let what = format!(
-                    "the log holds an event of type {number} before {}, which isn't known",
+                    "the binlog contains an event of unsupported type {number} before \
+                     position {}",
                     self.here
                 );
                 Err(Error::permanent(Code::NotBuilt, what))
@@ -291,7 +296,7 @@ impl Stream {
             return Ok(());
         }
         let parsed = event.read_event::<RotateEvent<'_>>();
-        let parsed = parsed.map_err(|_| bad("a rotation"))?;
+        let parsed = parsed.map_err(|_| bad("a rotate event"))?;
         let file = parsed.name().into_owned();
         if file != self.here.file {
             self.here = Point::new(file, parsed.position());

@@ -54,7 +54,7 @@ pub async fn log_facts(host: &Host, tables: &[TableSchema], spec: &JobSpec) -> R
 async fn settings(session: &mut Session) -> Result<Option<Failure>> {
     if session.cell("SELECT @@log_bin").await?.as_deref() != Some("1") {
         return Ok(Some(failure(
-            "the server keeps no binary log",
+            "binary logging is disabled (log_bin is OFF)",
             "start the server with --log-bin --server-id=1 --binlog-format=ROW",
         )));
     }
@@ -62,17 +62,17 @@ async fn settings(session: &mut Session) -> Result<Option<Failure>> {
         (
             "binlog_format",
             "ROW",
-            "its binary log holds statements, not rows",
+            "CDC requires row-based binary logging",
         ),
         (
             "binlog_row_image",
             "FULL",
-            "its binary log holds parts of rows only",
+            "CDC requires full row images in the binlog",
         ),
         (
             "binlog_row_value_options",
             "",
-            "its binary log holds parts of JSON values only",
+            "CDC requires complete JSON values in the binlog",
         ),
     ];
     let mut wrong = Obstacles::default();
@@ -83,7 +83,8 @@ async fn settings(session: &mut Session) -> Result<Option<Failure>> {
             .is_some_and(|found| !found.eq_ignore_ascii_case(value))
         {
             let what = format!("{what}: {name} is {}", found.unwrap_or_default());
-            let fix = format!("SET GLOBAL {name} = '{value}' (sessions that are open keep theirs)");
+            let fix = format!("SET GLOBAL {name} = '{value}' (existing sessions keep the old value until \
+                 they reconnect)");
             wrong.add(what, Some(fix));
         }
     }
@@ -98,8 +99,10 @@ async fn settings(session: &mut Session) -> Result<Option<Failure>> {
     let is_off = passes_on.is_some_and(|passes_on| passes_on == "OFF");
     if is_off && session.facts.galera {
         return Ok(Some(failure(
-            "the server is a member of a Galera cluster and doesn't log what the others write",
-            "start it with --log-slave-updates, or follow a member that does",
+            "the server is a Galera node with log_slave_updates OFF, so its binlog lacks \
+             writes from other nodes",
+            "restart the server with --log-slave-updates, or use a node that has this option \
+             as the source",
         )));
     }
     if !is_off {
@@ -108,8 +111,9 @@ async fn settings(session: &mut Session) -> Result<Option<Failure>> {
     Ok(match replica::is_replica(session).await? {
         Probed::Known(false) => None,
         Probed::Known(true) => Some(failure(
-            "the server is a replica and doesn't log what it applies",
-            "start it with --log-slave-updates, or follow its primary",
+            "the server is a replica with log_slave_updates OFF, so its binlog lacks \
+             replicated changes",
+            "restart the server with --log-slave-updates, or use its primary as the source",
         )),
         Probed::Unknown(Unknown { subject, fix }) => Some(failure(
             format!("cannot see {subject}, and log_slave_updates is OFF"),
@@ -140,9 +144,9 @@ pub async fn rights(
         Ok(None) => return Ok(Some(log::off().failure)),
         Ok(Some(status)) if status.filtered => {
             return Ok(Some(failure(
-                "the server leaves databases out of its binary log (binlog-do-db or \
+                "the server excludes databases from its binlog (binlog-do-db or \
                  binlog-ignore-db)",
-                "start it without these options",
+                "restart the server without binlog-do-db and binlog-ignore-db",
             )));
         }
         // Trying it is the only question both answer the same way.
@@ -151,19 +155,19 @@ pub async fn rights(
             // Asked for its log, a server says to who may not that it doesn't know them at all.
             Err(error) if [Code::Privileges, Code::AccessDenied].contains(&error.failure.code) => {
                 rights.insert(READS_LOG);
-                denied.push("read the log");
+                denied.push("read the binlog");
             }
             Err(error) => return Err(error),
         },
         Err(failed) if may_not(&failed) => {
             // Without a position nobody can try to read from it.
             rights.extend([monitor, READS_LOG]);
-            denied.push("ask for the log's position");
+            denied.push("query the binlog position");
         }
         Err(failed) => return Err(failed.into()),
     }
     for (sql, right, what) in [
-        ("SHOW BINARY LOGS", monitor, "list the log's files"),
+        ("SHOW BINARY LOGS", monitor, "list binlog files"),
         (
             "SELECT COUNT(*) FROM information_schema.innodb_trx",
             "PROCESS",
@@ -190,7 +194,7 @@ pub async fn rights(
     }
     let rights = Vec::from_iter(rights).join(", ");
     Ok(Some(failure(
-        format!("the user may not {}", denied.join(", nor ")),
+        format!("the user lacks the privileges to {}", denied.join(" and to ")),
         format!("GRANT {rights} ON *.* TO {}", grantee(session).await?),
     )))
 }
@@ -247,13 +251,15 @@ async fn of_engines(
             continue;
         }
         if !engine.eq_ignore_ascii_case("InnoDB") {
-            let what = format!("table {name} is {engine}, whose changes have no transactions");
+            let what = format!("table {name} uses storage engine {engine}, but CDC requires InnoDB \
+                 transactions");
             let fix = format!("ALTER TABLE {} ENGINE = InnoDB", ident(&name));
             found.add_of(&name, what, Some(fix));
         }
         if cell(2) == "SYSTEM VERSIONED" {
             let what =
-                format!("table {name} is system-versioned, and the log holds its history too");
+                format!("table {name} is system-versioned, which prevents CDC because the binlog \
+                     also contains its history rows");
             found.add_of(&name, what, None);
         }
     }
@@ -273,7 +279,7 @@ fn cascades(tables: &[TableSchema], spec: &JobSpec, found: &mut Obstacles) {
             let mut what = format!("foreign key {} of {name} has {rule}", key.name);
             if explained.insert(why) {
                 what.push_str(&format!(
-                    ": the server changes rows of {name} without logging it, and {why}"
+                    ": cascaded changes to {name} are not written to the binlog, and {why}"
                 ));
             }
             let columns = |names: &[String]| {

@@ -61,7 +61,7 @@ pub struct Frames {
 
 fn failed(error: &std::io::Error) -> Error {
     let what = format!(
-        "a large transaction of the source is kept in a file in {}: {error}",
+        "cannot buffer a large source transaction in a temporary file in {}: {error}",
         std::env::temp_dir().display()
     );
     Error::transient(Code::SourceFailed, what)
@@ -115,7 +115,8 @@ impl Group {
         spool.bytes += self.frames.len() as u64;
         if spool.bytes > limits::SPOOL_BYTES_MAX {
             let what = format!(
-                "the transaction that begins at {} has more than {} bytes of row changes",
+                "the transaction at binlog position {} exceeds the limit of {} bytes of row \
+                 changes",
                 self.start,
                 limits::SPOOL_BYTES_MAX
             );
@@ -140,7 +141,7 @@ impl Group {
     pub fn rollback_to(&mut self, name: &str) -> Result<()> {
         let Some(mark) = self.marks.iter().position(|(known, _)| known == name) else {
             let what = format!(
-                "the transaction that begins at {} goes back to a savepoint it doesn't have",
+                "the transaction at binlog position {} rolls back to an unknown savepoint",
                 self.start
             );
             return Err(Error::permanent(Code::SourceFailed, what));
@@ -150,8 +151,9 @@ impl Group {
         let spooled = self.spool.as_ref().map_or(0, |spool| spool.bytes);
         if length < spooled {
             let what = format!(
-                "the transaction that begins at {} goes back to a savepoint before more than {} \
-                 bytes of it",
+                "the transaction at binlog position {} rolls back to a savepoint in changes \
+                 that were already spilled to disk (memory limit: {} bytes), which is not \
+                 supported",
                 self.start,
                 limits::GROUP_BYTES
             );

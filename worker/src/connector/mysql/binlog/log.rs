@@ -53,7 +53,7 @@ pub async fn either(session: &mut Session, old: &str, new: &str) -> Asked<Vec<Te
 }
 
 pub fn off() -> Error {
-    Error::permanent(Code::LogUnusable, "the server keeps no binary log")
+    Error::permanent(Code::LogUnusable, "binary logging is disabled (log_bin is OFF)")
 }
 
 /// The place where the log ends now.
@@ -116,14 +116,14 @@ async fn same_server(session: &mut Session, expected: &str) -> Result<()> {
     if expected.is_empty() || identity == expected {
         return Ok(());
     }
-    let what = format!("it is {identity}, the copy was made of {expected}");
+    let what = format!("the source server is now {identity}, but the data was copied from {expected}");
     Err(other(what))
 }
 
 fn begun_anew(file: &str, bytes: u64, point: &Point) -> Error {
     lost(format!(
-        "{file} ends at {bytes}, before {point}, up to which it was read: the server lost the end of \
-         its log in a crash, or began a new one"
+        "binlog file {file} ends at offset {bytes}, but the job has already read up to \
+         {point}: the binlog was truncated by a crash or was reset"
     ))
 }
 
@@ -145,9 +145,10 @@ pub async fn check(session: &mut Session, place: &Place, expected: &str) -> Resu
     let files = files(session).await?;
     for point in [place.start(), &place.point] {
         let Some(file) = files.iter().find(|file| file.name == point.file) else {
-            let first = files.first().map_or("nothing", |file| &file.name);
+            let first = files.first().map_or("(none)", |file| &file.name);
             let what = format!(
-                "{} is to be read from {} on, and the server's log begins with {first}",
+                "binlog file {} is needed from offset {} but is not on the server; the oldest \
+                 available file is {first}",
                 point.file, point.offset
             );
             return Err(lost(what));
@@ -161,10 +162,11 @@ pub async fn check(session: &mut Session, place: &Place, expected: &str) -> Resu
             let now = executed_at(session, &place.point).await?;
             if now.as_ref().is_none_or(|now| now != executed) {
                 let now = now.map_or_else(
-                    || "no transaction ends there".to_owned(),
-                    |now| format!("it says {now}"),
+                    || "no transaction boundary there".to_owned(),
+                    |now| format!("{now}"),
                 );
-                let what = format!("at {} its history was {executed}, now {now}", place.point);
+                let what = format!("the source's history has changed: the GTID position at {} was \
+                     {executed}, but the server now reports {now}", place.point);
                 return Err(other(what));
             }
         }
@@ -174,7 +176,8 @@ pub async fn check(session: &mut Session, place: &Place, expected: &str) -> Resu
                 text(&executed.to_string())
             );
             if session.cell(&sql).await?.as_deref() == Some("0") {
-                let what = format!("it did not execute all of {executed}, which was read from it");
+                let what = format!("the source's gtid_executed lacks some of the transactions that the job \
+                     has already read ({executed})");
                 return Err(other(what));
             }
         }
@@ -211,8 +214,8 @@ pub async fn given(session: &mut Session, words: &str) -> Result<Place> {
     // A position that a job of ours named says more than the point: branches open there, GTIDs.
     let Ok(mut place) = Place::parse(words.trim()) else {
         let what = format!(
-            "--from {words:?}: a binary log is followed from file:position, as SHOW MASTER STATUS \
-             gives it, or from the position a job of ours stands for"
+            "invalid --from value {words:?}: expected file:position as shown by SHOW MASTER \
+             STATUS, or a position reported by a Sterna job"
         );
         return Err(usage(what));
     };
@@ -221,7 +224,7 @@ pub async fn given(session: &mut Session, words: &str) -> Result<Place> {
     if session.facts.mariadb && place.executed.is_none() {
         place.executed = executed_at(session, &place.point).await?;
         if place.executed.is_none() {
-            let what = format!("--from {words}: no transaction ends there");
+            let what = format!("--from {words}: this binlog position is not a transaction boundary");
             return Err(usage(what));
         }
     }

@@ -44,8 +44,8 @@ impl<'a> TableMap<'a> {
         for (at, column) in columns.iter().enumerate() {
             let nullable = self.nulls.get(at / 8)? >> (at % 8) & 1 == 1;
             if column.generated.is_none() && nullable != column.nullable {
-                let may = if nullable { "may" } else { "may not" };
-                return Some(format!("{} {may} be NULL", column.name));
+                let may = if nullable { "allows" } else { "does not allow" };
+                return Some(format!("column {} {may} NULL", column.name));
             }
         }
         let mut rest = self.more;
@@ -73,7 +73,7 @@ fn other_name(mut value: &[u8], columns: &[Column]) -> Option<String> {
         value = rest;
         if name != column.name.as_bytes() {
             let name = String::from_utf8_lossy(name);
-            return Some(format!("column {} is {name}, not {}", at + 1, column.name));
+            return Some(format!("column {} is named {name}, expected {}", at + 1, column.name));
         }
     }
     None
@@ -97,7 +97,7 @@ fn other_label(mut value: &[u8], columns: &[Column], enums: bool) -> Option<Stri
             let comparable = label.is_ascii() && known.is_ascii();
             if at >= values.len() || (comparable && label != known.as_bytes()) {
                 let label = String::from_utf8_lossy(label);
-                return Some(format!("label {} of {} is {label}", at + 1, column.name));
+                return Some(format!("ENUM or SET member {} of column {} has the unexpected value {label}", at + 1, column.name));
             }
         }
     }

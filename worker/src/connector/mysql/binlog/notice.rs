@@ -80,8 +80,8 @@ impl Stream {
             new: Vec::new(),
             effect: Effect::Rows,
             added: None,
-            why: "the log holds this statement in place of the rows it changed; to have the rows: \
-                  SET GLOBAL binlog_format = 'ROW', and end the sessions that are older"
+            why: "the binlog contains this statement instead of the changed rows; run SET \
+                 GLOBAL binlog_format = 'ROW' and reconnect existing sessions"
                 .to_owned(),
             cascades: false,
         };
@@ -102,10 +102,10 @@ impl Stream {
                 new: Vec::new(),
                 effect: Effect::Rows,
                 added: None,
-                why: "its definition was another one when these rows were logged".to_owned(),
+                why: "the table had a different definition when these rows were logged".to_owned(),
                 cascades: false,
             };
-            let notice = Notice::new(touched, &format!("the log has {what}"), false);
+            let notice = Notice::new(touched, &format!("according to the binlog, {what}"), false);
             if self.tell(notice, before.clone()).await? {
                 return Ok(true);
             }
@@ -180,14 +180,14 @@ impl Stream {
         let (found, logs_cascades) = facts::altered(&self.host, &tables).await?;
         if let Some(mut failure) = found {
             debug_assert_eq!(failure.code, Code::LogUnusable);
-            failure.what = format!("{} (since {})", failure.what, self.here);
+            failure.what = format!("{} (since binlog position {})", failure.what, self.here);
             let class = ErrorClass::Permanent;
             return Err(Error { class, failure });
         }
         if touched.cascades && !logs_cascades {
             (touched.effect, touched.added) = (Effect::Rows, None);
             touched.why =
-                "it has a new foreign key that changes rows without logging it".to_owned();
+                "a foreign key was added whose cascaded changes are not written to the binlog".to_owned();
         }
         Ok(())
     }

@@ -80,7 +80,7 @@ impl Place {
 
     pub fn parse(text: &str) -> Result<Place> {
         let bad = || {
-            let what = format!("{text:?} is no position in a binary log");
+            let what = format!("{text:?} is not a valid binlog position");
             Error::permanent(Code::Internal, what)
         };
         let mut words = text.split(' ');

@@ -96,9 +96,9 @@ impl Programs {
         }
         match &self.hidden {
             Some(grant) if tables.is_empty() && !runs_alone(to, &written.calls) => {
-                let what = "the log holds a statement in place of the rows it changed, which may \
-                            have come to the job's tables through a trigger or routine that the user may not \
-                            see";
+                let what = "the binlog contains a statement instead of the changed rows; it may have \
+                     changed the job's tables through a trigger or routine that the user \
+                     lacks the privilege to see";
                 Err(unusable(what, grant.clone()))
             }
             _ => Ok(tables.into_iter().collect()),
@@ -183,7 +183,7 @@ mod tests {
         programs.programs[1].uses = None;
         assert_eq!(reached(&programs, "form").expect("seen"), both);
         programs.hidden = Some("GRANT".to_owned());
-        reached(&programs, "other").expect_err("it may have triggers");
+        reached(&programs, "other").expect_err("the table may have hidden triggers");
     }
 
     #[test]
@@ -216,7 +216,7 @@ mod tests {
             "INSERT INTO web.form VALUES (1)",
             "DO f()",
         ] {
-            reached(text).expect_err("something may run with it");
+            reached(text).expect_err("the statement may run a hidden trigger or function");
         }
     }
 }

@@ -87,11 +87,11 @@ impl RowDecoder {
     ) -> Result<()> {
         debug_assert_eq!(batch.table, self.no);
         if matches!(rows, RowsEventData::PartialUpdateRowsEvent(_)) {
-            return Err(self.partial("JSON values in parts (binlog_row_value_options)"));
+            return Err(self.partial("partial JSON updates (binlog_row_value_options must be empty)"));
         }
         self.learn(map)?;
         if rows.num_columns() != self.layout.len() as u64 {
-            let what = format!("rows of {} columns", rows.num_columns());
+            let what = format!("the logged rows have {} columns", rows.num_columns());
             return Err(self.drifted(&what));
         }
         let before: Option<Present> = rows
@@ -192,7 +192,7 @@ impl RowDecoder {
         if whole {
             Ok(())
         } else {
-            Err(self.partial("only part of a row's columns (binlog_row_image)"))
+            Err(self.partial("incomplete row images (binlog_row_image must be FULL)"))
         }
     }
 
@@ -250,9 +250,9 @@ impl RowDecoder {
     /// How each column is stored, and which one says until when a row was true; else what doesn't
     /// fit the definition in use.
     fn layout(&self, map: &[u8]) -> std::result::Result<(Vec<Wire>, Option<usize>), String> {
-        let map = TableMap::read(map).ok_or("a table map that can't be read")?;
+        let map = TableMap::read(map).ok_or("the table map event is malformed")?;
         let count = map.types.len();
-        let other = || format!("{count} columns in place of {}", self.columns.len());
+        let other = || format!("the table has {count} columns, expected {}", self.columns.len());
         let (shown, hidden) = map
             .types
             .split_at_checked(self.columns.len())
@@ -266,7 +266,7 @@ impl RowDecoder {
             return Err(other());
         }
         if self.versioned != row_end.is_some() {
-            return Err("another system versioning".to_owned());
+            return Err("system versioning was added or removed".to_owned());
         }
         if let Some(what) = map.contradicts(&self.columns) {
             return Err(what);
@@ -275,7 +275,7 @@ impl RowDecoder {
         let mut layout = Vec::with_capacity(count);
         for (place, raw) in map.types.iter().enumerate() {
             let wire = Wire::read(*raw, &mut meta);
-            let unknown = || format!("column {} of type {raw}, which is not known", place + 1);
+            let unknown = || format!("column {} has the unknown type code {raw}", place + 1);
             let wire = wire.ok_or_else(unknown)?;
             let cell = self.cells.get(place).and_then(Option::as_ref);
             layout.push(cell.map_or(Ok(wire), |cell| cell.fit(wire))?);
@@ -285,14 +285,15 @@ impl RowDecoder {
 
     fn drifted(&self, what: &str) -> Error {
         let what = format!(
-            "table {} was another one when this part of the source's log was written: {what}",
+            "table {} had a different definition when this part of the source binlog was \
+             written: {what}",
             self.table
         );
         Error::permanent(Code::SchemaDrift, what)
     }
 
     fn partial(&self, what: &str) -> Error {
-        let what = format!("the source's log holds, of table {}, {what}", self.table);
+        let what = format!("cannot replicate table {}: the source binlog contains {what}", self.table);
         let mut error = Error::permanent(Code::LogUnusable, what);
         error.failure.fixes = vec!["SET GLOBAL binlog_row_image = FULL".to_owned()];
         if !self.mariadb {
@@ -310,7 +311,7 @@ impl RowDecoder {
 
     fn damaged(&self) -> Error {
         let what = format!(
-            "the source's log holds rows of table {} that can't be read",
+            "cannot decode rows of table {} in the source binlog",
             self.table
         );
         Error::permanent(Code::SourceFailed, what)

@@ -94,7 +94,7 @@ impl Known {
         let id = table_id(data);
         if self.maps.get(&id).is_none_or(|known| known.raw != data) {
             let Some((database, table)) = names_of(data) else {
-                let what = "a table map in the log can't be read";
+                let what = "cannot parse a table map event in the binlog";
                 return Err(Error::permanent(Code::SourceFailed, what));
             };
             let table = names.find(database, table);
@@ -203,7 +203,7 @@ impl Rows {
         };
         let id = table_id(data);
         let Some(table) = self.maps.get(&id).map(|mapped| mapped.table) else {
-            let what = "rows in the log come without the map of their table";
+            let what = "a rows event in the binlog has no preceding table map event";
             return Err(Error::permanent(Code::SourceFailed, what));
         };
         if self.skipped.contains(&table) {
@@ -294,7 +294,7 @@ impl Rows {
 }
 
 fn bad(error: &std::io::Error) -> Error {
-    let what = format!("an event of the log can't be read: {error}");
+    let what = format!("cannot parse a binlog event: {error}");
     Error::permanent(Code::SourceFailed, what)
 }
 
@@ -325,7 +325,7 @@ fn parse<'a>(
             .parse::<DeleteRowsEvent<'_>>(ctx)
             .map(RowsEventData::DeleteRowsEvent),
         _ => {
-            let what = format!("row events of type {number}");
+            let what = format!("binlog rows events of type {number} are not supported");
             return Err(Error::permanent(Code::NotBuilt, what));
         }
     };

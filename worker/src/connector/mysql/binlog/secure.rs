@@ -130,7 +130,8 @@ fn in_the_way(open: &Open, count: usize) -> Error {
         ),
         Open::Prepared(xid) => (
             format!("prepared XA transaction {xid}"),
-            "XA RECOVER FORMAT='SQL', then XA COMMIT or XA ROLLBACK of it".to_owned(),
+            "find the transaction with XA RECOVER, then end it with XA COMMIT or XA ROLLBACK \
+             as its application requires".to_owned(),
         ),
     };
     let more = match count {

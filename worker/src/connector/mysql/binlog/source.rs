@@ -52,8 +52,8 @@ impl Source {
         let name = host.name.as_str();
         if start.offset > u64::from(u32::MAX) {
             let what = format!(
-                "{start} is beyond 4 GiB of its file, where the protocol can't resume: a single \
-                 transaction made it that long"
+                "cannot resume at {start}: the replication protocol supports offsets up to 4 \
+                 GiB, and a single large transaction made this binlog file longer"
             );
             return Err(Error::permanent(Code::LogLost, what));
         }
@@ -96,7 +96,7 @@ impl Source {
             }),
             Ok(Err(error)) => Err(classify(&error, name, Role::Source).error),
             Err(_) => {
-                let what = format!("{name}: no answer in time to the request for its binary log");
+                let what = format!("{name}: the binlog dump request timed out");
                 Err(Error::transient(Code::Unreachable, what))
             }
         }
@@ -110,7 +110,7 @@ impl Source {
             None => {
                 let silence = Duration::from_millis(limits::LOG_SILENCE_MS);
                 let Ok(event) = timeout(silence, self.feed.next()).await else {
-                    let what = format!("{}: its binary log is silent", self.name);
+                    let what = format!("{}: timed out waiting for a binlog event or heartbeat", self.name);
                     return Err(Error::transient(Code::Unreachable, what));
                 };
                 event
@@ -123,7 +123,7 @@ impl Source {
             }
             Some(Err(error)) => Err(self.failed(&error)),
             None => {
-                let what = format!("{}: the server ended the stream of its log", self.name);
+                let what = format!("{}: the server closed the binlog stream", self.name);
                 Err(Error::transient(Code::Unreachable, what))
             }
         }
@@ -168,7 +168,7 @@ impl Source {
         let found = event.calc_checksum(crc).to_le_bytes();
         if event.checksum().is_some_and(|checksum| checksum != found) {
             let what = format!(
-                "{}: an event that ends at {} of its log file doesn't match its checksum",
+                "{}: checksum mismatch in the binlog event that ends at offset {}",
                 self.name,
                 header.log_pos()
             );

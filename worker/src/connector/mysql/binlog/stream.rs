@@ -114,7 +114,7 @@ impl Stream {
     /// The group at hand ends with `how`, logged at `seconds`.
     pub(super) async fn end(&mut self, how: End, seconds: u32) -> Result<()> {
         let Some(mut group) = self.group.take() else {
-            let what = format!("a transaction ends at {} that didn't begin", self.here);
+            let what = format!("the transaction that ends at binlog position {} has no begin event", self.here);
             return Err(Error::permanent(Code::SourceFailed, what));
         };
         let before = self.place.position();
@@ -184,8 +184,8 @@ impl Stream {
             return Ok(());
         }
         let what = format!(
-            "the XA transaction {xid} is committed before {}, and was prepared before the position \
-             that was given with --from: begin before that",
+            "XA transaction {xid} commits at binlog position {} but was prepared before the \
+             --from position; use a position before that transaction began",
             self.here
         );
         Err(Error::permanent(Code::LogLost, what))
@@ -344,7 +344,7 @@ impl ChangeStream for Stream {
                 return Ok(Event::Drift(drift));
             }
             if self.ended {
-                let what = "the stream of changes is read beyond a drift";
+                let what = "the change stream was read again after it ended with schema drift";
                 return Err(Error::permanent(Code::Internal, what));
             }
             if self.is_awaited_here() {

@@ -80,7 +80,7 @@ impl Cell {
             Error::permanent(
                 Code::UnsupportedType,
                 format!(
-                    "{place} has the type {}: not known in a binary log",
+                    "column {place} has type {}, which cannot be decoded from the binlog",
                     column.native_type
                 ),
             )
@@ -106,7 +106,7 @@ impl Cell {
 
     /// How the column is stored, if what the table map says fits it; else what doesn't.
     pub fn fit(&self, wire: Wire) -> std::result::Result<Wire, String> {
-        let differs = || format!("{} is stored as {wire:?} there", self.place);
+        let differs = || format!("column {} has the unexpected encoding {wire:?}", self.place);
         let raw = wire.raw();
         if !self.fits.contains(&raw) {
             return Err(differs());
@@ -214,7 +214,7 @@ impl Cell {
             (Print::Timestamp, TIMESTAMP) => moment::old::timestamp(out, raw, fraction),
             (Print::Timestamp, _) => moment::timestamp(out, raw, fraction),
             // `fit` has let no other pair through.
-            _ => debug_assert!(false, "{} as {of}", self.place),
+            _ => debug_assert!(false, "column {} has unexpected binlog type {of}", self.place),
         }
     }
 
@@ -244,7 +244,7 @@ impl Cell {
             }
         };
         if cell.len() > limits::CELL_BYTES_MAX {
-            let what = format!("{} holds {} bytes", self.place, cell.len());
+            let what = format!("column {} contains a value of {} bytes, which exceeds the value size limit", self.place, cell.len());
             return Err(Error::permanent(Code::UnsupportedType, what));
         }
         rows.push(cell);
@@ -278,7 +278,8 @@ impl Cell {
 
     fn no_member(&self, number: u64) -> Error {
         let what = format!(
-            "{} holds member {number}, which it doesn't have now",
+            "column {} contains the ENUM or SET value {number}, which is not in its current \
+             definition",
             self.place
         );
         Error::permanent(Code::SchemaDrift, what)
@@ -291,7 +292,8 @@ impl Cell {
             .map(|byte| format!("{byte:02X}"))
             .collect();
         let what = format!(
-            "{} holds a text that its character set {} has no conversion to Unicode for: X'{shown}'",
+            "column {} contains text that cannot be converted from character set {} to \
+             Unicode: X'{shown}'",
             self.place, self.charset
         );
         Error::permanent(Code::NotRepresentable, what)
@@ -299,7 +301,7 @@ impl Cell {
 
     fn damaged(&self) -> Error {
         let what = format!(
-            "the source's log holds a value of {} that can't be read",
+            "cannot decode a value of column {} in the source binlog",
             self.place
         );
         Error::permanent(Code::SourceFailed, what)

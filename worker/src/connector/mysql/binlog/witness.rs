@@ -104,7 +104,7 @@ pub async fn hear(
     if status.filtered {
         // Others may be missing there, or the fence by which ours are known.
         let what =
-            "the server leaves databases out of its binary log (binlog_do_db, binlog_ignore_db)";
+            "the server excludes databases from its binlog (binlog_do_db or binlog_ignore_db)";
         return Err(Error::permanent(Code::LogUnusable, what));
     }
     let end = status.end;
@@ -128,7 +128,7 @@ pub async fn hear(
         is_open |= number == FORMAT;
         scan.take(&event);
         if began.elapsed() > PATIENCE {
-            let what = format!("its binary log is too long to be read from {from} to {end}");
+            let what = format!("scanning the binlog from {from} to {end} timed out");
             return Err(Error::permanent(Code::LogUnusable, what));
         }
     }

@@ -68,7 +68,7 @@ impl Asker<'_> {
         let check = self.failed(name, Code::LogUnusable, found);
         match self.request.spec.follow {
             FollowMode::PointInTime | FollowMode::Live if self.follows() => {
-                check.means(format!("{why}; the job asks to follow the source"))
+                check.means(format!("{why}; this job requires CDC"))
             }
             _ => Check {
                 grade: Grade::Warning,

@@ -19,7 +19,7 @@ const SLOW_COPY: u64 = 10 << 20;
 
 pub async fn run(ask: &mut Asker<'_>) -> Vec<Check> {
     if !ask.follows() {
-        return vec![ask.passed("binary-log", "the job doesn't read the log")];
+        return vec![ask.passed("binary-log", "the job does not read the binlog")];
     }
     let mut checks = Vec::new();
     let answer = binary_log(ask).await;
@@ -33,19 +33,19 @@ pub async fn run(ask: &mut Asker<'_>) -> Vec<Check> {
             "binlog-format",
             "binlog_format",
             "ROW",
-            "statements, not rows",
+            "statements instead of rows",
         ),
         (
             "binlog-row-image",
             "binlog_row_image",
             "FULL",
-            "parts of rows",
+            "incomplete row images",
         ),
         (
             "binlog-json",
             "binlog_row_value_options",
             "",
-            "parts of documents",
+            "partial JSON updates",
         ),
     ] {
         let answer = setting(ask, name, (variable, wanted), holds).await;
@@ -66,9 +66,9 @@ async fn binary_log(ask: &mut Asker<'_>) -> Result<Check> {
     let name = "binary-log";
     let row = ask.line("SELECT @@log_bin").await?;
     if cell(&row, 0) == "1" {
-        return Ok(ask.passed(name, "the server writes one"));
+        return Ok(ask.passed(name, "binary logging is enabled"));
     }
-    let check = ask.unfollowable(name, "log_bin is OFF", "there is no log to follow");
+    let check = ask.unfollowable(name, "log_bin is OFF", "CDC is not possible without a binlog");
     let fix = "-- start the server with --log-bin --server-id=1 --binlog-format=ROW";
     Ok(check.fix(fix))
 }
@@ -80,7 +80,7 @@ async fn setting(
     holds: &str,
 ) -> Result<Check> {
     let found = match global(&mut ask.session, variable).await? {
-        None => return Ok(ask.passed(name, format!("this server has no {variable}"))),
+        None => return Ok(ask.passed(name, format!("this server does not have the variable {variable}"))),
         Some(found) => found,
     };
     let said = match found.as_str() {
@@ -90,7 +90,7 @@ async fn setting(
     if found.eq_ignore_ascii_case(wanted) {
         return Ok(ask.passed(name, said));
     }
-    let why = format!("the log holds {holds}; sessions that are open keep their own setting");
+    let why = format!("the binlog contains {holds} (a new setting applies only to new sessions)");
     let check = ask.unfollowable(name, said, &why);
     Ok(check.fix(format!("SET GLOBAL {variable} = '{wanted}'")))
 }
@@ -99,12 +99,12 @@ async fn log_rights(ask: &mut Asker<'_>) -> Result<Check> {
     let name = "log-rights";
     let refused = facts::rights(&mut ask.session, ask.host, &ask.request.tables).await?;
     Ok(match refused {
-        None => ask.passed(name, "the log can be read (tried)"),
+        None => ask.passed(name, "the user can read the binlog (tested)"),
         Some(failure) => told(
             ask,
             name,
             failure,
-            "the user lacks a right that following needs",
+            "the user lacks a privilege that CDC requires",
         ),
     })
 }
@@ -116,13 +116,13 @@ async fn log_tables(ask: &mut Asker<'_>) -> Result<Check> {
     Ok(match found {
         None => ask.passed(
             name,
-            "every change of every table is in the log, or follows from it",
+            "all changes to the selected tables are in the binlog or can be derived from it",
         ),
         Some(failure) => told(
             ask,
             name,
             failure,
-            "changes of such a table are not in the log",
+            "changes to these tables cannot be replicated from the binlog",
         ),
     })
 }
@@ -141,7 +141,7 @@ async fn replica(ask: &mut Asker<'_>) -> Result<Check> {
         is_replica(&mut ask.session).await?
     };
     let what = match status {
-        Probed::Known(false) => return Ok(ask.passed(name, "the server is no replica")),
+        Probed::Known(false) => return Ok(ask.passed(name, "the server is not a replica")),
         Probed::Known(true) if galera => "a member of a Galera cluster",
         Probed::Known(true) => "a replica",
         Probed::Unknown(_) => "possibly a replica",
@@ -151,7 +151,7 @@ async fn replica(ask: &mut Asker<'_>) -> Result<Check> {
         known => known,
     };
     if passes_on.as_deref() != Some("OFF") {
-        let found = format!("the server is {what} and logs what it applies");
+        let found = format!("the server is {what} and writes replicated changes to its binlog");
         return Ok(ask.passed(name, found));
     }
     if let Probed::Unknown(unknown) = status {
@@ -163,21 +163,21 @@ async fn replica(ask: &mut Asker<'_>) -> Result<Check> {
             _ => unknown.warning(name, ask.end, &check.means),
         });
     }
-    let found = format!("the server is {what} and doesn't log what it applies");
+    let found = format!("the server is {what} and log_slave_updates is OFF");
     let (why, other) = if galera {
         (
-            "what is written at the others is not in its log",
-            "a member that does",
+            "the binlog lacks writes made on other cluster nodes",
+            "a node that has this option",
         )
     } else {
         (
-            "what comes from its primary is not in its log",
+            "the binlog lacks changes replicated from the primary",
             "its primary",
         )
     };
     let check = ask.unfollowable(name, found, why);
     Ok(check.fix(format!(
-        "-- start it with --log-slave-updates, or name {other}"
+        "-- restart the server with --log-slave-updates, or use {other} as the source"
     )))
 }
 
@@ -186,30 +186,32 @@ async fn retention(ask: &mut Asker<'_>) -> Result<Check> {
     let rule = kept(&mut ask.session).await?;
     if rule.by != Rule::Service && service::is_one(&mut ask.session).await {
         let grantee = grantee(&mut ask.session).await?;
-        let found = "the user may not read for how long the service keeps the log";
+        let found = "the user cannot read the binlog retention setting of Amazon RDS";
         return Ok(ask
             .warning(name, Code::LogLost, found)
-            .means("if that is short, a copy or a pause loses its place in the log and starts over")
+            .means("if retention is short, the binlog may be purged during the copy or a pause, \
+                 and the job must start over")
             .fix(format!(
                 "GRANT SELECT ON mysql.rds_configuration TO {grantee}"
             )));
     }
     let Some(kept) = rule.seconds else {
-        return Ok(ask.passed(name, "the log is kept until somebody purges it"));
+        return Ok(ask.passed(name, "binlog files are retained until they are purged manually"));
     };
     let bytes: u64 = { ask.request.tables.iter() }
         .map(|table| table.bytes_estimate)
         .sum();
     let wanted = RETENTION_MIN_SECONDS.max(bytes / SLOW_COPY * 2);
     let found = match kept {
-        0 => "the log's files are removed as soon as the service has copied them".to_owned(),
-        _ => format!("the log is kept for {} h", kept / 3_600),
+        0 => "Amazon RDS purges binlog files as soon as it has backed them up".to_owned(),
+        _ => format!("binlog retention is {} h", kept / 3_600),
     };
     if kept >= wanted {
         return Ok(ask.passed(name, found));
     }
     Ok(ask
         .warning(name, Code::LogLost, found)
-        .means("a copy or a pause that takes longer loses its place in the log and starts over")
+        .means("if the copy or a pause exceeds binlog retention, required files are purged and \
+             the job must start over")
         .fix(rule.set(wanted)))
 }

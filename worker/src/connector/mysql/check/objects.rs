@@ -31,7 +31,7 @@ pub async fn check(ask: &mut Asker<'_>) -> Result<Check> {
     }
     let missing = missing(ask).await?;
     if missing.is_empty() {
-        return Ok(ask.passed(name, "nothing but tables is to be made"));
+        return Ok(ask.passed(name, "no objects other than tables need to be created"));
     }
     let grants = Grants::current(&mut ask.session).await?;
     let rights: BTreeSet<&str> = { missing.iter() }
@@ -44,8 +44,9 @@ pub async fn check(ask: &mut Asker<'_>) -> Result<Check> {
         let (rights, database) = (lacking.join(", "), ident(database));
         let grantee = grantee(&mut ask.session).await?;
         return Ok(ask
-            .failed(name, Code::Privileges, format!("the user lacks {rights}"))
-            .means("views, triggers, routines and events of the source are made once all is copied")
+            .failed(name, Code::Privileges, format!("the user lacks these privileges: {rights}"))
+            .means("the job creates the source's views, triggers, routines and events after \
+                 copying the data")
             .fix(format!("GRANT {rights} ON {database}.* TO {grantee}")));
     }
     let refused = refused(ask, &missing).await?;
@@ -53,11 +54,11 @@ pub async fn check(ask: &mut Asker<'_>) -> Result<Check> {
         return definers(ask, name, &missing).await;
     }
     let found = format!(
-        "log_bin_trust_function_creators is OFF: the server refuses {}",
+        "log_bin_trust_function_creators is OFF, so the server will refuse to create {}",
         listed(&refused)
     );
-    let means = "with a binary log it takes triggers and functions from a user with SUPER alone, and from nobody \
-                 a function that isn't declared DETERMINISTIC, NO SQL or READS SQL DATA";
+    let means = "with binary logging enabled, creating triggers and functions requires SUPER, and \
+         functions must be declared DETERMINISTIC, NO SQL or READS SQL DATA";
     let check = ask.failed(name, Code::CheckFound, found);
     Ok(check.means(means).fix(TRUST))
 }
@@ -94,17 +95,19 @@ async fn definers(ask: &mut Asker<'_>, name: &str, missing: &[SchemaObject]) -> 
         let means = "views, triggers and routines that keep their definer may fail at the target";
         return Ok(match hidden {
             Some(unknown) => unknown.warning(name, ask.end, means),
-            None => ask.passed(name, "views, triggers and routines can be made"),
+            None => ask.passed(name, "views, triggers and routines can be created"),
         });
     }
     let (accounts, database) = (powerless.join(", "), ident(database));
     let found =
-        format!("views, triggers or routines run as {accounts}, who may not read {database}");
+        format!("views, triggers or routines have definers without SELECT on {database}: {accounts}");
     Ok(ask
         .warning(name, Code::Privileges, found)
-        .means("they fail at the target, and a view over a view or function stops the job once all is copied")
+        .means("these objects will fail on the target, and a view that uses another view or a \
+             function will stop the job after the copy")
         .fix(format!("GRANT SELECT, EXECUTE ON {database}.* TO {accounts}"))
-        .fix("-- and what else they have at the source, such as TRIGGER; or --grants, which gives it"))
+        .fix("-- also grant the definers their other source privileges, such as TRIGGER, or \
+             use --grants to migrate them"))
 }
 
 fn right(kind: &str) -> Option<&'static str> {

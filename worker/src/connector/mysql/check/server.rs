@@ -58,7 +58,7 @@ fn version(ask: &Asker<'_>) -> Check {
     }
     let check = ask.warning("version", Code::CheckFound, found);
     check
-        .means("nobody has tried Sterna with so old a server")
+        .means("this server version is older than any that Sterna is tested with")
         .fix(format!("-- use {title} {}.{} or newer", oldest.0, oldest.1))
 }
 
@@ -69,7 +69,7 @@ async fn charset(ask: &mut Asker<'_>) -> Result<Check> {
                information_schema.schemata WHERE schema_name = DATABASE()";
     let row = ask.line(sql).await?;
     let (charset, collation) = (cell(&row, 0).to_owned(), cell(&row, 1));
-    let found = format!("the database's default is {charset}, {collation}");
+    let found = format!("the database default is character set {charset}, collation {collation}");
     if ask.end == End::Source || charset == "utf8mb4" {
         return Ok(ask.passed(name, found));
     }
@@ -77,8 +77,8 @@ async fn charset(ask: &mut Asker<'_>) -> Result<Check> {
     Ok(ask
         .warning(name, Code::CheckFound, found)
         .means(
-            "tables that are made here later can't hold every character; the job's say what \
-             they hold",
+            "tables created later with this default cannot store all Unicode characters; the \
+             job's tables declare their own character set",
         )
         .fix(format!("ALTER DATABASE {database} CHARACTER SET utf8mb4")))
 }
@@ -86,10 +86,10 @@ async fn charset(ask: &mut Asker<'_>) -> Result<Check> {
 async fn sql_mode(ask: &mut Asker<'_>) -> Result<Check> {
     let row = ask.line("SELECT @@GLOBAL.sql_mode").await?;
     let mode = match cell(&row, 0) {
-        "" => "none",
+        "" => "empty",
         mode => mode,
     };
-    let found = format!("{mode}; every session of a job sets its own, which is strict");
+    let found = format!("the global sql_mode is {mode}; Sterna's sessions set their own strict mode");
     Ok(ask.passed("sql-mode", found))
 }
 
@@ -98,7 +98,7 @@ async fn time_zone(ask: &mut Asker<'_>) -> Result<Check> {
         .line("SELECT @@GLOBAL.time_zone, @@system_time_zone")
         .await?;
     let (zone, system) = (cell(&row, 0), cell(&row, 1));
-    let found = format!("{zone} (the system's is {system}); every session of a job is in UTC");
+    let found = format!("the global time_zone is {zone} (system time zone: {system}); Sterna's sessions use UTC");
     Ok(ask.passed("time-zone", found))
 }
 
@@ -110,14 +110,15 @@ async fn connections(ask: &mut Asker<'_>) -> Result<Check> {
         .line("SHOW GLOBAL STATUS LIKE 'Threads_connected'")
         .await?;
     let open: i64 = cell(&row, 1).parse().unwrap_or(0);
-    let found = format!("{open} of {most} are in use");
+    let found = format!("{open} of {most} connections are in use");
     if most - open >= SESSIONS_MIN {
         return Ok(ask.passed(name, found));
     }
     let more = open + MANY_CONNECTIONS;
     Ok(ask
         .warning(name, Code::CheckFound, found)
-        .means("workers take a few for each partition at work; without them they wait and retry")
+        .means("workers need a few connections per active partition, and wait and retry when \
+             none are free")
         .fix(format!("SET GLOBAL max_connections = {more}")))
 }
 
@@ -140,7 +141,7 @@ fn max_allowed_packet(ask: &Asker<'_>) -> Check {
         return ask.passed(name, found);
     }
     ask.warning(name, Code::CheckFound, found)
-        .means("a row that is longer can't be carried: the job would stop at it")
+        .means("a row larger than max_allowed_packet cannot be copied and would stop the job")
         .fix(format!("SET GLOBAL max_allowed_packet = {PACKET_MAX}"))
 }
 
@@ -155,7 +156,7 @@ async fn prepared_transactions(ask: &mut Asker<'_>) -> Result<Check> {
     let rows = match listing.await? {
         Probed::Known(rows) => rows,
         Probed::Unknown(unknown) => {
-            let means = "the job may wait for the locks of one";
+            let means = "the job may be blocked by the locks of a prepared transaction";
             return Ok(unknown.warning(name, ask.end, means));
         }
     };
@@ -165,11 +166,12 @@ async fn prepared_transactions(ask: &mut Asker<'_>) -> Result<Check> {
         rows.iter().filter_map(|row| xid(row)).collect()
     };
     if xids.is_empty() {
-        return Ok(ask.passed(name, "no transaction is prepared"));
+        return Ok(ask.passed(name, "there are no prepared transactions"));
     }
     let fixes = xids.iter().map(|xid| {
         if is_ours(xid) {
-            format!("-- {xid}: `sterna operator txn list` says whose it is")
+            format!("-- {xid}: run `sterna operator txn list` to find the job that owns this \
+                 transaction")
         } else {
             format!("XA ROLLBACK {xid}")
         }
@@ -177,9 +179,10 @@ async fn prepared_transactions(ask: &mut Asker<'_>) -> Result<Check> {
     let check = ask
         .warning(name, Code::OpenTransaction, listed(&xids))
         .means(
-            "a prepared transaction holds its locks until somebody ends it, whatever restarts: a \
-             job that needs them waits and fails; one at the source isn't copied before it ends. \
-             Commit it where that is right: XA COMMIT",
+            "a prepared transaction holds its locks until it is resolved, even across \
+             restarts, so a job that needs them waits and then fails; on the source, its \
+             changes are not copied until it commits. Use XA COMMIT instead of XA ROLLBACK if \
+             its changes must be kept",
         );
     Ok(with_fixes(check, fixes.collect::<Vec<_>>()))
 }
@@ -211,16 +214,16 @@ async fn long_transactions(ask: &mut Asker<'_>) -> Result<Check> {
     let rows = match rows? {
         Probed::Known(rows) => rows,
         Probed::Unknown(unknown) => {
-            let means = "the job may wait for the locks of one";
+            let means = "the job may be blocked by the locks of a long-running transaction";
             return Ok(unknown.warning(name, ask.end, means));
         }
     };
     if rows.is_empty() {
-        return Ok(ask.passed(name, "none is older than five minutes"));
+        return Ok(ask.passed(name, "no transaction has been open for more than five minutes"));
     }
     let said = rows
         .iter()
-        .map(|row| format!("session {} since {}", cell(row, 0), cell(row, 1)));
+        .map(|row| format!("session {} has had a transaction open since {}", cell(row, 0), cell(row, 1)));
     let fixes = rows.iter().map(|row| format!("KILL {}", cell(row, 0)));
     let check = ask
         .warning(
@@ -229,8 +232,8 @@ async fn long_transactions(ask: &mut Asker<'_>) -> Result<Check> {
             listed(&said.collect::<Vec<_>>()),
         )
         .means(
-            "its locks keep tables from being made or changed; following waits until it has \
-             ended, and gives up by name",
+            "a long-running transaction can block creating or altering tables; CDC waits for \
+             it to end before starting, and fails after a timeout",
         );
     Ok(with_fixes(check, fixes.collect::<Vec<_>>()))
 }

@@ -36,7 +36,7 @@ async fn upstream(ask: &mut Asker<'_>) -> Result<Option<Check>> {
     if !is_namesake {
         return Ok(None);
     }
-    let means = "if the target is its primary, writes to the target also change the source";
+    let means = "if the target is the source's primary, writes to the target also change the source";
     let spec = &ask.request.spec;
     let may_destroy_source =
         spec.is_destructive() && !spec.overwrite_active_target && !ask.session.facts.mariadb;
@@ -45,7 +45,8 @@ async fn upstream(ask: &mut Asker<'_>) -> Result<Option<Check>> {
         Probed::Unknown(unknown) if may_destroy_source => {
             let check = unknown.failed("upstream", ask.end, means);
             Some(
-                check.fix("-- or, if the target is not its primary, add --overwrite-active-target"),
+                check.fix("-- or, if the target is not the source's primary, add \
+                     --overwrite-active-target"),
             )
         }
         Probed::Unknown(unknown) => Some(unknown.warning("upstream", ask.end, means)),
@@ -66,7 +67,7 @@ async fn privileges(ask: &mut Asker<'_>) -> Result<Check> {
         }
     }
     if refused.is_empty() {
-        let found = format!("{} tables can be read (tried)", tables.len());
+        let found = format!("the user can read all selected tables ({} tested)", tables.len());
         return Ok(ask.passed(name, found));
     }
     let grantee = grantee(&mut ask.session).await?;
@@ -78,7 +79,7 @@ async fn privileges(ask: &mut Asker<'_>) -> Result<Check> {
     let names: Vec<String> = refused.iter().map(|table| table.full_name()).collect();
     let check = ask
         .failed(name, Code::Privileges, listed(&names))
-        .means("these tables can't be read");
+        .means("the user lacks the SELECT privilege on these tables");
     Ok(with_fixes(check, fixes.collect::<Vec<_>>()))
 }
 
@@ -98,7 +99,7 @@ fn keyless_tables(ask: &Asker<'_>) -> Check {
     let keyless = ask.request.tables.iter().filter(|table| !is_key(table));
     let keyless: Vec<&TableSchema> = keyless.collect();
     if keyless.is_empty() {
-        return ask.passed(name, "every table has a key");
+        return ask.passed(name, "every table has a primary key or a NOT NULL unique key");
     }
     let names: Vec<String> = keyless.iter().map(|table| table.full_name()).collect();
     let fixes = keyless.iter().map(|table| {
@@ -108,8 +109,8 @@ fn keyless_tables(ask: &Asker<'_>) -> Check {
         )
     });
     let check = ask.warning(name, Code::CheckFound, listed(&names)).means(
-        "each is one partition, copied under one snapshot and again as a whole after a fault; \
-             its rows are compared as a multiset",
+        "a table without a key is copied as one partition in one snapshot and restarts from \
+         the beginning after a failure; verification compares its rows as a multiset",
     );
     with_fixes(check, fixes.collect::<Vec<_>>())
 }
@@ -126,11 +127,11 @@ async fn storage_engines(ask: &mut Asker<'_>) -> Result<Check> {
     let chosen = |row: &&Vec<String>| tables.iter().any(|table| table.name == cell(row, 0));
     let rows: Vec<&Vec<String>> = rows.iter().filter(chosen).collect();
     if rows.is_empty() {
-        return Ok(ask.passed(name, "every table is InnoDB's"));
+        return Ok(ask.passed(name, "all tables use InnoDB"));
     }
     let said = rows
         .iter()
-        .map(|row| format!("{} is {}", cell(row, 0), cell(row, 1)));
+        .map(|row| format!("table {} uses {}", cell(row, 0), cell(row, 1)));
     let database = ident(&ask.host.database);
     let fixes = rows.iter().map(|row| {
         let table = ident(cell(row, 0));
@@ -139,8 +140,8 @@ async fn storage_engines(ask: &mut Asker<'_>) -> Result<Check> {
     let check = ask
         .warning(name, Code::CheckFound, listed(&said.collect::<Vec<_>>()))
         .means(
-            "such a table has no transactions: it can't be followed, and at the target it is \
-             made with InnoDB",
+            "non-transactional tables do not support CDC; on a MySQL or MariaDB target they \
+             are created with InnoDB",
         );
     Ok(with_fixes(check, fixes.collect::<Vec<_>>()))
 }

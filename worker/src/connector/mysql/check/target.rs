@@ -80,26 +80,26 @@ async fn keys(ask: &mut Asker<'_>) -> Result<Check> {
     let names: Vec<String> = without.map(|table| table.full_name()).collect();
     let strict = galera::strict(&mut ask.session).await?;
     if let Some(strict) = strict.filter(|strict| strict.keys && !names.is_empty()) {
-        let found = format!("{}, and {} have none", strict.found, listed(&names));
+        let found = format!("{}, and these tables have no primary key: {}", strict.found, listed(&names));
         return Ok(ask
             .failed(name, Code::CheckFound, found)
-            .means("the cluster takes no rows of these tables")
-            .fix(format!("{} -- at every member", strict.fix))
-            .fix("-- or give the tables a primary key, or leave them out with -x"));
+            .means("the cluster rejects writes to tables without a primary key")
+            .fix(format!("{} -- on every cluster node", strict.fix))
+            .fix("-- or add a primary key to these tables, or exclude them with -x"));
     }
     if names.is_empty() || required.first().is_none_or(|row| cell(row, 1) != "ON") {
-        return Ok(ask.passed(name, "tables without a primary key can be made"));
+        return Ok(ask.passed(name, "no table is rejected for lacking a primary key"));
     }
     let found = format!(
-        "sql_require_primary_key is ON, and {} have none",
+        "sql_require_primary_key is ON, and these tables have no primary key: {}",
         listed(&names)
     );
     let grantee = grantee(&mut ask.session).await?;
     Ok(ask
         .failed(name, Code::CheckFound, found)
-        .means("the server refuses to make these tables")
+        .means("the server refuses to create tables without a primary key")
         .fix(format!("GRANT SESSION_VARIABLES_ADMIN ON *.* TO {grantee}"))
-        .fix("-- or give the tables a primary key, or leave them out with -x"))
+        .fix("-- or add a primary key to these tables, or exclude them with -x"))
 }
 
 async fn read_only(ask: &mut Asker<'_>) -> Result<Check> {
@@ -115,7 +115,7 @@ async fn read_only(ask: &mut Asker<'_>) -> Result<Check> {
         }
     }
     if set.is_empty() || !ask.request.writes() {
-        return Ok(ask.passed(name, "the server can be written to"));
+        return Ok(ask.passed(name, "the server accepts writes"));
     }
     let fixes = set.iter().map(|variable| match variable.as_str() {
         "innodb_read_only" => "-- start the server without --innodb-read-only".to_owned(),
@@ -130,10 +130,11 @@ async fn read_only(ask: &mut Asker<'_>) -> Result<Check> {
             .any(|one| READ_ONLY_FOR_ALL.contains(&one.as_str()))
     {
         ask.warning(name, Code::TargetReadOnly, found)
-            .means("this user may write all the same, and does")
+            .means("this user's privileges override read-only mode, so the job will write to the \
+                 target anyway")
     } else {
         ask.failed(name, Code::TargetReadOnly, found)
-            .means("somebody wants nothing to be written there")
+            .means("the target is read-only, so the job cannot write to it")
     };
     Ok(with_fixes(check, fixes.collect::<Vec<_>>()))
 }
@@ -171,13 +172,13 @@ async fn privileges(ask: &mut Asker<'_>) -> Result<Check> {
         }
     }
     if lacking.is_empty() {
-        return Ok(ask.passed(name, "tables can be made, filled and dropped (tried)"));
+        return Ok(ask.passed(name, "the user can create, write to and drop tables (tested)"));
     }
     let grantee = grantee(&mut ask.session).await?;
     let rights = lacking.join(", ");
     Ok(ask
-        .failed(name, Code::Privileges, format!("the user lacks {rights}"))
-        .means("the job makes and fills its tables there")
+        .failed(name, Code::Privileges, format!("the user lacks these privileges: {rights}"))
+        .means("the job needs these privileges to create and load tables on the target")
         .fix(format!("GRANT {rights} ON {database}.* TO {grantee}")))
 }
 
@@ -202,12 +203,14 @@ async fn two_phase(ask: &mut Asker<'_>) -> Result<Check> {
     {
         return Ok(ask
             .failed(name, Code::CheckFound, strict.found)
-            .means("the cluster refuses the locks by which one worker keeps out of another's way")
-            .fix(format!("{} -- at every member", strict.fix)));
+            .means("the cluster rejects the named locks (GET_LOCK) that workers use for mutual \
+                 exclusion")
+            .fix(format!("{} -- on every cluster node", strict.fix)));
     }
     if ask.session.facts.galera {
-        let found = "a Galera cluster prepares no transactions: a partition is held open until its \
-                     decision, and copied again if its worker dies before";
+        let found = "Galera does not support XA: each partition's transaction stays open until the \
+             commit decision, and the partition is copied again if its worker fails before \
+             then";
         return Ok(ask.passed(name, found));
     }
     let xid = format!("'{PROBE}-{}'", ask.session.facts.connection);
@@ -219,13 +222,14 @@ async fn two_phase(ask: &mut Asker<'_>) -> Result<Check> {
         ask.session.run(&sql).await?;
     }
     match ask.texts("XA RECOVER").await {
-        Ok(_) => Ok(ask.passed(name, "XA transactions can be begun and listed (tried)")),
+        Ok(_) => Ok(ask.passed(name, "the user can start and list XA transactions (tested)")),
         Err(failed) if may_not(&failed) || failed.number == 1401 => {
             let grantee = grantee(&mut ask.session).await?;
-            let found = "the user may not list prepared transactions";
+            let found = "the user lacks the privilege to list prepared transactions (XA RECOVER)";
             Ok(ask
                 .failed(name, Code::Privileges, found)
-                .means("after a fault nobody could find and end what was prepared")
+                .means("Sterna could not find and resolve its prepared transactions after a \
+                     failure")
                 .fix(format!("GRANT XA_RECOVER_ADMIN ON *.* TO {grantee}")))
         }
         Err(failed) => Err(failed.into()),
@@ -240,7 +244,8 @@ async fn local_infile(ask: &mut Asker<'_>) -> Result<Check> {
     }
     Ok(ask
         .warning(name, Code::CheckFound, "local_infile is OFF")
-        .means("rows that don't go in bulk, as most do into MariaDB, go in by INSERT, at about half the speed")
+        .means("rows are loaded with INSERT at about half the speed, unless MariaDB's bulk \
+             insert protocol can be used")
         .fix("SET GLOBAL local_infile = 1"))
 }
 
@@ -248,7 +253,7 @@ async fn replication_role(ask: &mut Asker<'_>) -> Result<Check> {
     let name = "replication-role";
     match is_replica(&mut ask.session).await? {
         Probed::Known(true) => {}
-        Probed::Known(false) => return Ok(ask.passed(name, "the server is no replica")),
+        Probed::Known(false) => return Ok(ask.passed(name, "the server is not a replica")),
         Probed::Unknown(unknown) => {
             let means = "writing to a replica makes it diverge from its primary";
             return Ok(unknown.warning(name, ask.end, means));
@@ -261,7 +266,8 @@ async fn replication_role(ask: &mut Asker<'_>) -> Result<Check> {
     };
     let check = ask
         .warning(name, Code::CheckFound, "the server is a replica")
-        .means("its primary writes there too, and never hears of what is copied to it");
+        .means("the target also receives writes from its primary, and the copied data will not \
+             reach that primary");
     Ok(with_fixes(check, words.map(str::to_owned)))
 }
 
@@ -276,20 +282,21 @@ async fn foreign_writers(ask: &mut Asker<'_>) -> Result<Check> {
     let rows = match ask.probe(&sql, "other writers", "PROCESS ON *.*").await? {
         Probed::Known(rows) => rows,
         Probed::Unknown(unknown) => {
-            let means = "their changes would only be found by verification";
+            let means = "changes by other sessions would be detected only by verification";
             return Ok(unknown.warning(name, ask.end, means));
         }
     };
     if rows.is_empty() {
-        return Ok(ask.passed(name, "nobody else writes in this database now"));
+        return Ok(ask.passed(name, "no other session is currently writing to this database"));
     }
     let said = rows
         .iter()
-        .map(|row| format!("session {} of {}", cell(row, 0), cell(row, 1)));
+        .map(|row| format!("session {} of user {} has uncommitted writes", cell(row, 0), cell(row, 1)));
     let fixes = rows.iter().map(|row| format!("KILL {}", cell(row, 0)));
     let check = ask
         .warning(name, Code::CheckFound, listed(&said.collect::<Vec<_>>()))
-        .means("whoever writes to the job's tables makes them differ from the source's");
+        .means("writes by other sessions to the job's tables make the target differ from the \
+             source");
     Ok(with_fixes(check, fixes.collect::<Vec<_>>()))
 }
 
@@ -306,13 +313,13 @@ async fn durability(ask: &mut Asker<'_>) -> Result<Check> {
         off.push(("sync_binlog", cell(&row, 2).to_owned()));
     }
     if off.is_empty() {
-        return Ok(ask.passed(name, "a commit is on the disk when it is acknowledged"));
+        return Ok(ask.passed(name, "commits are flushed to disk before they are acknowledged"));
     }
     let said = off.iter().map(|(name, value)| format!("{name} is {value}"));
     let fixes = off.iter().map(|(name, _)| format!("SET GLOBAL {name} = 1"));
     let check = ask
         .warning(name, Code::CheckFound, listed(&said.collect::<Vec<_>>()))
-        .means("if its machine crashes, the server may lose what it has acknowledged");
+        .means("the server may lose committed transactions if its host crashes");
     Ok(with_fixes(check, fixes.collect::<Vec<_>>()))
 }
 
@@ -323,10 +330,12 @@ async fn table_names(ask: &mut Asker<'_>) -> Result<Check> {
     let upper = tables.filter(|table| table.name.to_lowercase() != table.name);
     let upper: Vec<String> = upper.map(|table| table.full_name()).collect();
     if cell(&row, 0) != "1" || upper.is_empty() {
-        return Ok(ask.passed(name, "names of tables are kept as they are"));
+        return Ok(ask.passed(name, "the case of table names is preserved"));
     }
     Ok(ask
         .warning(name, Code::CheckFound, listed(&upper))
-        .means("lower_case_table_names is 1: the server keeps these names in lower case")
-        .fix("-- initialise the server with --lower-case-table-names=0, or leave it so"))
+        .means("lower_case_table_names is 1, so the server converts these table names to lower \
+             case")
+        .fix("-- use a server initialized with --lower-case-table-names=0, or accept \
+             lower-case names"))
 }

@@ -28,7 +28,7 @@ struct Acting {
 pub(super) async fn check(ask: &mut Asker<'_>) -> Result<Check> {
     let name = "triggers";
     if !ask.request.writes() || ask.request.replaces() {
-        return Ok(ask.passed(name, "no trigger acts on what is written"));
+        return Ok(ask.passed(name, "no trigger fires on the job's writes"));
     }
     let (host, tables) = (ask.host, &ask.request.tables);
     let names = tables.iter().map(|table| {
@@ -37,16 +37,16 @@ pub(super) async fn check(ask: &mut Asker<'_>) -> Result<Check> {
     });
     let names: Vec<Name<'_>> = names.collect();
     let Some(acting) = possibly_acting(&mut ask.session, &names).await? else {
-        return Ok(ask.passed(name, "no trigger acts on what is written"));
+        return Ok(ask.passed(name, "no trigger fires on the job's writes"));
     };
-    let found = format!("{} would act on what is written", listed(&acting.triggers));
+    let found = format!("{} would fire on the job's writes", listed(&acting.triggers));
     let check = if ask.request.fills() {
         ask.failed(name, Code::CheckFound, found)
     } else {
         ask.warning(name, Code::CheckFound, found)
     };
-    let means = "the rows that arrive are the source's, with all that its triggers did to them: \
-                 what these write would be there twice";
+    let means = "copied rows already include the effects of the source's triggers, so target triggers \
+         would apply those effects twice";
     Ok(with_fixes(check.means(means), acting.fixes))
 }
 
@@ -61,7 +61,7 @@ pub async fn refuse(session: &mut Session, host: &Host, tables: &[TablePlan]) ->
         return Ok(());
     };
     let named = listed(&acting.triggers);
-    let what = format!("{named} would act on what is written to the target");
+    let what = format!("{named} would fire on the job's writes to the target");
     let mut error = Error::permanent(Code::CheckFound, what);
     error.failure.fixes = acting.fixes.into_iter().map(at_target).collect();
     Err(error)
@@ -108,7 +108,7 @@ async fn acting(session: &mut Session, tables: &[Name<'_>]) -> Result<Option<Act
         if !{ tables.iter() }.any(|(home, name)| same(home, database) && same(name, table)) {
             continue;
         }
-        triggers.push(format!("trigger {trigger} of {table}"));
+        triggers.push(format!("trigger {trigger} on {table}"));
         dumped.insert(common::shell::as_typed(database));
         fixes.push(format!(
             "DROP TRIGGER {}.{}",
@@ -118,8 +118,9 @@ async fn acting(session: &mut Session, tables: &[Name<'_>]) -> Result<Option<Act
     }
     let keep = dumped.iter().map(|database| {
         format!(
-            "-- first keep them, to be made again when the job is done: mariadb-dump (or mysqldump) \
-             --triggers --no-data --no-create-info {database} > triggers.sql"
+            "-- first save the triggers so that you can recreate them after the job: \
+             mariadb-dump (or mysqldump) --triggers --no-data --no-create-info {database} > \
+             triggers.sql"
         )
     });
     let found = !fixes.is_empty();
@@ -141,7 +142,7 @@ async fn unseen(session: &mut Session, tables: &[Name<'_>]) -> Result<Option<Act
             text(table)
         );
         if session.row(&asked).await?.is_some() {
-            there.push(format!("triggers of {table}, which the user may not see,"));
+            there.push(format!("any triggers on {table}, which the user lacks the privilege to see,"));
             break;
         }
     }

@@ -47,7 +47,7 @@ pub async fn run(host: &Host, work: &GuardWork, place: Place) -> Vec<Check> {
         // Others do it, or have done it when the authority went.
         _ => Ok(ask.passed(
             "write-stop-rights",
-            "writers here are stopped without triggers",
+            "writes on this side are blocked without triggers",
         )),
     };
     checks.push(ask.settled("write-stop-rights", answer));
@@ -62,7 +62,8 @@ pub async fn run(host: &Host, work: &GuardWork, place: Place) -> Vec<Check> {
             if work.stop.is_triggers() {
                 checks.push(ask.passed(
                     "write-stop-cost",
-                    "until they are removed, guards make each changed row cost some 0.05 ms more",
+                    "the write-blocking triggers add about 0.05 ms per changed row until they \
+                     are removed",
                 ));
             }
             let answer = ask.replication().await;
@@ -119,15 +120,16 @@ impl Ask<'_> {
         let is = |value: &Option<String>, wanted: &str| value.as_deref() == Some(wanted);
         let is_super = grants.might_allow_globally("SUPER");
         if is(&logged, "ON") && !is(&trusted, "ON") && !is_super {
-            lacking.push("SUPER, which a server with a binary log asks for".to_owned());
+            lacking.push("SUPER (required for triggers when binary logging is enabled)".to_owned());
             fixes.push(TRUST.to_owned());
         }
         if lacking.is_empty() {
-            return Ok(self.passed(name, "the user may stop writers and let them go on"));
+            return Ok(self.passed(name, "the user has the privileges to block and unblock writes"));
         }
         let found = format!("{grantee} lacks {}", listed(&lacking));
         let check = self.failed(name, Code::Privileges, found);
-        let check = check.means("triggers stop the writers: the user must make and remove them");
+        let check = check.means("the cutover blocks writes with triggers, which the user must be able to create \
+             and drop");
         Ok(with_fixes(check, fixes))
     }
 
@@ -135,14 +137,15 @@ impl Ask<'_> {
         let name = "write-stop-transactions";
         let who = writers(&mut self.session, LONG_SECONDS).await?;
         if who.is_empty() {
-            let found = format!("no transaction that has written is older than {LONG_SECONDS} s");
+            let found = format!("no write transaction has been open for more than {LONG_SECONDS} s");
             return Ok(self.passed(name, found));
         }
         let sessions = who.iter().filter_map(|who| who.split(' ').nth(1));
         let fixes: Vec<String> = sessions.map(|id| format!("KILL {id}")).collect();
         let check = self
             .failed(name, Code::OpenTransaction, listed(&who))
-            .means("writers would stand still until it ends: let it end, or end it, and ask again");
+            .means("writes would be blocked until these transactions end; wait for them or kill \
+                 them, then retry the cutover");
         Ok(with_fixes(check, fixes))
     }
 
@@ -155,18 +158,20 @@ impl Ask<'_> {
             left.retain(|xid| now.contains(xid));
         }
         if left.is_empty() {
-            return Ok(self.passed(name, "no transaction is left prepared"));
+            return Ok(self.passed(name, "there are no unresolved prepared transactions"));
         }
         let means = if self.session.facts.mariadb {
-            "it can be committed past everything that stops writers: its rows would be missing at \
-                 the new side"
+            "a prepared transaction can commit despite the write block, and its changes would \
+             be missing on the new side"
         } else {
-            "it keeps its locks until somebody ends it: writers couldn't be stopped"
+            "a prepared transaction holds its locks until it is resolved, which prevents \
+             activating the write block"
         };
         Ok(self
             .failed(name, Code::OpenTransaction, listed(&left))
             .means(means)
-            .fix("XA RECOVER FORMAT='SQL', then XA COMMIT or XA ROLLBACK of it"))
+            .fix("find the transaction with XA RECOVER, then end it with XA COMMIT or XA \
+                 ROLLBACK as its application requires"))
     }
 
     async fn durability(&mut self) -> Result<Check> {
@@ -179,7 +184,7 @@ impl Ask<'_> {
             return Ok(self.passed(name, found));
         }
         Ok(Check::warning(name, self.work.end, Code::CheckFound, found)
-            .means("after a crash of the machine writers might not be stopped any more")
+            .means("a host crash could undo the write block and allow writes again")
             .fix(format!("SET GLOBAL {setting} = 1")))
     }
 
@@ -192,31 +197,32 @@ impl Ask<'_> {
             return Ok(self
                 .failed(name, Code::CheckFound, found)
                 .means(
-                    "who writes at another member may still do so for a moment when this one's writers are \
-                     stopped: such rows could be missing at the new side",
+                    "other nodes can still accept writes briefly after this node blocks them, \
+                     and those changes could be missing on the new side",
                 )
-                .fix("-- stop the other members until the cutover is done"));
+                .fix("-- stop the other cluster nodes until the cutover is complete"));
         }
         let replicates = match is_replica(&mut self.session).await? {
             Probed::Known(replicates) => replicates,
             Probed::Unknown(unknown) => {
                 let means =
-                    "replicated changes bypass the write stop and would be missing at the new side";
+                    "replicated changes bypass the write block and would be missing on the \
+                     new side";
                 return Ok(unknown.failed(name, self.work.end, means));
             }
         };
         if !replicates {
             let found = self.work.gaps(
                 "DDL and TRUNCATE",
-                "who has the right SUPER or CONNECTION_ADMIN",
+                "writes by accounts with SUPER or CONNECTION_ADMIN",
             );
             return Ok(self.passed(name, found));
         }
         let check = self.failed(name, Code::CheckFound, "the server is a replica");
         Ok(check
             .means(
-                "what it applies can't be stopped by a trigger: rows could come after the last one that \
-                 is carried over",
+                "triggers cannot block replicated changes, so changes could arrive after the \
+                 cutover and be missing on the new side",
             )
             .fix(if self.session.facts.mariadb { "STOP SLAVE" } else { "STOP REPLICA" }))
     }
@@ -229,11 +235,11 @@ impl Ask<'_> {
             .map(|table| (database_of(&self.host.database, table), table.name.as_str()))
             .collect();
         let Some((acting, fixes)) = triggers::named(&mut self.session, &names).await? else {
-            return Ok(self.passed(name, "no trigger acts on what the way back applies"));
+            return Ok(self.passed(name, "no trigger fires on changes applied by reverse replication"));
         };
         let check = self.failed(name, Code::CheckFound, listed(&acting)).means(
-            "they would act a second time on changes that the other side has made and that are applied \
-             here: there is no way back with them",
+            "these triggers would repeat effects that the replicated changes already include, \
+             so reverse replication is not possible while they exist",
         );
         Ok(with_fixes(check, fixes))
     }
@@ -250,12 +256,12 @@ impl Ask<'_> {
         let rows = self.session.rows(&sql).await?;
         let who: Vec<String> = rows.into_iter().flatten().flatten().collect();
         if who.is_empty() {
-            return Ok(self.passed(name, "nobody else writes to the database now"));
+            return Ok(self.passed(name, "no other user is currently writing to the database"));
         }
         let check = self.failed(name, Code::CheckFound, listed(&who));
         Ok(check.means(
-            "rows that others write here make the two sides differ: let only Sterna write until the \
-             cutover is done",
+            "writes by other sessions make the source and target differ; allow only Sterna to \
+             write to this side until the cutover is complete",
         ))
     }
 }

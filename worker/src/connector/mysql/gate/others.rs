@@ -97,8 +97,9 @@ pub async fn look(host: &Host, work: &GuardWork) -> Result<Others> {
     }
     let noted = noted(&mut session, host, &work.job).await?;
     let Some((noted, place)) = Noted::read(noted.as_deref()) else {
-        let why = "where the server's binary log ended when following began wasn't noted: it was off, Sterna may \
-                   not ask for it (GRANT REPLICATION CLIENT), or nothing has been applied since";
+        let why = "this server's binlog position was not recorded when CDC started: binary logging \
+             was off, the user lacks the REPLICATION CLIENT privilege, or no changes have \
+             been applied since";
         return Ok(Others::Unknown(why.to_owned()));
     };
     let folds = session.cell("SELECT @@lower_case_table_names").await?;
@@ -128,15 +129,15 @@ fn said(heard: Heard, noted: &Noted, Millis(now): Millis) -> Others {
     let at_least = |then: Millis| now.saturating_sub(then.0 + 1_000);
     let forgot = { heard.only_since }.or(noted.forgot.then_some(noted.since));
     let read = match heard.only_since {
-        None => format!("since Sterna began to watch it {}", ago(now, noted.since)),
+        None => format!("since Sterna started monitoring it {}", ago(now, noted.since)),
         Some(since) => format!(
-            "since {}: what it has from before is too long to be read",
+            "since {} (the earlier part is too large to scan)",
             ago(now, since)
         ),
     };
     match heard.last {
         None => {
-            let by = format!("by the server's binary log {read}");
+            let by = format!("according to the server's binlog {read}");
             match forgot {
                 None => Others::Nobody(by),
                 Some(then) => Others::Lately(by, at_least(then)),
@@ -144,7 +145,8 @@ fn said(heard: Heard, noted: &Noted, Millis(now): Millis) -> Others {
         }
         Some((table, at)) => Others::Wrote {
             what: format!(
-                "others have written to {table}, the last time {}: {} by the server's binary log {read}",
+                "other clients have written to the job's tables, most recently to {table} {}; \
+                 they wrote {} according to the server's binlog {read}",
                 ago(now, at),
                 times(heard.transactions)
             ),

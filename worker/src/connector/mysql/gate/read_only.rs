@@ -58,8 +58,8 @@ async fn claim(session: &mut Session, host: &Host, work: &GuardWork) -> Result<(
 /// What says that somebody else has the server; None = nothing that this user may see.
 async fn taken(session: &mut Session, work: &GuardWork) -> Result<Option<Check>> {
     let check = |found: String, fix: String| {
-        let means = "it is one setting for the whole server: Sterna would take back what somebody else has set, \
-                     or what another job that was cut over from this server needs until it is completed";
+        let means = "read_only applies to the whole server, so this job would later turn off a \
+             setting that an administrator or another job's cutover still relies on";
         let check = Check::failed("write-stop-rights", work.end, Code::CheckFound, found);
         check.means(means).fix(fix)
     };
@@ -82,16 +82,18 @@ async fn taken(session: &mut Session, work: &GuardWork) -> Result<Option<Check>>
             job => job?,
         };
         if let Some(job) = job {
-            let found = format!("job {job} makes the server read-only, as {gates} says");
+            let found = format!("job {job} already controls read_only on this server, according to {gates}");
             let fix =
-                format!("DELETE FROM {gates} WHERE job = '{job}' -- only if that job is gone");
+                format!("DELETE FROM {gates} WHERE job = '{job}' -- only if that job no longer \
+                     exists");
             return Ok(Some(check(found, fix)));
         }
     }
     let is_on = global(session, "read_only").await?.as_deref() == Some("ON");
     Ok(is_on.then(|| {
-        let fix = "SET GLOBAL read_only = OFF -- not while such a job keeps its way back";
-        check("read_only is ON already".to_owned(), fix.to_owned())
+        let fix = "SET GLOBAL read_only = OFF -- only if nothing relies on it, such as another \
+             job's reverse replication";
+        check("read_only is already ON".to_owned(), fix.to_owned())
     }))
 }
 
@@ -153,14 +155,14 @@ async fn set(session: &mut Session, host: &Host, work: &GuardWork) -> Result<()>
 /// The rights to do it and to write all the same, and whoever else has the second.
 pub async fn rights(session: &mut Session, host: &Host, work: &GuardWork) -> Result<Check> {
     let forgets = if session.facts.mariadb {
-        Some("MariaDB forgets read_only when it restarts")
+        Some("MariaDB does not persist read_only across a restart")
     } else {
         let keeps = global(session, "persisted_globals_load").await?;
-        let why = "persisted_globals_load is OFF: the server forgets read_only when it restarts";
+        let why = "persisted_globals_load is OFF, so read_only does not persist across a restart";
         (keeps.as_deref() == Some("OFF")).then_some(why)
     };
     if let Some(why) = forgets {
-        return Ok(work.never_read_only(why, "applications could write at both sides then"));
+        return Ok(work.never_read_only(why, "applications could write to both sides after a restart"));
     }
     if let Some(taken) = taken(session, work).await? {
         return Ok(taken);
@@ -175,7 +177,7 @@ pub async fn rights(session: &mut Session, host: &Host, work: &GuardWork) -> Res
     });
     if !may_set || !may_write_read_only(session).await? {
         let grantee = grantee(session).await?;
-        let found = format!("{grantee} may not make the server read-only and write to it then");
+        let found = format!("{grantee} lacks the privileges to enable read_only and to write while it is on");
         let grant = "GRANT SYSTEM_VARIABLES_ADMIN, CONNECTION_ADMIN ON *.* TO";
         return Ok(failed(Code::Privileges, found).fix(format!("{grant} {grantee}")));
     }
@@ -187,26 +189,28 @@ pub async fn rights(session: &mut Session, host: &Host, work: &GuardWork) -> Res
         let subject = "which accounts have SUPER or CONNECTION_ADMIN";
         let unknown = needs(session, subject, "SELECT ON mysql.*").await?;
         let means =
-            "such accounts can write to a read-only server, and their changes stay at the old side";
+            "such accounts can write to a read-only server, and their changes would not reach \
+             the new side";
         return Ok(unknown.warning(name, work.end, means));
     }
     let (mut who, fixes) = exempt(session, host).await?;
     who.dedup();
     if !who.is_empty() {
         let check = failed(Code::CheckFound, listed(&who)).means(
-            "who works with the database may write to a server that is read-only for others",
+            "these accounts are connected to the database and can bypass read_only with SUPER \
+             or CONNECTION_ADMIN",
         );
         return Ok(with_fixes(check, fixes));
     }
     let others = may_come(session).await?;
     if others.is_empty() {
-        let found = "the user may make the server read-only, and write to it then";
+        let found = "the user can enable read_only and write while it is on";
         return Ok(Check::passed(name, work.end, found));
     }
     let check = Check::warning(name, work.end, Code::CheckFound, listed(&others));
     Ok(check.means(
-        "none of them works with the database now, but whoever signs in as one may write to a server that is \
-         read-only for others: what they write there after the cutover stays there",
+        "these accounts are not using the database now but can bypass read_only; anything \
+         they write after the cutover will not reach the new side",
     ))
 }
 

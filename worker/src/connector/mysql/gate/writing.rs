@@ -40,7 +40,7 @@ pub async fn writers_have_ended(session: &mut Session, work: &GuardWork) -> Resu
         return Ok(());
     }
     let who = writers(session, 0).await?;
-    Err(work.in_the_way("stopping writers", &who))
+    Err(work.in_the_way("blocking writes", &who))
 }
 
 /// Waits a while for the transactions that are open now. One whose snapshot is older than the table of gates can't

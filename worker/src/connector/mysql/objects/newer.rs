@@ -53,7 +53,7 @@ pub async fn left_behind(
     for name in names(session, database, histograms).await? {
         found
             .notes
-            .push(format!("histogram of table {name} is not carried"));
+            .push(format!("the histogram of table {name} is not migrated"));
     }
     let views = ("json_duality_views", "table_name", "table_schema");
     for name in names(session, database, views).await? {
@@ -62,7 +62,7 @@ pub async fn left_behind(
         found.objects.retain(|object| !is_it(object));
         found
             .notes
-            .push(format!("JSON duality view {name} is not carried"));
+            .push(format!("JSON duality view {name} is not migrated"));
     }
     Ok(())
 }

@@ -20,13 +20,13 @@ impl Host {
         let usage = |what: &str| {
             Error::permanent(
                 Code::Usage,
-                format!("the URL of the MySQL endpoint: {what}"),
+                format!("invalid MySQL URL: {what}"),
             )
         };
         let url = Url::parse(&endpoint.url).map_err(|error| usage(&error.to_string()))?;
-        let text = |part: &str| decode(part).ok_or_else(|| usage("a part of it is not UTF-8"));
+        let text = |part: &str| decode(part).ok_or_else(|| usage("a percent-encoded component is not valid UTF-8"));
         let user = match url.username() {
-            "" => return Err(usage("the user is missing")),
+            "" => return Err(usage("the user name is missing")),
             user => text(user)?,
         };
         let host = match url.host() {
@@ -37,7 +37,7 @@ impl Host {
         let port = url.port().unwrap_or(3306);
         let database = text(url.path().trim_start_matches('/'))?;
         if database.is_empty() {
-            return Err(usage("the database is missing"));
+            return Err(usage("the database name is missing"));
         }
         let (mut no_infile, mut socket) = (false, None);
         let (mut mode, mut roots) = (Mode::Unspecified, Vec::new());
@@ -51,7 +51,9 @@ impl Host {
                 ("ssl-ca", path) => roots.push(PathBuf::from(path)),
                 ("ssl-cert", path) => certificate = Some(PathBuf::from(path)),
                 ("ssl-key", path) => secret = Some(PathBuf::from(path)),
-                (other, _) => return Err(usage(&format!("{other:?} is no option of it"))),
+                (other, _) => return Err(usage(&format!("option {other:?} is unknown or has an invalid value; supported options \
+                     are socket, local-infile (on or off), ssl-mode, ssl-ca, ssl-cert and \
+                     ssl-key"))),
             }
         }
         let own = ClientCertificate::of(certificate, secret).map_err(|why| usage(&why))?;

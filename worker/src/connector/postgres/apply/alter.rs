@@ -88,7 +88,8 @@ pub async fn detach(session: &mut Session, partition: &TableSchema, home: &str) 
     );
     if let Some(detach) = session.cell(&sql).await? {
         let about = format!(
-            "{}, which the source has no more, can't be detached",
+            "cannot detach {} from its parent table on the target after its removal from the \
+             source",
             partition.full_name()
         );
         let detached = session
@@ -124,8 +125,8 @@ fn refuse_unknown(column: &Column, plan: &TablePlan) -> Result<()> {
         return Ok(());
     }
     let what = format!(
-        "{}.{}: what a new column holds in the rows that were there is known at the source only \
-         (its default isn't a plain value)",
+        "{}.{}: the new column has a non-constant default, so its values for existing rows \
+         cannot be reproduced on the target",
         plan.target.full_name(),
         column.name
     );

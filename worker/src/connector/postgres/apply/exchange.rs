@@ -22,7 +22,7 @@ use crate::faults;
 /// Where old tables go until they are dropped.
 const AWAY: &str = "_old";
 /// What an error is about.
-const HANGS: &str = "what hangs on a table that was copied again";
+const HANGS: &str = "cannot transfer dependent objects to the reloaded table";
 
 /// What is to be done once all tables are moved, in this order.
 #[derive(Default)]
@@ -95,7 +95,7 @@ pub async fn run(at: &mut Target, tables: &[Exchange], own: &[TablePlan]) -> Res
     }
     for key in loose {
         if !add_if_it_can_be(at, key).await? {
-            tracing::warn!(%key, "a foreign key doesn't fit the new copy of its table, and is dropped");
+            tracing::warn!(%key, "dropping a foreign key that is incompatible with the reloaded table");
         }
     }
     for key in tried {
@@ -153,7 +153,7 @@ async fn add_if_it_can_be(at: &mut Target, key: &str) -> Result<bool> {
     };
     if !NOTHING_TO_REFER_TO.contains(&failed.sqlstate.as_str()) {
         return Err(failed
-            .about("a foreign key of a table that was copied again")
+            .about("cannot add a foreign key after reloading a table")
             .into());
     }
     at.change("ROLLBACK TO tried; RELEASE tried").await?;

@@ -41,7 +41,7 @@ pub fn literal(table: &str, field: &Field, cell: Option<&[u8]>) -> Result<String
             unescape(cell, &mut bytes);
             quoted(&bytes)
         }
-        Shape::Text if cell.contains(&0) => return Err(refuse("text with a NUL byte")),
+        Shape::Text if cell.contains(&0) => return Err(refuse("the value contains a NUL byte, which PostgreSQL text cannot store")),
         Shape::Text => quoted(cell),
         Shape::Hex => {
             let digits: String = cell.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -50,7 +50,7 @@ pub fn literal(table: &str, field: &Field, cell: Option<&[u8]>) -> Result<String
         Shape::Bits(width) => {
             let number = std::str::from_utf8(cell).ok();
             let number: Option<u64> = number.and_then(|number| number.parse().ok());
-            let number = number.ok_or_else(|| refuse("it is no number of bits"))?;
+            let number = number.ok_or_else(|| refuse("the value for this bit column is not an unsigned integer"))?;
             format!("'{number:0width$b}'")
         }
     })

@@ -105,7 +105,7 @@ impl Table {
         let (width, given) = (self.rows.width(), changes.deletes.columns());
         if given != width {
             let title = self.title();
-            let what = format!("table {title}: keys of {given} cells for {width} columns");
+            let what = format!("table {title}: a delete has {given} key values, expected {width}");
             return Err(Error::permanent(Code::Internal, what));
         }
         let cells: Vec<Option<&[u8]>> = changes.deletes.cells().collect();
@@ -149,12 +149,13 @@ impl Table {
         }
         let title = self.title();
         let Some(key) = rest.first() else {
-            return Ok(format!("table {title}: a key is missing"));
+            return Ok(format!("table {title}: a row that changed on the source is missing from the target"));
         };
         let hit = self.count(session, &[key]).await?;
         let row = self.rows.shown(key);
         Ok(format!(
-            "table {title}: {hit} rows have the key {row}, the source changed one"
+            "table {title}: cannot apply a change: {hit} target rows have the key {row}, \
+             expected exactly 1"
         ))
     }
 
@@ -257,9 +258,10 @@ impl Table {
         Ok(match no.and_then(|no| rows.get(no)) {
             Some((row, n)) => {
                 let row = self.rows.shown(row);
-                format!("table {title}: {there} of {n} rows are there with {row}")
+                format!("table {title}: cannot apply a change: {there} target rows match {row}, \
+                     expected at least {n}")
             }
-            None => format!("table {title}: a row is missing"),
+            None => format!("table {title}: a row that changed on the source is missing from the target"),
         })
     }
 
@@ -301,7 +303,7 @@ impl Table {
         let (fields, title) = (&self.load.fields, self.title());
         if rows.columns() != fields.len() {
             let (given, wanted) = (rows.columns(), fields.len());
-            let what = format!("table {title}: {given} cells for {wanted} columns");
+            let what = format!("table {title}: an inserted row has {given} values, expected {wanted}");
             return Err(Error::permanent(Code::Internal, what));
         }
         let names = idents(fields.iter().map(|field| field.name.as_str()));
@@ -324,7 +326,7 @@ impl Table {
         let done = done.map_err(|failed| failed.about(&format!("table {title}")))?;
         let (taken, given) = (done.last().copied().unwrap_or(0), rows.rows());
         if taken != given as u64 {
-            let what = format!("table {title}: the target took {taken} rows of {given}");
+            let what = format!("table {title}: the target inserted {taken} of {given} rows");
             return Err(Error::permanent(Code::TargetRejected, what));
         }
         Ok(())
@@ -342,7 +344,8 @@ impl Table {
             let there = self.count(session, chunk).await?;
             if there != chunk.len() as u64 {
                 let (title, came) = (self.title(), chunk.len());
-                let what = format!("table {title}: {there} rows have the keys of {came} that came");
+                let what = format!("table {title}: {came} rows were inserted, but {there} target rows have \
+                     their keys");
                 return Err(mismatch(what));
             }
         }
@@ -376,7 +379,8 @@ impl Table {
                         let key: Vec<_> = patch.key.iter().map(|c| Some(&c[..])).collect();
                         let (title, row) = (self.title(), self.rows.shown(&key));
                         return Err(mismatch(format!(
-                            "table {title}: {hit} rows have the key {row}, one was changed"
+                            "table {title}: cannot apply an update: {hit} target rows have \
+                             the key {row}, expected exactly 1"
                         )));
                     }
                 }
@@ -392,7 +396,7 @@ impl Table {
         let mut sets = BTreeMap::new();
         for (at, cell) in &patch.cells {
             let Some(field) = fields.get(*at as usize) else {
-                let what = format!("table {} has no copied column {at}", self.title());
+                let what = format!("table {} has no copied column at position {at}", self.title());
                 return Err(Error::permanent(Code::Internal, what));
             };
             sets.insert(&field.name, literal(self.title(), field, cell.as_deref())?);

@@ -79,10 +79,10 @@ impl Asker<'_> {
     pub fn unfollowable(&self, name: &str, found: impl Into<String>, why: &str) -> Check {
         let check = self.failed(name, Code::LogUnusable, found);
         match self.need() {
-            Need::Must => check.means(format!("{why}; the job asks to follow the source")),
+            Need::Must => check.means(format!("{why}; this job requires CDC")),
             Need::Wanted | Need::Nothing => Check {
                 grade: Grade::Warning,
-                ..check.means(format!("{why}; a consistent snapshot is read instead"))
+                ..check.means(format!("{why}; the job will copy a consistent snapshot instead of using CDC"))
             },
         }
     }

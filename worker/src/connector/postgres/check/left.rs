@@ -14,12 +14,13 @@ use crate::connector::answers::{listed, with_fixes};
 pub async fn run(ask: &mut Asker<'_>) -> Result<Check> {
     let name = "left-behind";
     if ask.session.facts.in_recovery {
-        return Ok(ask.passed(name, "a standby is not followed"));
+        return Ok(ask.passed(name, "not applicable: CDC is not used on a standby"));
     }
     if ask.request.spec.chain.is_some() {
         return Ok(ask.passed(
             name,
-            "an archive's incremental backups go on from what is kept here",
+            "not applicable: incremental backups continue from the replication slot kept on \
+             the source",
         ));
     }
     let slots = format!(
@@ -37,7 +38,7 @@ pub async fn run(ask: &mut Asker<'_>) -> Result<Check> {
     let (mut found, mut fixes) = (Vec::new(), Vec::new());
     for row in ask.texts(&slots).await? {
         let cell = |at: usize| row.get(at).map_or("", String::as_str);
-        found.push(format!("slot {} holds {} of the log", cell(0), cell(1)));
+        found.push(format!("replication slot {} retains {} of WAL", cell(0), cell(1)));
         let slot = text(cell(0));
         fixes.push(format!(
             "SELECT pg_drop_replication_slot({})",
@@ -55,11 +56,12 @@ pub async fn run(ask: &mut Asker<'_>) -> Result<Check> {
         fixes.extend(before);
     }
     if found.is_empty() {
-        return Ok(ask.passed(name, "no job has left anything"));
+        return Ok(ask.passed(name, "no leftover Sterna replication slots or publications"));
     }
     let check = ask.warning(name, Code::CheckFound, listed(&found)).means(
-        "a job that follows this database has stopped, or an archive's incremental backups go on from here: if \
-         they are to, leave them; else nobody removes them, and the log fills the source's disk",
+        "these belong to a stopped CDC job or to incremental backups; keep them if the job or \
+         the backups will continue; otherwise drop them, because they are not removed \
+         automatically and retained WAL will fill the source's disk",
     );
     Ok(with_fixes(check, fixes))
 }

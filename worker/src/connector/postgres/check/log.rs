@@ -21,9 +21,9 @@ pub async fn run(ask: &mut Asker<'_>) -> Vec<Check> {
     // A standby's own log isn't read, and `read-only` has said so; most can't be asked of it.
     if ask.need() == Need::Nothing || ask.session.facts.in_recovery {
         let found = if ask.session.facts.in_recovery {
-            "a standby is not followed"
+            "not applicable: CDC is not used on a standby"
         } else {
-            "the job doesn't read the log"
+            "not applicable: the job does not use CDC"
         };
         let names = ["log", "log-slots", "log-retention", "log-privileges"];
         let names = names.into_iter().chain(["storage", "keyless-tables"]);
@@ -49,14 +49,14 @@ async fn level(ask: &mut Asker<'_>) -> Result<Check> {
     if level == "logical"
         && let Some(found) = passage::refusal(ask.host).await
     {
-        let check = ask.unfollowable("log", found, "the log is read by such a connection");
+        let check = ask.unfollowable("log", found, "CDC reads the WAL through a replication connection");
         return Ok(check.fix(format!("-- {}", passage::FIX)));
     }
     let found = format!("wal_level is {level}");
     Ok(match level.as_str() {
         "logical" => ask.passed("log", found),
         _ => ask
-            .unfollowable("log", found, "changes are not in the log as rows")
+            .unfollowable("log", found, "row changes can be decoded only with wal_level = logical")
             .fix("ALTER SYSTEM SET wal_level = logical; -- then restart the server"),
     })
 }
@@ -72,7 +72,7 @@ async fn slots(ask: &mut Asker<'_>) -> Result<Check> {
     for (at, setting) in [(0, "max_replication_slots"), (2, "max_wal_senders")] {
         let (used, max) = (line.number(at), line.number(at + 1));
         if used + SLOTS_MIN > max {
-            found.push(format!("all {max} of {setting} are in use"));
+            found.push(format!("{setting} is {max} and {used} are in use; the job needs one more"));
             let more = max + 5;
             fixes.push(format!(
                 "ALTER SYSTEM SET {setting} = {more}; -- then restart the server"
@@ -84,10 +84,10 @@ async fn slots(ask: &mut Asker<'_>) -> Result<Check> {
             line.number(1) - line.number(0),
             line.number(3) - line.number(2),
         );
-        let found = format!("{slots} slots and {senders} senders are free");
+        let found = format!("{slots} replication slots and {senders} WAL senders are free");
         return Ok(ask.passed(name, found));
     }
-    let check = ask.unfollowable(name, found.join("; "), "the log is read through a slot");
+    let check = ask.unfollowable(name, found.join("; "), "CDC needs a free replication slot and a free WAL sender");
     Ok(with_fixes(check, fixes))
 }
 
@@ -122,10 +122,11 @@ async fn retention(ask: &mut Asker<'_>) -> Result<Check> {
             slot.get(1).map_or("", String::as_str),
         );
         found.push(format!(
-            "slot {slot} is not read and holds {held} of the log"
+            "replication slot {slot} is inactive and retains {held} of WAL"
         ));
         fixes.push(if slot.starts_with("sterna_") { format!(
-                "sterna operator slot drop {} {slot}  # if neither its job nor incremental backups go on from there",
+                "sterna operator slot drop {} {slot}  # only if no job or incremental backup \
+                 will resume from this slot",
                 common::shell::shell_quoted(&ask.request.spec.source.url)
             ) } else { format!(
                 "SELECT pg_drop_replication_slot({})",
@@ -133,7 +134,8 @@ async fn retention(ask: &mut Asker<'_>) -> Result<Check> {
             ) });
     }
     if !idle.is_empty() {
-        means.push("a slot that nobody reads fills the disk of the source");
+        means.push("an inactive replication slot retains WAL and can fill the source's disk; drop it \
+             only if no replica or other consumer will reconnect");
     }
     let bytes: u64 = ask
         .request
@@ -145,8 +147,8 @@ async fn retention(ask: &mut Asker<'_>) -> Result<Check> {
     if (0..wanted_mb).contains(&keep_mb) {
         found.push(format!("max_slot_wal_keep_size is {keep_mb} MB"));
         means.push(
-            "when so much was written while the job copies, the server takes the log away from \
-             it, and all is to be copied again",
+            "if the source writes more WAL than this limit during the copy, the server \
+             removes WAL that the job still needs, and all tables must be copied again",
         );
         fixes.push(format!(
             "ALTER SYSTEM SET max_slot_wal_keep_size = '{wanted_mb}MB'"
@@ -158,14 +160,15 @@ async fn retention(ask: &mut Asker<'_>) -> Result<Check> {
     if !["", "0"].contains(&timeout.as_str()) {
         found.push(format!("idle_replication_slot_timeout is {timeout} s"));
         means.push(
-            "a copy or a pause that takes longer loses its slot, and all is to be copied again",
+            "if the copy or a pause lasts longer than this timeout, the job loses its \
+             replication slot, and all tables must be copied again",
         );
         fixes.push("ALTER SYSTEM SET idle_replication_slot_timeout = 0".to_owned());
         fixes.push("SELECT pg_reload_conf()".to_owned());
     }
     if found.is_empty() {
         let found = match keep_mb {
-            -1 => "a slot keeps the log as long as it has to".to_owned(),
+            -1 => "max_slot_wal_keep_size is -1: replication slots can retain unlimited WAL".to_owned(),
             some => format!("max_slot_wal_keep_size is {some} MB"),
         };
         return Ok(ask.passed(name, found));
@@ -187,12 +190,13 @@ async fn privileges(ask: &mut Asker<'_>) -> Result<Check> {
     let mut found = Vec::new();
     let mut fixes = Vec::new();
     if !line.is(0) {
-        found.push(format!("{user} has not the attribute REPLICATION"));
+        found.push(format!("role {user} lacks the REPLICATION attribute"));
         fixes.push(format!("ALTER ROLE {user} REPLICATION"));
     }
     if !line.is(1) {
         let database = ident(&ask.host.database);
-        found.push(format!("{user} may not create a publication in {database}"));
+        found.push(format!("role {user} lacks the CREATE privilege on database {database}, which is needed \
+             to create a publication"));
         fixes.push(format!("GRANT CREATE ON DATABASE {database} TO {user}"));
     }
     let (host, tables) = (ask.host, &ask.request.tables);
@@ -201,18 +205,19 @@ async fn privileges(ask: &mut Asker<'_>) -> Result<Check> {
             continue;
         }
         let owner = ident(&relation.owner);
-        found.push(format!("{} is {owner}'s", relation.name));
+        found.push(format!("table {} is owned by {owner}", relation.name));
         let fix = format!("GRANT {owner} TO {user}");
         if !fixes.contains(&fix) {
             fixes.push(fix);
         }
     }
     if found.is_empty() {
-        let found = "slot and publication may be made by this role";
+        let found = "the user can create a replication slot and a publication";
         return Ok(ask.passed(name, found));
     }
     let why =
-        "a slot needs REPLICATION, a publication CREATE on the database and the tables' owner";
+        "creating a replication slot requires REPLICATION, and creating a publication \
+         requires CREATE on the database and ownership of the tables";
     let check = ask.unfollowable(name, listed(&found), why);
     Ok(with_fixes(check, fixes))
 }
@@ -224,10 +229,10 @@ async fn storage(ask: &mut Asker<'_>) -> Result<Check> {
     let unlogged = relations.iter().filter(|one| one.persistence != "p");
     let unlogged: Vec<String> = unlogged.map(|one| one.name.clone()).collect();
     if unlogged.is_empty() {
-        return Ok(ask.passed(name, "every table is in the log"));
+        return Ok(ask.passed(name, "no table is unlogged"));
     }
-    let found = format!("unlogged: {}", listed(&unlogged));
-    let check = ask.unfollowable(name, found, "changes of unlogged tables are not in the log");
+    let found = format!("unlogged tables: {}", listed(&unlogged));
+    let check = ask.unfollowable(name, found, "changes to unlogged tables are not written to the WAL");
     let fixes = unlogged
         .iter()
         .map(|table| format!("ALTER TABLE {table} SET LOGGED"));
@@ -253,14 +258,14 @@ async fn keyless_tables(ask: &mut Asker<'_>) -> Result<Check> {
         }
     }
     if !found.is_empty() {
-        let why = "a change in the log must say which row it is about";
+        let why = "CDC needs a replica identity to identify updated and deleted rows";
         let check = ask.unfollowable(name, listed(&found), why);
         return Ok(with_fixes(check, fixes));
     }
     let keyless = tables.iter().filter(|table| table.primary_key.is_empty());
     let found = match keyless.count() {
-        0 => "every table has a key that the log names rows by".to_owned(),
-        some => format!("{some} tables without a primary key have a replica identity that will do"),
+        0 => "every table has a primary key and a usable replica identity".to_owned(),
+        some => format!("all tables without a primary key ({some}) have a usable replica identity"),
     };
     Ok(ask.passed(name, found))
 }

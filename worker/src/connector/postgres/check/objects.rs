@@ -23,7 +23,7 @@ pub async fn check(ask: &mut Asker<'_>) -> Result<Check> {
     let name = "objects";
     let request = ask.request;
     if request.objects.is_empty() || ask.session.facts.in_recovery {
-        return Ok(ask.passed(name, "nothing but tables is to be made"));
+        return Ok(ask.passed(name, "the job creates no objects other than tables"));
     }
     let there = match refuse_others(&mut ask.session, &request.spec, &request.objects).await {
         Ok(there) => there,
@@ -33,14 +33,16 @@ pub async fn check(ask: &mut Asker<'_>) -> Result<Check> {
     let Some((_, code, _)) = refused.first() else {
         return Ok(ask.passed(
             name,
-            "what the source's objects need is here (tried and rolled back)",
+            "the target has the prerequisites of the source's schema objects (tested and \
+             rolled back)",
         ));
     };
     let found: Vec<String> = { refused.iter() }
         .map(|(object, _, why)| format!("{} {}: {why}", object.kind, object.name))
         .collect();
     let check = ask.failed(name, *code, listed(&found));
-    let check = check.means("tables, views or functions of the source may need it");
+    let check = check.means("these objects cannot be created on the target, and migrated tables, views or \
+         functions may depend on them");
     Ok(with_fixes(
         check,
         refused
@@ -93,15 +95,17 @@ async fn tried<'a>(
 fn fix(object: &SchemaObject, code: Code, database: &str) -> String {
     let create = object.statements.first().map_or("", String::as_str);
     match (code, object.kind.as_str()) {
-        (Code::Privileges, _) => format!("{create}; -- in the database {database}, as a superuser"),
+        (Code::Privileges, _) => format!("{create}; -- run as a superuser in database {database}"),
         (_, "extension") => format!(
-            "-- install the extension {} on the target's machine, or leave it out: -x {}",
+            "-- install extension {} on the target host, or exclude it with -x {}",
             object.name,
             as_typed(&job::only(&object.title()))
         ),
         (_, "collation") => {
-            format!("-- install the locale on the target's machine, so that it takes: {create}")
+            format!("-- install the locale on the target host so that this statement succeeds: \
+                 {create}")
         }
-        _ => format!("-- put its files on the target's machine, so that it takes: {create}"),
+        _ => format!("-- install the dictionary files on the target host so that this statement \
+             succeeds: {create}"),
     }
 }

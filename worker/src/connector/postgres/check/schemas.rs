@@ -30,7 +30,7 @@ const IN_SCHEMAS: [&str; 8] = [
 
 pub async fn privileges(ask: &mut Asker<'_>) -> Result<Check> {
     if !ask.request.writes() || ask.session.facts.in_recovery {
-        return Ok(ask.passed(NAME, "nothing is made here"));
+        return Ok(ask.passed(NAME, "the job creates nothing on the target"));
     }
     let sql = "SELECT nspname::text, (has_schema_privilege(oid, 'CREATE') AND has_schema_privilege(oid, \
                'USAGE'))::text FROM pg_catalog.pg_namespace";
@@ -61,12 +61,12 @@ pub async fn privileges(ask: &mut Asker<'_>) -> Result<Check> {
     }
     if !found.is_empty() {
         let check = ask.failed(NAME, Code::Privileges, listed(&found));
-        let check = check.means("the job makes tables or objects there");
+        let check = check.means("the job must create tables or other objects in these schemas");
         return Ok(with_fixes(check, fixes));
     }
     let found = match listed(&Vec::from_iter(wanted)) {
-        none if none.is_empty() => "no table is made here".to_owned(),
-        some => format!("tables can be made in schema {some} (tried and rolled back)"),
+        none if none.is_empty() => "the job creates no tables on the target".to_owned(),
+        some => format!("tables can be created in schema {some} (tested and rolled back)"),
     };
     Ok(ask.passed(NAME, found))
 }

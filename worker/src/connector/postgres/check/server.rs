@@ -112,7 +112,7 @@ fn version(ask: &Asker<'_>) -> Check {
         ask.passed("version", found)
     } else {
         ask.failed("version", Code::NotBuilt, found)
-            .means("the catalogue of servers older than 14 is not known")
+            .means("PostgreSQL versions before 14 are not supported")
             .fix("upgrade the server to PostgreSQL 14 or newer")
     }
 }
@@ -131,23 +131,24 @@ fn encoding(ask: &Asker<'_>) -> Check {
         ("SQL_ASCII", End::Source) => ask
             .warning("encoding", Code::CheckFound, found)
             .means(
-                "the server doesn't know what its bytes mean: they are copied as they are, and a \
-                 value that is not UTF-8 stops the job at a target that asks for it",
+                "SQL_ASCII does not define an encoding, so text is copied byte for byte; a \
+                 value that is not valid UTF-8 stops the job if the target requires UTF-8",
             )
             .fix("dump the database and restore it into one with ENCODING 'UTF8'"),
         (_, End::Source) => ask.passed(
             "encoding",
-            format!("{found}: the server converts to UTF8 whatever it sends"),
+            format!("{found}; the server converts text to UTF8 when it is read"),
         ),
         _ => {
             let new = format!("{}_utf8", ask.host.database);
             let name = ident(&new);
             ask.warning("encoding", Code::CheckFound, found)
-                .means("a character that this encoding hasn't stops the job at its row")
+                .means("the job fails if a row contains a character that the target's encoding \
+                     cannot represent")
                 .fix(format!(
                     "CREATE DATABASE {name} TEMPLATE template0 ENCODING 'UTF8' LOCALE 'C'"
                 ))
-                .fix(format!("-- then name {new} in the URL of the target"))
+                .fix(format!("-- then use database {new} in the target URL"))
         }
     }
 }
@@ -176,7 +177,7 @@ async fn collations(ask: &mut Asker<'_>) -> Result<Check> {
     if rows.is_empty() {
         return Ok(ask.passed(
             name,
-            "every collation has the version its indexes were made with",
+            "all recorded collation versions match the installed versions",
         ));
     }
     let cell = |row: &[String], at: usize| row.get(at).cloned().unwrap_or_default();
@@ -185,7 +186,7 @@ async fn collations(ask: &mut Asker<'_>) -> Result<Check> {
         .map(|row| {
             let (made, now) = (cell(row, 1), cell(row, 2));
             format!(
-                "{} was made with version {made}, is {now} now",
+                "{} was created with collation version {made}, but version {now} is installed",
                 cell(row, 0)
             )
         })
@@ -193,14 +194,15 @@ async fn collations(ask: &mut Asker<'_>) -> Result<Check> {
     let reindex = format!("REINDEX DATABASE {}", ident(&ask.host.database));
     let check = ask
         .warning(name, Code::CheckFound, listed(&other))
-        .means("indexes on text may be in another order than the server now sorts: rows are not found, or twice")
+        .means("text indexes may not match the server's current sort order, so rows can be \
+             missed or read twice")
         .fix(reindex);
     Ok(with_fixes(check, rows.iter().map(|row| cell(row, 3))))
 }
 
 async fn time_zone(ask: &mut Asker<'_>) -> Result<Check> {
     let zone = ask.setting("TimeZone").await?;
-    let found = format!("TimeZone is {zone}; every session of a job is in UTC");
+    let found = format!("TimeZone is {zone}; Sterna's sessions always use UTC");
     Ok(ask.passed("time-zone", found))
 }
 
@@ -213,7 +215,7 @@ async fn timeouts(ask: &mut Asker<'_>) -> Result<Check> {
     let found = if set.is_empty() {
         "no timeout is set for this role".to_owned()
     } else {
-        format!("{}; overruled in every session of a job", set.join(", "))
+        format!("{}; Sterna overrides these timeouts in its own sessions", set.join(", "))
     };
     Ok(ask.passed("timeouts", found))
 }
@@ -234,30 +236,31 @@ async fn prepared_transactions(ask: &mut Asker<'_>) -> Result<Check> {
             continue;
         }
         let (database, owner, since) = (cell(1), cell(2), cell(3));
-        found.push(format!("{gid} of {owner} in {database} since {since}"));
+        found.push(format!("transaction {gid}, prepared by {owner} in database {database} at {since}"));
         fixes.push(match (gid.starts_with("sterna/"), here) {
-            (true, _) => format!("-- {gid}: `sterna operator txn list` says whose it is"),
+            (true, _) => format!("-- {gid}: run `sterna operator txn list` to find the job that owns this \
+                 transaction"),
             (false, true) => cell(5).to_owned(),
             (false, false) => format!("{}; -- in database {database}", cell(5)),
         });
     }
     if found.is_empty() {
-        return Ok(ask.passed(name, "no transaction is prepared"));
+        return Ok(ask.passed(name, "no prepared transactions are pending"));
     }
     let means = match ask.end {
         End::Target => {
-            "a prepared transaction holds its locks until somebody ends it, whatever \
-                        restarts: a job that needs them waits and fails"
+            "a prepared transaction holds its locks until it is committed or rolled back, \
+             even across restarts; a job that needs those locks waits and then fails"
         }
         _ => {
-            "a prepared transaction keeps a slot from being made, so the job can't follow until \
-              somebody ends it; what it did isn't copied"
+            "a prepared transaction blocks the creation of a replication slot, so CDC cannot \
+             start until it ends; its uncommitted changes are not copied"
         }
     };
     let check = ask
         .warning(name, Code::OpenTransaction, listed(&found))
         .means(format!(
-            "{means}. Commit it where that is right: COMMIT PREPARED"
+            "{means}. To keep its changes, use COMMIT PREPARED instead of rolling it back"
         ));
     Ok(with_fixes(check, fixes))
 }
@@ -282,10 +285,10 @@ async fn long_transactions(ask: &mut Asker<'_>) -> Result<Check> {
         return Ok(
             match activity::visible(&mut ask.session, ask.host, open, subject).await? {
                 Probed::Known(()) => {
-                    ask.passed(name, format!("none is older than {LONG_SECONDS} s or idle"))
+                    ask.passed(name, format!("no open transaction is idle or older than {LONG_SECONDS} s"))
                 }
                 Probed::Unknown(unknown) => {
-                    unknown.warning(name, ask.end, "the job may wait for one of them")
+                    unknown.warning(name, ask.end, "a long-running transaction could block the job")
                 }
             },
         );
@@ -296,17 +299,18 @@ async fn long_transactions(ask: &mut Asker<'_>) -> Result<Check> {
         .map(|row| {
             let (pid, user, state, since) =
                 (cell(row, 0), cell(row, 1), cell(row, 2), cell(row, 3));
-            format!("session {pid} of {user} ({state}) since {since}")
+            format!("session {pid} of user {user} ({state}) has had a transaction open since \
+                 {since}")
         })
         .collect();
     let means = match ask.end {
         End::Target => {
-            "what it has locked makes the job wait; it also keeps dead rows from being \
-                        removed"
+            "the locks of a long-running transaction can block the job, and the transaction \
+             prevents VACUUM from removing dead rows"
         }
         _ => {
-            "a job that follows waits for every open transaction before it copies anything, and \
-              gives up after some minutes"
+            "a CDC job waits for all open transactions to end before it starts copying, and \
+             fails after several minutes"
         }
     };
     let check = ask
@@ -354,16 +358,18 @@ async fn connections(ask: &mut Asker<'_>) -> Result<Check> {
     for (at, what, fix) in limits {
         if !line.text(at).is_empty() && line.number(at) < CONNECTIONS_MIN {
             let left = line.number(at).max(0);
-            found.push(format!("{what} leaves {left} connections beside this one"));
+            found.push(format!("{what} allows only {left} more connections, and a job typically needs \
+                 {CONNECTIONS_MIN}"));
             fixes.push(fix);
         }
     }
     if found.is_empty() {
-        let found = format!("{} of {} are free", line.text(0), line.text(4));
+        let found = format!("{} of {} connections are free", line.text(0), line.text(4));
         return Ok(ask.passed(name, found));
     }
     let check = ask
         .warning(name, Code::CheckFound, found.join("; "))
-        .means("each slot of a worker has a connection of its own, and one for the catalogue: choose fewer slots, or allow more connections");
+        .means("each worker slot uses its own connection, plus one for catalog queries; use \
+             fewer worker slots or raise the connection limit");
     Ok(with_fixes(check, fixes))
 }

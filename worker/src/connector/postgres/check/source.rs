@@ -33,10 +33,10 @@ fn read_only(ask: &Asker<'_>) -> Check {
     match ask.need() {
         Need::Nothing => ask
             .warning(name, Code::CheckFound, found)
-            .means("a long read may be cancelled when the standby replays what removes its rows")
+            .means("a recovery conflict on the standby can cancel long-running reads")
             .fix(fix),
         _ => ask
-            .unfollowable(name, found, "changes are read from a primary")
+            .unfollowable(name, found, "CDC can read changes only from a primary")
             .fix(fix),
     }
 }
@@ -110,7 +110,7 @@ async fn privileges(ask: &mut Asker<'_>, tried: &Tried) -> Result<Check> {
         .collect();
     let user = ident(&ask.host.link.user);
     if refused.is_empty() {
-        let found = format!("all {} tables can be read", tried.count);
+        let found = format!("all tables ({}) are readable", tried.count);
         return Ok(ask.passed(name, found));
     }
     let mut fixes = Vec::new();
@@ -134,9 +134,9 @@ async fn privileges(ask: &mut Asker<'_>, tried: &Tried) -> Result<Check> {
         .failed(
             name,
             Code::Privileges,
-            format!("{user} can't read {} ({said})", listed(&names)),
+            format!("role {user} cannot read {} ({said})", listed(&names)),
         )
-        .means("these tables can't be copied or compared");
+        .means("these tables cannot be copied or verified");
     Ok(with_fixes(check, fixes))
 }
 
@@ -146,17 +146,19 @@ fn row_security(ask: &Asker<'_>, tried: &Tried) -> Check {
     let hidden = tried.refused.iter().filter(|one| one.row_security);
     let names: Vec<String> = hidden.map(|one| one.table.clone()).collect();
     if names.is_empty() {
-        return ask.passed(name, "no row is hidden from this role");
+        return ask.passed(name, "row-level security hides no rows from this role");
     }
     let user = ident(&ask.host.link.user);
     ask.failed(
         name,
         Code::Privileges,
-        format!("policies hide rows of {} from {user}", listed(&names)),
+        format!("row-level security policies hide rows of {} from role {user}", listed(&names)),
     )
-    .means("a copy would lack the rows that the role doesn't see, so the tables aren't read at all")
+    .means("Sterna does not read these tables, because the hidden rows would be missing from the \
+         copy")
     .fix(format!("ALTER ROLE {user} BYPASSRLS"))
-    .fix("-- where no role may have that: name the tables' owner in the URL, or leave them out with -x")
+    .fix("-- if BYPASSRLS cannot be granted, connect as the table owner or exclude the tables \
+         with -x")
 }
 
 async fn indexes(ask: &mut Asker<'_>) -> Result<Check> {
@@ -168,7 +170,7 @@ async fn indexes(ask: &mut Asker<'_>) -> Result<Check> {
         .map(|table| text(&ask.sql_of(table)))
         .collect();
     if list.is_empty() {
-        return Ok(ask.passed(name, "there are no tables"));
+        return Ok(ask.passed(name, "the job has no tables"));
     }
     let sql = format!(
         "SELECT i.indexrelid::regclass::text, format('REINDEX INDEX %s', \
@@ -184,7 +186,8 @@ async fn indexes(ask: &mut Asker<'_>) -> Result<Check> {
     let cell = |row: &[String], at: usize| row.get(at).cloned().unwrap_or_default();
     let names: Vec<String> = rows.iter().map(|row| cell(row, 0)).collect();
     let check = ask
-        .warning(name, Code::CheckFound, format!("not valid: {}", listed(&names)))
-        .means("CREATE INDEX CONCURRENTLY failed: the target gets the index whole, and a unique one may find rows there that break it");
+        .warning(name, Code::CheckFound, format!("invalid indexes: {}", listed(&names)))
+        .means("an invalid index, usually left by a failed CREATE INDEX CONCURRENTLY, is not \
+             migrated; rebuild it on the source if the target needs it");
     Ok(with_fixes(check, rows.iter().map(|row| cell(row, 1))))
 }

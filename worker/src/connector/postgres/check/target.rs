@@ -54,31 +54,35 @@ async fn large_objects(ask: &mut Asker<'_>) -> Result<Check> {
     let count = ask.line(count).await?.number(0);
     let replaces = ask.request.spec.target_mode == TargetMode::Recreate;
     if !ask.request.writes() || count == 0 || replaces {
-        return Ok(ask.passed(name, "none is in the way"));
+        return Ok(ask.passed(name, "no conflicting large objects"));
     }
-    let found = format!("{count} large objects are there already");
+    let found = format!("the target already contains large objects ({count})");
     Ok(ask
         .failed(name, Code::TargetNotEmpty, found)
         .means(
-            "the source's keep their numbers, and would take the place of those that have the same",
+            "large objects are copied with their OIDs and would overwrite existing ones with \
+             the same OID",
         )
-        .fix("if nobody needs them: SELECT lo_unlink(oid) FROM pg_largeobject_metadata")
-        .fix("or --target-mode recreate, which replaces those of the same numbers"))
+        .fix("if none of them is needed, delete them all on the target: SELECT lo_unlink(oid) \
+             FROM pg_largeobject_metadata")
+        .fix("or use --target-mode recreate, which recreates the job's tables and overwrites \
+             large objects with the same OID"))
 }
 
 async fn read_only(ask: &mut Asker<'_>) -> Result<Check> {
     let name = "read-only";
     if !ask.request.writes() {
-        return Ok(ask.passed(name, "the job doesn't write"));
+        return Ok(ask.passed(name, "the job does not write to the target"));
     }
     if ask.session.facts.in_recovery {
         return Ok(ask
             .failed(name, Code::TargetReadOnly, "the server is a standby")
-            .means("nothing can be written to a standby")
-            .fix("name the primary in the URL, or make this one a primary: SELECT pg_promote()"));
+            .means("a standby does not accept writes")
+            .fix("use the primary server in the target URL; only if this standby is meant to \
+                 become an independent primary, run SELECT pg_promote()"));
     }
     if ask.setting("default_transaction_read_only").await? != "on" {
-        return Ok(ask.passed(name, "the server is a primary that can be written to"));
+        return Ok(ask.passed(name, "the server is a writable primary"));
     }
     // Whoever runs the fix may be under the same setting.
     let mut fixes = vec!["SET default_transaction_read_only = off".to_owned()];
@@ -101,7 +105,7 @@ async fn read_only(ask: &mut Asker<'_>) -> Result<Check> {
     let found = "default_transaction_read_only is on";
     let check = ask
         .failed(name, Code::TargetReadOnly, found)
-        .means("somebody wants nothing to be written there, and the job respects it");
+        .means("the target is configured as read-only, and Sterna does not override that setting");
     Ok(with_fixes(check, fixes))
 }
 
@@ -110,10 +114,10 @@ async fn read_only(ask: &mut Asker<'_>) -> Result<Check> {
 async fn existing(ask: &mut Asker<'_>) -> Result<Check> {
     let name = "existing-tables";
     let Some((need, says, rights)) = wanted(ask) else {
-        return Ok(ask.passed(name, "none is to be touched"));
+        return Ok(ask.passed(name, "the job uses no existing tables"));
     };
     let Some(list) = ask.names() else {
-        return Ok(ask.passed(name, "none is to be touched"));
+        return Ok(ask.passed(name, "the job uses no existing tables"));
     };
     let sql = format!(
         "SELECT c.oid::regclass::text, pg_get_userbyid(c.relowner)::text FROM pg_catalog.pg_class c \
@@ -122,7 +126,7 @@ async fn existing(ask: &mut Asker<'_>) -> Result<Check> {
     );
     let rows = ask.texts(&sql).await?;
     if rows.is_empty() {
-        return Ok(ask.passed(name, format!("the job may {says} those that are there")));
+        return Ok(ask.passed(name, format!("the user has the privileges to {says} the existing tables")));
     }
     let cell = |row: &[String], at: usize| row.get(at).cloned().unwrap_or_default();
     let user = ident(&ask.host.link.user);
@@ -135,12 +139,12 @@ async fn existing(ask: &mut Asker<'_>) -> Result<Check> {
     }
     let tables: Vec<String> = rows
         .iter()
-        .map(|row| format!("{} of {}", cell(row, 0), cell(row, 1)))
+        .map(|row| format!("{} (owned by {})", cell(row, 0), cell(row, 1)))
         .collect();
-    let found = format!("{user} may not {says} {}", listed(&tables));
+    let found = format!("role {user} lacks the privileges to {says} {}", listed(&tables));
     let check = ask
         .failed(name, Code::Privileges, found)
-        .means("the job does that to every one of these tables");
+        .means("the job needs these privileges on each of the listed tables");
     Ok(with_fixes(check, fixes))
 }
 
@@ -163,10 +167,11 @@ async fn dependents(ask: &mut Asker<'_>) -> Result<Option<Check>> {
         _ => return Ok(None),
     };
     Ok(Some(match asked {
-        Ok(()) => ask.passed(name, "nothing else needs the tables that are there"),
+        Ok(()) => ask.passed(name, "no objects outside the job depend on the existing tables"),
         Err(Error { failure, .. }) if failure.code == Code::TargetNotEmpty => {
             let check = ask.failed(name, failure.code, failure.what);
-            let check = check.means("the server would have to drop or empty that too");
+            let check = check.means("dropping or truncating the job's tables would also drop or truncate these \
+                 dependent objects");
             with_fixes(check, failure.fixes)
         }
         Err(error) => return Err(error),
@@ -183,19 +188,19 @@ fn wanted(ask: &Asker<'_>) -> Option<(&'static str, &'static str, &'static str)>
         (Purpose::Repair(_), _) => Some((
             "has_table_privilege(c.oid, 'SELECT') AND has_table_privilege(c.oid, 'INSERT') AND \
              has_table_privilege(c.oid, 'UPDATE') AND has_table_privilege(c.oid, 'DELETE')",
-            "mend",
+            "repair",
             "SELECT, INSERT, UPDATE, DELETE",
         )),
         (Purpose::Migrate, TargetMode::RequireEmpty) => None,
         (Purpose::Migrate, TargetMode::Append) => Some((
             "has_table_privilege(c.oid, 'INSERT') AND has_table_privilege(c.oid, 'SELECT')",
-            "add rows to",
+            "insert into",
             "INSERT, SELECT",
         )),
         (Purpose::Migrate, TargetMode::Truncate) => Some((
             "pg_has_role(c.relowner, 'USAGE') OR (has_table_privilege(c.oid, 'TRUNCATE') AND \
              has_table_privilege(c.oid, 'INSERT'))",
-            "empty and fill",
+            "truncate and load",
             "",
         )),
         // Who owns the schema may drop what is in it.
@@ -211,7 +216,7 @@ fn wanted(ask: &Asker<'_>) -> Option<(&'static str, &'static str, &'static str)>
 async fn two_phase(ask: &mut Asker<'_>) -> Result<Check> {
     let name = "two-phase";
     if !ask.request.writes() {
-        return Ok(ask.passed(name, "the job doesn't write"));
+        return Ok(ask.passed(name, "the job does not write to the target"));
     }
     let sql = "SELECT current_setting('max_prepared_transactions'), (SELECT count(*) FROM \
                pg_catalog.pg_prepared_xacts)::text";
@@ -226,10 +231,11 @@ async fn two_phase(ask: &mut Asker<'_>) -> Result<Check> {
     }
     let means = match max {
         0 => {
-            "a partition is held in an open transaction until its decision: if its worker dies \
-              before, it is copied again"
+            "without prepared transactions, each partition stays in an open transaction until \
+             the commit decision, and is copied again if its worker fails before then"
         }
-        _ => "so few partitions can be written at a time",
+        _ => "the number of free prepared transactions limits how many partitions can be \
+             written concurrently",
     };
     let more = (used + 64).max(64);
     Ok(ask
@@ -255,18 +261,19 @@ async fn foreign_writers(ask: &mut Asker<'_>) -> Result<Check> {
          BY 1";
     let rows = ask.texts(sql).await?;
     if rows.is_empty() {
-        return Ok(ask.passed(name, "nobody else is writing now"));
+        return Ok(ask.passed(name, "no other session is currently writing to the target"));
     }
     let cell = |row: &[String], at: usize| row.get(at).cloned().unwrap_or_default();
     let found: Vec<String> = rows
         .iter()
         .map(|row| {
             let (pid, user, app) = (cell(row, 0), cell(row, 1), cell(row, 2));
-            format!("session {pid} of {user} ({app}) writes to {}", cell(row, 3))
+            format!("session {pid} of user {user} ({app}) is writing to {}", cell(row, 3))
         })
         .collect();
     let check = ask.warning(name, Code::CheckFound, listed(&found)).means(
-        "rows that others write make the two ends differ, and their locks make the job wait",
+        "writes by other sessions make the target differ from the source, and their locks can \
+         block the job",
     );
     let ends = rows
         .iter()
@@ -284,16 +291,17 @@ async fn durability(ask: &mut Asker<'_>) -> Result<Check> {
     }
     if off.is_empty() || !ask.request.writes() {
         // synchronous_commit is pinned in every session that writes.
-        return Ok(ask.passed(name, "what is committed survives a crash"));
+        return Ok(ask.passed(name, "committed data survives a crash"));
     }
     let fixes = off
         .iter()
         .map(|setting| format!("ALTER SYSTEM SET {setting} = on"))
         .chain(["SELECT pg_reload_conf()".to_owned()]);
     let check = ask
-        .warning(name, Code::CheckFound, format!("off: {}", off.join(", ")))
+        .warning(name, Code::CheckFound, format!("disabled settings: {}", off.join(", ")))
         .means(
-            "after a crash of the machine the whole target may be damaged, whatever was committed",
+            "an operating system crash or power failure can corrupt the whole target, \
+             including committed data",
         );
     Ok(with_fixes(check, fixes))
 }
@@ -309,8 +317,9 @@ async fn space(ask: &mut Asker<'_>) -> Result<Check> {
     let sql = "SELECT pg_size_pretty(pg_database_size(current_database()))";
     let used = ask.line(sql).await?.text(0).to_owned();
     let found = format!(
-        "the database has {used} now; about {} MiB are to come, with as much again for WAL and \
-         indexes. PostgreSQL can't tell how much is free: look at its data directory with df",
+        "the database currently uses {used}; the copy adds about {} MiB, and as much again \
+         for WAL and indexes. PostgreSQL does not report free disk space: run df on its data \
+         directory",
         wanted.div_ceil(1 << 20)
     );
     Ok(ask.passed("space", found))

@@ -10,8 +10,8 @@ use crate::connector::Result;
 use crate::connector::answers::{listed, with_fixes};
 use crate::connector::guard::GUARDS;
 
-const MEANS: &str = "the rows that arrive are the source's, with all that its triggers did to them: \
-                     what these write would be there twice";
+const MEANS: &str = "copied rows already include the effects of the source's triggers, so target triggers \
+     would apply those effects twice";
 
 /// Triggers of the job's tables, and the statements after which they no longer act.
 struct Acting(Vec<Vec<String>>);
@@ -33,7 +33,7 @@ impl Acting {
 pub async fn replication_role(ask: &mut Asker<'_>) -> Result<Check> {
     let name = "replication-role";
     if !ask.request.writes() {
-        return Ok(ask.passed(name, "the job doesn't write"));
+        return Ok(ask.passed(name, "the job does not write to the target"));
     }
     let tried = ask
         .session
@@ -44,7 +44,8 @@ pub async fn replication_role(ask: &mut Asker<'_>) -> Result<Check> {
             ask.session
                 .run("SET session_replication_role = origin")
                 .await?;
-            let found = "session_replication_role can be set: triggers stay off while rows arrive";
+            let found = "session_replication_role can be set, so triggers are disabled while the job \
+                 writes rows";
             return Ok(ask.passed(name, found));
         }
         Err(failed) => failed,
@@ -58,12 +59,12 @@ pub async fn replication_role(ask: &mut Asker<'_>) -> Result<Check> {
     } else {
         format!("ALTER ROLE {user} SUPERUSER")
     };
-    let found = format!("{user} may not set session_replication_role");
+    let found = format!("role {user} lacks the privilege to set session_replication_role");
     if ask.request.fills()
         && let Some(acting) = of_tables(ask, "g.tgenabled <> 'D' AND NOT g.tgisinternal").await?
     {
         let found = format!(
-            "{found}, and {} would act on what is written",
+            "{found}, so {} would fire for the rows that the job writes",
             acting.listed()
         );
         return Ok(ask
@@ -74,8 +75,8 @@ pub async fn replication_role(ask: &mut Asker<'_>) -> Result<Check> {
     Ok(ask
         .warning(name, Code::Privileges, found)
         .means(
-            "triggers and foreign keys of tables that are there already act on the rows that \
-             arrive; a job that follows stops at a table that has any",
+            "triggers and foreign keys of existing target tables stay active while the job \
+             writes rows; CDC fails if a table has either",
         )
         .fix(fix))
 }
@@ -84,7 +85,7 @@ pub async fn replication_role(ask: &mut Asker<'_>) -> Result<Check> {
 pub async fn run(ask: &mut Asker<'_>) -> Result<Check> {
     let name = "triggers";
     if !ask.request.writes() {
-        return Ok(ask.passed(name, "none acts on what the job does"));
+        return Ok(ask.passed(name, "no triggers fire on the job's statements"));
     }
     // ALWAYS and REPLICA act where session_replication_role keeps the others off.
     let always = "g.tgenabled IN ('A', 'R') AND NOT g.tgisinternal";
@@ -99,7 +100,7 @@ pub async fn run(ask: &mut Asker<'_>) -> Result<Check> {
         (false, false) => of_tables(ask, always).await?,
     };
     if let Some(acting) = of_rows {
-        let found = format!("{} would act on what is written", acting.listed());
+        let found = format!("{} would fire for the rows that the job writes", acting.listed());
         let check = if ask.request.fills() {
             ask.failed(name, Code::CheckFound, found)
         } else {
@@ -113,10 +114,11 @@ pub async fn run(ask: &mut Asker<'_>) -> Result<Check> {
                e.classid = 'pg_event_trigger'::regclass AND e.deptype = 'e')";
     let events = Acting(ask.texts(sql).await?);
     if events.0.is_empty() {
-        return Ok(ask.passed(name, "none acts on what the job does"));
+        return Ok(ask.passed(name, "no triggers fire on the job's statements"));
     }
     let check = ask.warning(name, Code::CheckFound, events.listed()).means(
-        "an event trigger acts on every table that the job makes: it may refuse or change it",
+        "event triggers fire for every table that the job creates, and can reject or alter \
+         the table",
     );
     Ok(with_fixes(check, events.cells(1)))
 }

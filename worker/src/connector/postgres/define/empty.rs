@@ -79,12 +79,13 @@ async fn referring(session: &mut Session, all: &str) -> Result<Vec<Other>> {
     }
     let names = filled.join(", ");
     let what = format!(
-        "{names}: not a table of the job, holds rows, and refers to tables that are to be emptied"
+        "cannot truncate the job's tables, because non-empty tables outside the job reference \
+         them: {names}"
     );
     let mut error = Error::permanent(Code::TargetNotEmpty, what);
     error.failure.fixes = vec![
-        format!("if nobody needs its rows, at the target: TRUNCATE TABLE {names}"),
-        "or let the job have it too: without -x, or with -t".to_owned(),
+        format!("if their rows are not needed, run at the target: TRUNCATE TABLE {names}"),
+        "or include the referencing tables in the job: remove them from -x, or add them with -t".to_owned(),
     ];
     Err(error)
 }
@@ -97,7 +98,7 @@ fn guarded(truncate: &str, others: &[Other]) -> String {
     let looks: String = { others.iter() }
         .filter(|other| !other.is_root)
         .map(|Other { name, .. }| {
-            let what = text(&format!("{name} was filled meanwhile"));
+            let what = text(&format!("cannot truncate: referencing table {name} is no longer empty"));
             format!(
                 "LOCK TABLE {name} IN ACCESS EXCLUSIVE MODE; IF EXISTS (SELECT FROM {name}) THEN RAISE EXCEPTION USING \
                  MESSAGE = {what}; END IF; "

@@ -97,20 +97,22 @@ pub async fn broken(host: &Host, plan: &TablePlan) -> Result<Vec<String>> {
     let statements = ddl::foreign_keys(plan, plan.form == CellForm::Native, &host.schema);
     for ((key, sql), planned) in statements.into_iter().zip(&plan.target.foreign_keys) {
         let what =
-            format!("the foreign key {key} of {table} is broken by rows that the source has");
+            format!("foreign key {key} of table {table} is violated by rows copied from the source");
         if !there.contains(&key) && is_dangling(&mut session, planned, &host.schema).await? {
             broken.push(format!(
-                "the foreign key {key} of {table} references {}, which is not copied: it is left out",
+                "foreign key {key} of table {table} was not created, because it references \
+                 {}, which is not copied",
                 planned.references_table
             ));
         } else if !there.contains(&key) {
             broken.push(format!(
-                "{what}: it is left out. After they are mended: {sql}"
+                "{what}, so it was not created. After fixing the rows, run: {sql}"
             ));
         } else if unchecked.contains(&key) && !stays_unchecked(&sql) {
             let check = validate(&name, &key);
             broken.push(format!(
-                "{what}: it is NOT VALID, which holds for new rows. After they are mended: {check}"
+                "{what}, so it remains NOT VALID and is enforced only for new rows. After \
+                 fixing the rows, run: {check}"
             ));
         }
     }

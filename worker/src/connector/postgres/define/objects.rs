@@ -152,7 +152,7 @@ async fn refuse_roles(session: &mut Session, objects: &[SchemaObject]) -> Result
         return Ok(());
     }
     let what = format!(
-        "policies are about roles that the target doesn't have: {}",
+        "row-level security policies refer to roles that do not exist on the target: {}",
         missing.join(", ")
     );
     let mut error = Error::permanent(Code::CheckFound, what);
@@ -282,7 +282,7 @@ fn state_of(object: &SchemaObject, there: &There, mode: Option<TargetMode>) -> R
         (Some(_), Some(TargetMode::Recreate)) => Ok(Stands::Otherwise),
         (Some(_), Some(_)) => {
             let what = format!(
-                "{} {} is at the target already, and is another one",
+                "{} {} already exists on the target with a different definition",
                 object.kind, object.name
             );
             let mut error = Error::permanent(Code::TargetDiffers, what);
@@ -400,7 +400,8 @@ async fn keep_bounds(at: &mut Target, copy: &TablePlan) {
         let copy = ddl::name(&copy.target, &at.schema);
         let add = format!("ALTER TABLE {copy} ADD CONSTRAINT {BOUNDS} CHECK ({check})");
         if let Err(failed) = at.change(&add).await {
-            tracing::debug!(%copy, error = %failed.error, "its bounds are checked when it is attached");
+            tracing::debug!(%copy, error = %failed.error, "cannot add the bounds constraint to the staging table; ATTACH PARTITION will \
+                 scan it instead");
         }
     }
 }

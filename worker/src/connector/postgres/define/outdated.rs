@@ -38,7 +38,7 @@ pub async fn drop_types(session: &mut Session) -> Result<()> {
     );
     for drop in first_cells(session, &sql).await? {
         if let Err(failed) = session.run(&drop).await {
-            tracing::debug!(%drop, error = %failed.error, "an outdated type stays");
+            tracing::debug!(%drop, error = %failed.error, "cannot drop an outdated type; leaving it in place");
         }
     }
     Ok(())

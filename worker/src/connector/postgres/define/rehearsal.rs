@@ -146,7 +146,8 @@ async fn until_no_progress(
             let is_asked = (place + 1).is_multiple_of(ASKED_EVERY);
             if is_asked && at.session.cell(HAS_HALF_OF_ALL_LOCKS).await?.as_deref() == Some("true")
             {
-                let why = "max_locks_per_transaction is too small for all at once";
+                let why = "max_locks_per_transaction is too low to create all objects in one \
+                     transaction";
                 return Ok((left, Some(why)));
             }
             at.session.run("SAVEPOINT tried").await?;
@@ -172,7 +173,7 @@ fn judged(mut left: Vec<(Step, Failed)>, mut untried: Option<&'static str>) -> R
     let all = left.len();
     left.retain(|(_, failed)| is_about_words(&failed.sqlstate));
     if left.len() < all {
-        untried = untried.or(Some("some failed for other reasons than their words"));
+        untried = untried.or(Some("some statements failed for reasons unrelated to their definition"));
     }
     if untried.is_some() {
         // What they lack may be among the rest.

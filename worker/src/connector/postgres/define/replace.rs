@@ -135,7 +135,8 @@ async fn refusal(
 ) -> Result<Error> {
     let titles: Vec<String> = others.iter().map(|one| one.title.clone()).collect();
     let what = format!(
-        "what is to be dropped is needed by what the job doesn't make: {}",
+        "cannot drop the job's tables and objects, because objects outside the job depend on \
+         them: {}",
         listed(&titles)
     );
     let mut error = Error::permanent(Code::TargetNotEmpty, what);
@@ -149,8 +150,8 @@ async fn refusal(
         let together = first_cells(session, &together).await?.join(",");
         let together = since::again(&together, spec, false);
         let steps = [
-            format!("-- where that came from the source, {together}"),
-            "-- or --target-mode recreate for the whole database".to_owned(),
+            format!("-- if the dependent objects were also copied from the source, run {together}"),
+            "-- or copy the whole database with --target-mode recreate".to_owned(),
         ];
         error
             .failure
@@ -159,9 +160,10 @@ async fn refusal(
     let fixes = &mut error.failure.fixes;
     let removals = others.iter().map(|one| one.removal.as_deref());
     fixes.push(match removals.collect::<Option<Vec<&str>>>() {
-        Some(all) => format!("-- if nobody needs it, at the target: {}", all.join("; ")),
+        Some(all) => format!("-- if the dependent objects are not needed, run at the target: {}", all.join("; ")),
         None => {
-            "-- drop it at the target if nobody needs it, or copy to another database or schema"
+            "-- drop the dependent objects at the target if they are not needed, or copy to \
+             another database or schema"
                 .to_owned()
         }
     });

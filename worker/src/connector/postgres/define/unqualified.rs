@@ -70,7 +70,7 @@ pub async fn refused(at: &mut Target, plan: &Plan, made: &[&str]) -> Result<Vec<
             Err(failed) if failed.is_fatal() => return Err(failed.into()),
             Err(failed) if failed.lacks_path() => {
                 let caller = call.caller(plan, &at.schema);
-                let about = format!("function {function} for {caller}");
+                let about = format!("function {function}, used by {caller}");
                 refused.push(Refused::new(caller, &about, failed.error));
             }
             // What it makes of NULL is its own business.

@@ -57,7 +57,7 @@ pub async fn suited(at: &mut Target, work: &DefineWork) -> Result<Vec<SchemaObje
         };
         for statement in &mut object.statements {
             *statement = onwards(sequence, statement).ok_or_else(|| {
-                let what = format!("no value of sequence {} is in: {statement}", sequence.name);
+                let what = format!("cannot parse the value of sequence {} from the statement: {statement}", sequence.name);
                 Error::permanent(Code::Internal, what)
             })?;
         }

@@ -44,7 +44,7 @@ pub async fn run(host: &Host, work: &GuardWork, place: Place) -> Vec<Check> {
         // Others do it, or have done it when the authority went.
         _ => Ok(ask.passed(
             "write-stop-rights",
-            "writers here are stopped without triggers",
+            "writes to this database are blocked without triggers",
         )),
     };
     checks.push(ask.settled("write-stop-rights", answer));
@@ -57,7 +57,8 @@ pub async fn run(host: &Host, work: &GuardWork, place: Place) -> Vec<Check> {
             if work.stop.is_triggers() {
                 checks.push(ask.passed(
                     "write-stop-cost",
-                    "until they are removed, guards make each statement call a function: too little to be measured",
+                    "while the write-blocking triggers are installed, each write statement \
+                     calls one function; the overhead is negligible",
                 ));
             }
             let answer = ask.subscriptions().await;
@@ -127,9 +128,9 @@ impl Ask<'_> {
         let (tables, mut fixes) = self.pairs(&sql).await?;
         fixes.dedup();
         if !tables.is_empty() {
-            let found = format!("{user} doesn't own {}", listed(&tables));
+            let found = format!("role {user} is not the owner of {}", listed(&tables));
             let check = self.failed(name, Code::Privileges, found).means(
-                "only an owner can make the triggers that stop writers, and remove them again",
+                "table ownership is required to create and drop the write-blocking triggers",
             );
             return Ok(with_fixes(check, fixes));
         }
@@ -141,13 +142,13 @@ impl Ask<'_> {
             text(&self.host.schema)
         );
         if self.session.cell(&sql).await?.as_deref() == Some("true") {
-            return Ok(self.passed(name, "the user may stop writers and let them go on"));
+            return Ok(self.passed(name, "the user has the privileges to block and unblock writes"));
         }
         let (database, schema) = (ident(&self.host.database), ident(&self.host.schema));
-        let found = format!("{user} may make no function in {schema}");
+        let found = format!("role {user} lacks the privilege to create a function in schema {schema}");
         let check = self.failed(name, Code::Privileges, found);
         Ok(check
-            .means("the triggers that stop writers call one")
+            .means("the write-blocking triggers need a trigger function")
             .fix(format!("GRANT CREATE ON DATABASE {database} TO {user}")))
     }
 
@@ -172,7 +173,8 @@ impl Ask<'_> {
             let ages = activity::visible(&mut self.session, self.host, &writing, subject);
             if let Probed::Unknown(unknown) = ages.await? {
                 let means =
-                    "a long one would block writers until the cutover times out and is undone";
+                    "a long-running transaction would keep writes blocked until the cutover \
+                     times out and is rolled back";
                 return Ok(unknown.warning(name, self.work.end, means));
             }
             let found = format!(
@@ -182,7 +184,8 @@ impl Ask<'_> {
         }
         let check = self
             .failed(name, Code::OpenTransaction, listed(&who))
-            .means("writers would stand still until it ends: let it end, or end it, and ask again");
+            .means("application writes would stay blocked until these transactions end; wait for \
+                 them or terminate them, then retry the cutover");
         Ok(with_fixes(check, fixes))
     }
 
@@ -196,10 +199,11 @@ impl Ask<'_> {
         );
         let (who, fixes) = self.pairs(&sql).await?;
         if who.is_empty() {
-            return Ok(self.passed(name, "no transaction is left prepared"));
+            return Ok(self.passed(name, "no old prepared transactions are pending"));
         }
         let check = self.failed(name, Code::OpenTransaction, listed(&who)).means(
-            "it keeps its locks until somebody ends it: writers couldn't be stopped before that",
+            "a prepared transaction holds its locks until it is committed or rolled back, and \
+             the cutover cannot finish blocking writes before then",
         );
         Ok(with_fixes(check, fixes))
     }
@@ -216,7 +220,7 @@ impl Ask<'_> {
         {
             let found = "session_replication_role is replica by default";
             return Ok(self.failed(name, Code::CheckFound, found)
-                .means("the triggers that stop writers do not fire in such sessions")
+                .means("write-blocking triggers do not fire in sessions with this setting")
                 .fix(format!("ALTER {level} RESET session_replication_role; -- then reconnect the applications")));
         }
         let sql = "SELECT format('subscription %I', subname), format('ALTER SUBSCRIPTION %I DISABLE', \
@@ -225,14 +229,14 @@ impl Ask<'_> {
         let (who, fixes) = self.pairs(sql).await?;
         if who.is_empty() {
             let found = self.work.gaps(
-                "an owner's DDL",
-                "who sets default_transaction_read_only = off or begins READ WRITE",
+                "DDL run by a table owner",
+                "sessions that set default_transaction_read_only = off or use BEGIN READ WRITE",
             );
             return Ok(self.passed(name, found));
         }
         let check = self.failed(name, Code::CheckFound, listed(&who)).means(
-            "what it applies can't be stopped by a trigger: rows could come after the last one that is \
-             carried over",
+            "a subscription bypasses write-blocking triggers, so it could write rows after \
+             the last change has been replicated",
         );
         Ok(with_fixes(check, fixes))
     }
@@ -267,7 +271,7 @@ impl Ask<'_> {
         );
         let (who, mut fixes) = self.pairs(&sql).await?;
         if who.is_empty() {
-            return Ok(self.passed(name, "no trigger acts on what the way back applies"));
+            return Ok(self.passed(name, "no triggers fire on changes applied by reverse replication"));
         }
         if !quiet {
             let user = ident(&self.host.link.user);
@@ -278,8 +282,8 @@ impl Ask<'_> {
             }];
         }
         let check = self.failed(name, Code::CheckFound, listed(&who)).means(
-            "triggers and foreign keys would act a second time on changes that the other side has made \
-             and that are applied here",
+            "these triggers and foreign keys would fire a second time for changes that \
+             reverse replication applies to this database",
         );
         Ok(with_fixes(check, fixes))
     }
@@ -298,11 +302,11 @@ impl Ask<'_> {
         );
         let (who, fixes) = self.pairs(&sql).await?;
         if who.is_empty() {
-            return Ok(self.passed(name, "nobody else writes to the tables now"));
+            return Ok(self.passed(name, "no other session is currently writing to the tables"));
         }
         let check = self.failed(name, Code::CheckFound, listed(&who)).means(
-            "rows that others write here make the two sides differ: let only Sterna write until the \
-             cutover is done",
+            "writes by other sessions make source and target differ; only Sterna may write to \
+             this database until the cutover completes",
         );
         Ok(with_fixes(check, fixes))
     }

@@ -165,7 +165,7 @@ pub async fn look(host: &Host, work: &GuardWork) -> Result<Others> {
         return Ok(Others::Shut);
     }
     if session.facts.version_num < SINCE_VERSION {
-        let why = "PostgreSQL counts what a transaction writes from version 15 on";
+        let why = "per-transaction write counts require PostgreSQL 15 or newer";
         return Ok(Others::Unknown(why.to_owned()));
     }
     if session.cell("SHOW track_counts").await?.as_deref() != Some("on") {
@@ -173,7 +173,7 @@ pub async fn look(host: &Host, work: &GuardWork) -> Result<Others> {
         return Ok(Others::Unknown(why.to_owned()));
     }
     let not_noted = || {
-        let why = "nothing was noted when following began, or nothing has been applied since";
+        let why = "no baseline was recorded when CDC started, or no changes have been applied since";
         Ok(Others::Unknown(why.to_owned()))
     };
     let Some(books) = fence::find(&mut session, host).await? else {
@@ -187,7 +187,7 @@ pub async fn look(host: &Host, work: &GuardWork) -> Result<Others> {
     let mut most = Told::default();
     for _ in 0..LOOKS {
         if run(&mut session).await? != noted.run {
-            let why = "the server began its counts anew, after a crash or by pg_stat_reset";
+            let why = "the server's statistics were reset by a crash or by pg_stat_reset";
             return Ok(Others::Unknown(why.to_owned()));
         }
         let now = count(&mut session, host, &work.tables).await?;
@@ -231,7 +231,7 @@ impl Told {
     fn said(&self, noted: &Noted, now: Millis, tables: &[TableSchema]) -> Others {
         let since = ago(now.0, noted.since);
         if self.rows <= 0 {
-            let by = format!("as the server counts rows since Sterna began to watch them {since}");
+            let by = format!("according to the server's row statistics since monitoring started {since}");
             return if noted.forgot {
                 Others::Lately(by, now.since(noted.since))
             } else {
@@ -242,19 +242,19 @@ impl Told {
         let named = named.filter_map(|no| tables.get(no.0 as usize));
         let named: Vec<String> = named.map(TableSchema::full_name).collect();
         let who = if named.is_empty() {
-            "others, or `sterna repair`, have written to tables that Sterna writes to as well, or work of its own \
-             was cut off"
+            "another session or `sterna repair` has written to tables that the job also \
+             writes to, or one of the job's own transactions was rolled back"
                 .to_owned()
         } else {
             format!(
-                "others, or `sterna repair`, have written to {}",
+                "another session or `sterna repair` has written to {}",
                 listed(&named)
             )
         };
         Others::Wrote {
             what: format!(
-                "{who}: beyond Sterna's own the server has counted {} written rows since Sterna began to watch \
-                 them {since}",
+                "{who}: the server has counted {} more written rows than the job since \
+                 monitoring started {since}",
                 self.rows
             ),
             ago_ms: None,

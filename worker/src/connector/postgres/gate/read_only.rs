@@ -78,11 +78,11 @@ async fn claim(session: &mut Session, function: &str, work: &GuardWork) -> Resul
         return Ok(());
     };
     let what = format!(
-        "the database is made read-only for another job, as {other} says: whichever of the two ended first would \
-         let writers go on whose rows the other one loses"
+        "another job is already using read-only mode on this database (recorded in function \
+         {other}); the first job to finish would allow writes that the other job would lose"
     );
     let mut error = Error::permanent(Code::CheckFound, what);
-    let fix = format!("DROP FUNCTION {other} CASCADE -- only if that job is gone");
+    let fix = format!("DROP FUNCTION {other} CASCADE -- only if the other job no longer exists");
     error.failure.fixes.push(fix);
     Err(error)
 }
@@ -133,7 +133,7 @@ async fn end_sessions(session: &mut Session, work: &GuardWork) -> Result<()> {
         if began.elapsed() > Duration::from_millis(limits::GATE_WAIT_MS) {
             let who = left.into_iter().filter_map(|row| row.into_iter().next()?);
             let who: Vec<String> = who.collect();
-            return Err(work.in_the_way("ending sessions", &who));
+            return Err(work.in_the_way("terminating sessions", &who));
         }
         sleep(LOOK_AGAIN).await;
     }
@@ -162,7 +162,8 @@ pub async fn rights(session: &mut Session, host: &Host, work: &GuardWork) -> Res
         fixes.push(format!("GRANT pg_read_all_stats TO {user}"));
     }
     if !fixes.is_empty() {
-        let found = format!("{user} may not make {database} read-only and end its sessions");
+        let found = format!("role {user} lacks the privileges to make database {database} read-only and \
+             terminate its sessions");
         let check = Check::failed(name, work.end, Code::Privileges, found);
         return Ok(with_fixes(check, fixes));
     }
@@ -183,13 +184,14 @@ pub async fn rights(session: &mut Session, host: &Host, work: &GuardWork) -> Res
     };
     let (who, fixes): (Vec<String>, Vec<String>) = rows.into_iter().map(pair).unzip();
     if who.is_empty() {
-        let found = "the user may make the database read-only, and end its sessions";
+        let found = "the user can make the database read-only and terminate its sessions";
         return Ok(Check::passed(name, work.end, found));
     }
     let check = Check::failed(name, work.end, Code::CheckFound, listed(&who))
         .means(
-            "it has a default_transaction_read_only of its own, which would hold instead; that of the database \
-             must stay if another job was cut over from it and keeps its way back",
+            "an existing default_transaction_read_only setting of a role or the database \
+             conflicts with the write block; keep the database's setting if another job was \
+             cut over from this database and still runs reverse replication",
         );
     Ok(with_fixes(check, fixes))
 }

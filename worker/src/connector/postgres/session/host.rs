@@ -40,13 +40,13 @@ impl Host {
     /// Reads `postgres://user@host:port/database?schema=…&sslmode=…&sslrootcert=…&host=/socket/dir`.
     pub fn new(endpoint: &Endpoint, password: Password) -> Result<Host, Error> {
         let usage = |what: &str| {
-            let what = format!("the URL of the PostgreSQL endpoint: {what}");
+            let what = format!("invalid PostgreSQL URL: {what}");
             Error::permanent(Code::Usage, what)
         };
         let url = Url::parse(&endpoint.url).map_err(|error| usage(&error.to_string()))?;
-        let text = |part: &str| decode(part).ok_or_else(|| usage("a part of it is not UTF-8"));
+        let text = |part: &str| decode(part).ok_or_else(|| usage("a percent-encoded component is not valid UTF-8"));
         let user = match url.username() {
-            "" => return Err(usage("the user is missing")),
+            "" => return Err(usage("the user name is missing (expected postgres://USER@HOST/DATABASE)")),
             user => text(user)?,
         };
         let mut host = match url.host() {
@@ -57,13 +57,13 @@ impl Host {
         let port = url.port().unwrap_or(5432);
         let database = text(url.path().trim_start_matches('/'))?;
         if database.is_empty() {
-            return Err(usage("the database is missing"));
+            return Err(usage("the database name is missing (expected postgres://USER@HOST/DATABASE)"));
         }
         let mut schema = "public".to_owned();
         let (mut tls, mut address) = (TlsOptions::default(), None);
         for (key, value) in url.query_pairs() {
             match (key.as_ref(), value.as_ref()) {
-                ("schema", "") => return Err(usage("the schema is empty")),
+                ("schema", "") => return Err(usage("the schema parameter is empty")),
                 ("schema", name) => schema = name.to_owned(),
                 ("host", directory) if directory.starts_with('/') => host = directory.to_owned(),
                 ("hostaddr", text) => {
@@ -77,7 +77,7 @@ impl Host {
                 ("sslkey", path) => tls.key = Some(path.into()),
                 ("sslmode", mode) => tls.mode = Some(mode.to_owned()),
                 ("channel_binding", policy) => tls.channel_binding = Some(policy.to_owned()),
-                (other, _) => return Err(usage(&format!("{other:?} is no option of it"))),
+                (other, _) => return Err(usage(&format!("unsupported parameter {other:?}"))),
             }
         }
         let whose = resting::whose(endpoint, password.current()?.as_ref());

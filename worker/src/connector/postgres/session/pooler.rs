@@ -70,13 +70,14 @@ async fn session(conn: &mut PgConnection) -> sqlx::Result<i32> {
 
 fn refusal(name: &str) -> Failed {
     let what = format!(
-        "{name}: a pooler is in front, which hands one session of the server to many clients (as PgBouncer \
-         with pool_mode = transaction): what a job sets would stay for the others"
+        "{name}: the connection goes through a pooler that shares server sessions among \
+         clients (such as PgBouncer with pool_mode = transaction), so the job's session \
+         settings would leak to other clients"
     );
     let mut error = Error::permanent(Code::CheckFound, what);
     error.failure.fixes = vec![
-        "name the server itself in the URL, or".to_owned(),
-        "a pool with pool_mode = session".to_owned(),
+        "use the address of the PostgreSQL server in the URL instead of the pooler".to_owned(),
+        "or connect through a pool with pool_mode = session".to_owned(),
     ];
     Failed {
         // The server refused nothing; its session is good for others.

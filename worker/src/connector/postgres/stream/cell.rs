@@ -59,21 +59,21 @@ pub fn render(
             "_money" => return Err("an array of money"),
             _ => Render::Plain,
         },
-        (C::Bytes { .. }, Kind::Other) if base != "bytea" => return Err("not bytes"),
+        (C::Bytes { .. }, Kind::Other) if base != "bytea" => return Err("converting this type to binary data"),
         (C::Decimal { .. }, _) if base == "money" => Render::Money(money_digits),
         (C::Numeric, Kind::Money | Kind::Other) => match base {
             "money" => Render::Money(money_digits),
             "numeric" => Render::Plain,
-            _ => return Err("not a number"),
+            _ => return Err("converting this type to a numeric"),
         },
         (C::Timestamp { .. }, Kind::TimestampTz | Kind::Other)
         | (C::DateTime { .. }, Kind::TimestampTz) => match base {
             "timestamptz" => Render::Zoned,
             "timestamp" => Render::Plain,
-            _ => return Err("not a time"),
+            _ => return Err("converting this type to a timestamp"),
         },
         (C::Float32, Kind::Plain) if base == "float4" => Render::Widened,
-        (C::Float32, Kind::Plain) if base != "float8" => return Err("not a float"),
+        (C::Float32, Kind::Plain) if base != "float8" => return Err("converting this type to a float"),
         (C::Year, Kind::Integer) => Render::Year,
         _ => match types::shape(column, canonical, form) {
             Shape::Escaped => Render::Escaped,
@@ -98,7 +98,8 @@ pub fn push(
     };
     // Escapes double it at most.
     if text.len() > limits::CELL_BYTES_MAX / 2 && render != Render::Hex {
-        let what = format!("{table}.{column} holds {} bytes", text.len());
+        let what = format!("{table}.{column} contains a value of {} bytes, which exceeds Sterna's size limit \
+             for one value", text.len());
         return Err(Error::permanent(Code::UnsupportedType, what));
     }
     match render {
@@ -107,7 +108,7 @@ pub fn push(
         Render::Bool => batch.push(match text {
             b"t" => b"1",
             b"f" => b"0",
-            _ => return Err(wrong("neither true nor false")),
+            _ => return Err(wrong("invalid boolean value in the replication stream")),
         }),
         Render::Unpadded => batch.push(trimmed(text)),
         Render::Hex | Render::Bits => {
@@ -118,13 +119,13 @@ pub fn push(
             decode_cell(shape, text, batch).map_err(wrong)?;
         }
         Render::Money(digits) => {
-            let number = money(text, digits).ok_or_else(|| wrong("no money"))?;
+            let number = money(text, digits).ok_or_else(|| wrong("invalid money value in the replication stream"))?;
             batch.push(number.as_bytes());
         }
         Render::Zoned => batch.push_with(|out| unzoned(text, out)),
         Render::Widened => {
             let float: Option<f32> = std::str::from_utf8(text).ok().and_then(|t| t.parse().ok());
-            let float = float.ok_or_else(|| wrong("no float"))?;
+            let float = float.ok_or_else(|| wrong("invalid floating-point value in the replication stream"))?;
             batch.push(double(f64::from(float)).as_bytes());
         }
         Render::Year => batch.push_with(|out| {

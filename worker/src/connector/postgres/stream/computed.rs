@@ -112,7 +112,8 @@ impl Computed {
     /// Puts the values where they are missing.
     async fn fill(&self, session: &mut Session, mut batch: ChangeBatch) -> Result<ChangeBatch> {
         if let Some(input) = &self.lacking {
-            let what = format!("it is made from {input}, which the log's rows don't have");
+            let what = format!("the expression depends on column {input}, which the replicated rows do not \
+                 contain");
             return Err(Error::permanent(Code::LogUnusable, what));
         }
         let width = batch.rows.columns();
@@ -130,7 +131,8 @@ impl Computed {
                 .await?;
         }
         if made.len() != asked.len() {
-            let what = format!("{}: the source didn't make {}", self.table, self.names());
+            let what = format!("table {}: the source returned the wrong number of rows when computing \
+                 generated column {}", self.table, self.names());
             return Err(Error::permanent(Code::Internal, what));
         }
         let mut made = asked.iter().zip(made).peekable();
@@ -232,7 +234,7 @@ impl Computed {
             return Ok("NULL".to_owned());
         };
         if cell.render != Render::Hex && std::str::from_utf8(bytes).is_err() {
-            let what = format!("{}.{} isn't in UTF-8", self.table, input.name);
+            let what = format!("{}.{} contains a value that is not valid UTF-8", self.table, input.name);
             return Err(Error::permanent(Code::LogUnusable, what));
         }
         Ok(cell::literal(cell.render, cell.width, bytes))
@@ -284,7 +286,7 @@ impl Stream {
             match computed.fill(session, batch).await {
                 Ok(batch) => self.ready.push_back(Event::Rows(batch)),
                 Err(error) if error.class == ErrorClass::Permanent => {
-                    let statement = format!("{} can't be made as it was", computed.names());
+                    let statement = format!("the values of generated column {} cannot be reproduced", computed.names());
                     self.ready.push_back(Event::Drift(Drift {
                         position: self.looks.position(self.position),
                         tables: vec![no],

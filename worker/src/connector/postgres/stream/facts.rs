@@ -67,10 +67,10 @@ pub async fn in_the_way(
     let (mut found, mut may_set) = (Obstacles::default(), false);
     if session.facts.version_num < 140_000 {
         let version = &session.facts.version;
-        found.add(format!("PostgreSQL {version} is older than 14"), None);
+        found.add(format!("PostgreSQL {version} is not supported; version 14 or newer is required"), None);
     } else if session.facts.in_recovery {
-        let fix = "name the primary in the URL".to_owned();
-        found.add("the server is a standby".to_owned(), Some(fix));
+        let fix = "use the primary server in the source URL".to_owned();
+        found.add("the server is a standby, and CDC requires a primary".to_owned(), Some(fix));
     } else {
         server(session, host, &mut found).await?;
         if found.is_empty()
@@ -93,7 +93,8 @@ pub async fn in_the_way(
     }
     if may_set {
         let fix =
-            "or --set-replica-identity: the job does that for its time, and puts back what was";
+            "or use --set-replica-identity, which sets REPLICA IDENTITY FULL while the job \
+             runs and restores the previous setting afterwards";
         failure.fixes.push(fix.to_owned());
     }
     Ok(Some(failure))
@@ -115,16 +116,17 @@ async fn server(session: &mut Session, host: &Host, found: &mut Obstacles) -> Re
     let user = ident(&server.user);
     if server.wal_level != "logical" {
         let fix = "ALTER SYSTEM SET wal_level = logical; -- then restart the server";
-        let what = format!("wal_level is {}, not logical", server.wal_level);
+        let what = format!("wal_level is {}, but CDC requires logical", server.wal_level);
         found.add(what, Some(fix.to_owned()));
     }
     if !server.may_replicate {
-        let what = format!("{} has not the attribute REPLICATION", server.user);
+        let what = format!("role {} lacks the REPLICATION attribute", server.user);
         found.add(what, Some(format!("ALTER ROLE {user} REPLICATION")));
     }
     if !server.may_create {
         let database = ident(&host.database);
-        let what = format!("{} may not create a publication", server.user);
+        let what = format!("role {} lacks the CREATE privilege on database {database}, which is needed to \
+             create a publication", server.user);
         let fix = format!("GRANT CREATE ON DATABASE {database} TO {user}");
         found.add(what, Some(fix));
     }
@@ -217,16 +219,16 @@ async fn relations_of(
 fn check(table: &TableSchema, relation: &Relation, sets: bool, found: &mut Obstacles) -> bool {
     let name = &relation.name;
     if relation.persistence != "p" {
-        let fix = format!("ALTER TABLE {name} SET LOGGED; -- or exclude it");
+        let fix = format!("ALTER TABLE {name} SET LOGGED; -- or exclude the table with -x");
         found.add(
-            format!("{name} is unlogged: it is not in the log"),
+            format!("table {name} is unlogged, so its changes are not written to the WAL"),
             Some(fix),
         );
         return false;
     }
     if !relation.is_owner {
         let what = format!(
-            "{name} is {}'s: only an owner can publish it",
+            "table {name} is owned by {}, and only its owner can add it to a publication",
             relation.owner
         );
         let fix = format!(
@@ -250,8 +252,8 @@ pub fn identity_lacks(table: &TableSchema, relation: &Relation) -> Option<String
     if relation.replica_identity == "f" {
         return relation.has_virtual.then(|| {
             format!(
-                "{name} logs whole rows and has a virtual generated column: once published, its own \
-                 updates and deletes would fail"
+                "table {name} has REPLICA IDENTITY FULL and a virtual generated column: \
+                 publishing it would make UPDATE and DELETE fail on the source"
             )
         });
     }
@@ -260,14 +262,15 @@ pub fn identity_lacks(table: &TableSchema, relation: &Relation) -> Option<String
     let identity = relation.identity.as_ref().unwrap_or(&none);
     if key.is_empty() || identity.is_empty() {
         return Some(format!(
-            "{name} has no replica identity that is a key: once published, its own updates and \
-             deletes would fail or not say which row they are about"
+            "table {name} has no replica identity with a usable key: after it is published, \
+             UPDATE and DELETE would fail on the source or not identify the changed row"
         ));
     }
     let holds = key.iter().all(|column| identity.contains(column));
     (!holds).then(|| {
         format!(
-            "the replica identity of {name} ({}) does not hold its key ({})",
+            "the replica identity of table {name} ({}) does not include all of its key \
+             columns ({})",
             identity.join(", "),
             key.join(", ")
         )
@@ -278,7 +281,7 @@ pub fn identity_lacks(table: &TableSchema, relation: &Relation) -> Option<String
 pub fn identity_fix(relation: &Relation) -> String {
     let name = &relation.name;
     if relation.has_virtual {
-        format!("ALTER TABLE {name} REPLICA IDENTITY DEFAULT; -- with a primary key")
+        format!("ALTER TABLE {name} REPLICA IDENTITY DEFAULT; -- requires a primary key")
     } else {
         format!("ALTER TABLE {name} REPLICA IDENTITY FULL")
     }

@@ -72,7 +72,7 @@ impl Feed {
                 Ok(Err(Refused::Other(error))) => return Err(error),
                 Err(_) => {
                     let name = &start.host.name;
-                    let what = format!("{name}: no answer in time to START_REPLICATION");
+                    let what = format!("{name}: timed out waiting for a response to START_REPLICATION");
                     return Err(Error::transient(Code::Unreachable, what));
                 }
             };
@@ -95,7 +95,7 @@ impl Feed {
         match received {
             Ok(Some(event)) => Ok(Some(event)),
             Ok(None) => {
-                let what = format!("{}: the replication stream ended", self.name);
+                let what = format!("{}: the replication stream ended unexpectedly", self.name);
                 Err(Error::transient(Code::Unreachable, what))
             }
             Err(error) => Err(classify(&error, &self.name)),

@@ -80,7 +80,8 @@ impl Transaction {
         }
         let table = plan.source.full_name();
         let what =
-            format!("table {table} was emptied or rewritten while its changes were replayed");
+            format!("table {table} was truncated or rewritten on the source while its changes \
+                 were being applied");
         Err(Error::transient(Code::SourceFailed, what))
     }
 }
@@ -95,7 +96,8 @@ fn conditions(request: &FetchRequest) -> Result<Vec<String>> {
         .collect();
     if columns.is_empty() || request.keys.columns() != columns.len() {
         let what = format!(
-            "table {}: rows can't be asked for by key",
+            "table {}: cannot fetch rows by key, because the table has no key or the number \
+             of key columns differs",
             plan.source.full_name()
         );
         return Err(Error::permanent(Code::Internal, what));

@@ -29,7 +29,8 @@ impl Stream {
         Ok(Known::Drifted {
             table: None,
             name,
-            statement: "it is no table of the job: made, renamed or attached since".to_owned(),
+            statement: "the table is not part of the job; it was created, renamed or attached after \
+                 planning".to_owned(),
         })
     }
 

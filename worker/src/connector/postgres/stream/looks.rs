@@ -221,19 +221,19 @@ impl Looks {
 
 type Judged = Option<(Effect, String, &'static str)>;
 
-const NOT_LOGGED: &str = "the log doesn't hold what that did to the rows";
+const NOT_LOGGED: &str = "logical replication does not report how this change affected existing rows";
 
 /// `others`: some of the job's tables are other objects than before.
 fn judge(plan: &TablePlan, seen: &Seen, others: bool, partitions: Option<&String>) -> Judged {
     let rows = |statement: &str| Some((Effect::Rows, statement.to_owned(), NOT_LOGGED));
     if !seen.found {
-        return rows("it was dropped, or has another name");
+        return rows("the table was dropped or renamed");
     }
     if seen.is_made || (seen.is_renamed && (others || !seen.is_published)) {
-        return rows("another table took its place");
+        return rows("the table was replaced by another table with the same name");
     }
     if !seen.is_published {
-        return rows("it was taken out of the job's publication");
+        return rows("the table was removed from the job's publication");
     }
     if let Some(columns) = &seen.columns {
         let planned: Vec<(&str, &str)> = { plan.source.copied_columns() }
@@ -251,25 +251,25 @@ fn judge(plan: &TablePlan, seen: &Seen, others: bool, partitions: Option<&String
             return rows(&now);
         }
         if seen.made_again == Some(true) {
-            return rows("a column was dropped and made again");
+            return rows("a column was dropped and added again");
         }
         if seen.rewritten == Some(true) {
-            return rows("its rows were written anew, with other values or columns");
+            return rows("the table was rewritten with different values or columns");
         }
         if columns.len() > kept.len() {
-            return Some((Effect::Columns, now, "columns came"));
+            return Some((Effect::Columns, now, "columns were added"));
         }
     }
     let is_leaf = plan.source.member == Some(Member::Leaf);
     if seen.is_touched && is_leaf != seen.is_partition {
         return rows(if is_leaf {
-            "it is no partition any more"
+            "the table was detached from its partitioned table"
         } else {
-            "it became a partition"
+            "the table was attached as a partition"
         });
     }
     if partitions.is_some_and(|before| seen.before.as_ref() != Some(before)) {
-        return rows("a partition was dropped or detached");
+        return rows("a table partition was dropped or detached");
     }
     None
 }
@@ -282,10 +282,10 @@ fn retyped(plans: &[TablePlan], seen: &Seen) -> Judged {
         .flatten()
         .find(|now| is_other(plans, now))?;
     let has = match &now.labels {
-        Some(labels) => format!("the labels {}", labels.join(", ")),
-        None => "other fields".to_owned(),
+        Some(labels) => format!("the enum values {}", labels.join(", ")),
+        None => "different attributes".to_owned(),
     };
-    let statement = format!("type {} has {has} now", now.name);
+    let statement = format!("type {} now has {has}", now.name);
     Some((Effect::Columns, statement, NOT_LOGGED))
 }
 
@@ -312,7 +312,7 @@ async fn filled(catalog: &mut Catalog, seen: &Seen) -> Result<Judged> {
              '{xid}'::xid AND cmin::text::int8 < {command}) LIMIT 1"
         );
         if catalog.session().await?.cell(&sql).await?.is_some() {
-            let statement = format!("{name} was attached, with rows in it");
+            let statement = format!("table {name} was attached as a partition while it already contained rows");
             return Ok(Some((Effect::Rows, statement, NOT_LOGGED)));
         }
     }

@@ -80,7 +80,7 @@ pub fn parse(data: &[u8]) -> Result<Message<'_>> {
                     relation,
                     new: rest.0,
                 },
-                other => return Err(unknown("an inserted row", other)),
+                other => return Err(unknown("Insert tuple", other)),
             }
         }
         b'U' => {
@@ -89,7 +89,7 @@ pub fn parse(data: &[u8]) -> Result<Message<'_>> {
                 b'K' => Some(Old::Key),
                 b'O' => Some(Old::Whole),
                 b'N' => None,
-                other => return Err(unknown("an updated row", other)),
+                other => return Err(unknown("Update tuple", other)),
             };
             Message::Update {
                 relation,
@@ -102,7 +102,7 @@ pub fn parse(data: &[u8]) -> Result<Message<'_>> {
             let old = match rest.byte()? {
                 b'K' => Old::Key,
                 b'O' => Old::Whole,
-                other => return Err(unknown("a deleted row", other)),
+                other => return Err(unknown("Delete tuple", other)),
             };
             Message::Delete {
                 relation,
@@ -120,7 +120,7 @@ pub fn parse(data: &[u8]) -> Result<Message<'_>> {
             }
         }
         b'Y' | b'O' | b'M' => Message::Other,
-        other => return Err(unknown("a message", other)),
+        other => return Err(unknown("message", other)),
     })
 }
 
@@ -140,7 +140,7 @@ pub fn tuple(data: &[u8], places: &mut Vec<Place>) -> Result<usize> {
                 let end = start + length;
                 Place::Text { start, end }
             }
-            other => return Err(unknown("a cell", other)),
+            other => return Err(unknown("column value", other)),
         });
     }
     Ok(data.len() - rest.0.len())
@@ -151,7 +151,7 @@ pub fn new_tuple(data: &[u8], places: &mut Vec<Place>) -> Result<usize> {
     let mut rest = Bytes(data);
     match rest.byte()? {
         b'N' => Ok(tuple(rest.0, places)? + 1),
-        other => Err(unknown("an updated row", other)),
+        other => Err(unknown("Update tuple", other)),
     }
 }
 
@@ -190,7 +190,7 @@ struct Bytes<'a>(&'a [u8]);
 impl<'a> Bytes<'a> {
     fn take(&mut self, length: usize) -> Result<&'a [u8]> {
         if length > self.0.len() {
-            return Err(broken("it ends too early"));
+            return Err(broken("the message is truncated"));
         }
         let (taken, rest) = self.0.split_at(length);
         self.0 = rest;
@@ -213,7 +213,7 @@ impl<'a> Bytes<'a> {
 
     fn text(&mut self) -> Result<String> {
         let end = self.0.iter().position(|byte| *byte == 0);
-        let text = self.take(end.ok_or_else(|| broken("a name without an end"))?)?;
+        let text = self.take(end.ok_or_else(|| broken("unterminated string"))?)?;
         let text = String::from_utf8_lossy(text).into_owned();
         self.take(1)?;
         Ok(text)
@@ -221,12 +221,12 @@ impl<'a> Bytes<'a> {
 }
 
 fn broken(why: &str) -> Error {
-    let what = format!("a message of the replication stream can't be read: {why}");
+    let what = format!("cannot parse a pgoutput message from the replication stream: {why}");
     Error::permanent(Code::SourceFailed, what)
 }
 
 fn unknown(of: &str, letter: u8) -> Error {
-    broken(&format!("{of} of kind {:?}", char::from(letter)))
+    broken(&format!("unknown {of} type {:?}", char::from(letter)))
 }
 
 #[cfg(test)]
@@ -255,9 +255,9 @@ mod tests {
         };
         assert_eq!(old, Some(Old::Key));
         let mut places = Vec::new();
-        let length = tuple(tuples, &mut places).expect("the old one");
+        let length = tuple(tuples, &mut places).expect("the old tuple should parse");
         assert_eq!(
-            new_tuple(&tuples[length..], &mut places).expect("the new one"),
+            new_tuple(&tuples[length..], &mut places).expect("the new tuple should parse"),
             4
         );
         assert!(tuple(&tuples[..4], &mut places).is_err());

@@ -336,7 +336,7 @@ impl Stream {
     /// Passes the transaction's beginning on, before the first change of a relation that can be.
     fn begin(&mut self, oid: u32) -> Result<()> {
         let Some(open) = &mut self.open else {
-            let what = "the replication stream has a change outside of a transaction";
+            let what = "the replication stream sent a row change outside a transaction";
             return Err(Error::permanent(Code::SourceFailed, what));
         };
         match self.relations.get(&oid) {
@@ -355,10 +355,11 @@ impl Stream {
                 added: None,
                 name: name.clone(),
                 statement: statement.clone(),
-                why: "the job doesn't know what it is now".to_owned(),
+                why: "the table's current definition does not match the job's plan".to_owned(),
             })),
             None => {
-                let what = format!("the replication stream doesn't say what relation {oid} is");
+                let what = format!("the replication stream sent a change for relation OID {oid} without a \
+                     preceding Relation message");
                 return Err(Error::permanent(Code::SourceFailed, what));
             }
         }
@@ -405,8 +406,8 @@ impl Stream {
                     effect: Effect::Rows,
                     added: None,
                     name: plan.source.full_name(),
-                    statement: "TRUNCATE of some of its partitions".to_owned(),
-                    why: "which rows went isn't in the log".to_owned(),
+                    statement: "some, but not all, of its table partitions were truncated".to_owned(),
+                    why: "the WAL does not record which rows were removed".to_owned(),
                 }));
                 return Ok(());
             }
@@ -443,7 +444,7 @@ impl Stream {
                 if self.compute(no, is_part, computed) {
                     return Ok(Known::Table(Box::new(table)));
                 }
-                "its partitions make generated columns each in another way".to_owned()
+                "its table partitions use different expressions for generated columns".to_owned()
             }
             Err(Mismatch::Drift(statement)) => statement,
             Err(Mismatch::Refused(error)) => return Ok(Known::Refused(error)),
@@ -480,12 +481,12 @@ impl Stream {
         );
         let active = self.catalog.session().await?.cell(&sql).await?;
         if active.as_deref() != Some("true") {
-            let what = format!("slot {} isn't read by us any more", self.slot);
+            let what = format!("replication slot {} is no longer active", self.slot);
             return Err(Error::transient(Code::Unreachable, what));
         }
         let within = Duration::from_millis(limits::TRANSFER_DEADLINE_MS);
         if self.open.is_some() && self.heard.elapsed() > within {
-            let what = "the source stopped in the middle of a transaction";
+            let what = "the source stopped sending replication data in the middle of a transaction";
             return Err(Error::transient(Code::Unreachable, what));
         }
         Ok(())

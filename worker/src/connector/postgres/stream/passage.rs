@@ -15,7 +15,7 @@ use crate::connector::Role;
 use crate::connector::relay::Relay;
 
 /// What is to be done about a refusal.
-pub const FIX: &str = "name the server itself in the URL, not the pooler in front of it";
+pub const FIX: &str = "use the address of the PostgreSQL server in the URL instead of the pooler";
 
 /// Connects a replication client, which stays connected while the relay exists. The address and credentials in
 /// `config` are not used.
@@ -75,6 +75,7 @@ pub async fn refusal(host: &Host) -> Option<String> {
         }
     };
     Some(format!(
-        "a pooler is in front that passes no replication connection on ({message})"
+        "the connection goes through a pooler that does not support replication connections \
+         ({message})"
     ))
 }

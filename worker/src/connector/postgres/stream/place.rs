@@ -80,7 +80,7 @@ pub fn order_of(text: &str) -> Option<LogOrder> {
 /// An LSN that the server answered.
 pub fn answered(cell: Option<String>) -> Result<u64> {
     cell.as_deref().and_then(lsn).ok_or_else(|| {
-        let what = "the server's answer has no place in its log";
+        let what = "the server did not return a valid LSN";
         Error::permanent(Code::Internal, what)
     })
 }
@@ -117,7 +117,7 @@ impl Identity {
                 database,
             }),
             _ => {
-                let what = format!("{text:?} names no PostgreSQL server");
+                let what = format!("{text:?} is not a valid PostgreSQL server identity");
                 Err(Error::permanent(Code::SourceOther, what))
             }
         }
@@ -135,7 +135,7 @@ impl Identity {
         if wanted == found {
             return Ok(());
         }
-        let what = format!("{name} is {found}; what was copied is {wanted}");
+        let what = format!("{name} is now {found}, but the data was copied from {wanted}");
         Err(Error::permanent(Code::SourceOther, what))
     }
 }
@@ -165,7 +165,7 @@ impl Snapshot {
             Some(Snapshot { from, until, open })
         };
         read().ok_or_else(|| {
-            let what = format!("{text:?} is no snapshot of PostgreSQL");
+            let what = format!("{text:?} is not a valid PostgreSQL snapshot");
             Error::permanent(Code::Internal, what)
         })
     }
@@ -185,7 +185,7 @@ pub fn is_in(origin: &Origin, snapshot: &str) -> Result<bool> {
     match u32::try_from(origin.xid) {
         Ok(xid) => Ok(snapshot.holds(xid)),
         Err(_) => {
-            let what = format!("{} is no transaction's number in the log", origin.xid);
+            let what = format!("{} is not a valid 32-bit transaction ID", origin.xid);
             Err(Error::permanent(Code::Internal, what))
         }
     }

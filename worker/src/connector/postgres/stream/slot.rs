@@ -201,7 +201,7 @@ async fn wait_until_gone(session: &mut Session, pid: u64) -> Result<()> {
     match timeout(Duration::from_millis(limits::BEGIN_DEADLINE_MS), gone).await {
         Ok(gone) => Ok(gone?),
         Err(_) => {
-            let what = format!("session {pid} of the source was ended and is still there");
+            let what = format!("source session {pid} was terminated but has not exited");
             Err(Error::transient(Code::SourceFailed, what))
         }
     }
@@ -242,9 +242,11 @@ async fn in_the_way(session: &mut Session, xids: Option<&[u64]>) -> Result<Error
     }
     let minutes = limits::OPEN_TRANSACTIONS_WAIT_MS / 60_000;
     let what = if named.is_empty() {
-        format!("a transaction at the source did not end within {minutes} minutes")
+        format!("cannot start CDC: an open transaction on the source did not end within {minutes} \
+             minutes")
     } else {
-        format!("not ended within {minutes} minutes: {}", named.join("; "))
+        format!("cannot start CDC: open transactions on the source did not end within {minutes} \
+             minutes: {}", named.join("; "))
     };
     let mut error = Error::permanent(Code::OpenTransaction, what);
     error.failure.fixes = fixes;
@@ -322,7 +324,7 @@ async fn drop_own(session: &mut Session, name: &str, current: &Current) -> Resul
             Err(failed) if failed.sqlstate == IN_USE && Instant::now() < deadline => {
                 sleep(LOOK_AGAIN).await;
             }
-            Err(failed) => return Err(failed.about(&format!("slot {name}")).into()),
+            Err(failed) => return Err(failed.about(&format!("cannot drop replication slot {name}")).into()),
         }
     }
     let there = format!(
@@ -367,7 +369,7 @@ pub async fn identity(session: &mut Session, host: &Host, slot: &str) -> Result<
          pg_catalog.pg_current_wal_lsn()), 1, 8))::bit(32)::int8::text FROM \
          pg_catalog.pg_control_system()";
     if session.facts.in_recovery {
-        let what = format!("{} is a standby now", host.name);
+        let what = format!("{} has become a standby, and CDC requires a primary", host.name);
         return Err(Error::permanent(Code::SourceOther, what));
     }
     let row = session.row(sql).await?.unwrap_or_default();
@@ -384,7 +386,7 @@ pub async fn identity(session: &mut Session, host: &Host, slot: &str) -> Result<
 /// it is lost without a word.
 pub async fn check_publication(session: &mut Session, name: &str, tables: &[String]) -> Result<()> {
     let lost = |why: String| {
-        let what = format!("publication {name} {why}: changes since may be lost");
+        let what = format!("publication {name} {why}, so source changes may have been missed");
         Err(Error::permanent(Code::LogLost, what))
     };
     let sql = format!(
@@ -397,7 +399,7 @@ pub async fn check_publication(session: &mut Session, name: &str, tables: &[Stri
     };
     let cell = |at: usize| row.get(at).cloned().flatten().unwrap_or_default();
     if cell(0) != "true" {
-        return lost("was altered".to_owned());
+        return lost("does not publish all operations or has publish_via_partition_root enabled".to_owned());
     }
     if cell(1) == "true" {
         return Ok(());
@@ -419,7 +421,7 @@ pub async fn check_publication(session: &mut Session, name: &str, tables: &[Stri
         let missing = session.rows(&sql).await?;
         let missing: Vec<String> = missing.into_iter().flatten().flatten().collect();
         if !missing.is_empty() {
-            return lost(format!("no longer has {}", missing.join(", ")));
+            return lost(format!("no longer includes {}", missing.join(", ")));
         }
     }
     Ok(())

@@ -81,7 +81,7 @@ impl Table {
             let canonical = &column.canonical;
             let render = cell::render(column, canonical, plan.form, base, money_digits);
             let render = render.map_err(|reason| {
-                let what = format!("{name}.{}: {reason} can't be followed", column.name);
+                let what = format!("{name}.{}: CDC does not support {reason}", column.name);
                 Mismatch::Refused(Error::permanent(Code::LogUnusable, what))
             })?;
             fields.push(Field {
@@ -128,8 +128,8 @@ impl Table {
             return Ok(());
         }
         let what = format!(
-            "the log doesn't say which row of {} was changed: its replica identity doesn't hold \
-             the key",
+            "cannot identify a changed row of table {} in the WAL: its replica identity does \
+             not include the key",
             self.name
         );
         let mut error = Error::permanent(Code::LogUnusable, what);
@@ -198,7 +198,8 @@ impl Table {
                 }
                 Some(Place::Unchanged) if field.is_identity => {
                     let what = format!(
-                        "the log doesn't hold the key {} of a changed row of {}",
+                        "the WAL omits key column {} of a changed row of table {}, because it \
+                         is an unchanged TOAST value",
                         field.name, self.name
                     );
                     return Err(Error::permanent(Code::LogUnusable, what));
@@ -215,7 +216,7 @@ impl Table {
     }
 
     fn short(&self) -> Error {
-        let what = format!("a row of {} in the log has too few cells", self.name);
+        let what = format!("a replicated row of table {} has too few columns", self.name);
         Error::permanent(Code::Internal, what)
     }
 }

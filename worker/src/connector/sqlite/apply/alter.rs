@@ -25,7 +25,7 @@ pub async fn alter(
     }
     if there.is_empty() {
         if before.is_some() {
-            let what = format!("the target has no table {}", table.name);
+            let what = format!("table {} does not exist on the target", table.name);
             return Err(Error::permanent(Code::TargetDiffers, what));
         }
         return session.run(&create_table(table), args([])).await.map(drop);
@@ -54,7 +54,8 @@ pub async fn alter(
         || !lost.iter().all(|index| is_own(index))
     {
         let what = format!(
-            "SQLite alters neither defaults nor constraints of {}",
+            "cannot alter table {}: SQLite does not support changing column defaults or \
+             constraints",
             table.name
         );
         return Err(Error::permanent(Code::NotBuilt, what));

@@ -65,7 +65,8 @@ pub async fn run(session: &mut Session, tables: &[Exchange]) -> Result<()> {
         session.run(&rename, args([])).await?;
         for (index, sql) in ddl::index_statements(table) {
             let Some(sql) = sql else {
-                let what = format!("index {index} of {name} can't be made again");
+                let what = format!("cannot recreate expression index {index} on table {name}: no usable \
+                     definition is available");
                 return Err(Error::permanent(Code::NotBuilt, what));
             };
             make_room(session, &index, left).await?;

@@ -104,7 +104,7 @@ impl Shape {
         if deleted != rows.rows() as u64 {
             session.quick("ROLLBACK TO sterna_delete", args([])).await?;
             let missing = self.find(session, rows, false).await?.unwrap_or_default();
-            return Err(self.mismatch(&missing, "is to be updated or deleted and is not there"));
+            return Err(self.mismatch(&missing, "cannot be updated or deleted because it does not exist on the target"));
         }
         session
             .quick("RELEASE sterna_delete", args([]))
@@ -120,7 +120,8 @@ impl Shape {
     ) -> Result<()> {
         let table = quote(self.insert.table());
         let Some(rowid) = self.rowid.as_deref().map(quote) else {
-            let what = format!("{table} has neither a key nor a rowid: no row of it can be found");
+            let what = format!("cannot delete rows from table {table}: it has neither a key nor an \
+                 accessible rowid");
             return Err(Error::permanent(Code::ReplayMismatch, what));
         };
         let values = self.insert.values(rows)?;
@@ -144,7 +145,8 @@ impl Shape {
             if strict && deleted != 1 {
                 let shown: Vec<String> = row.iter().map(excerpt_value).collect();
                 let what = format!(
-                    "{}: no row is ({}), and one such is to be deleted",
+                    "table {}: the row ({}) cannot be deleted because it does not exist on \
+                     the target",
                     self.insert.table(),
                     shown.join(", ")
                 );
@@ -211,7 +213,7 @@ impl Shape {
             .map(|(place, value)| format!("{} = {}", self.names[*place], excerpt_value(value)))
             .collect();
         let what = format!(
-            "{}: the row {} {why}",
+            "table {}: the row {} {why}",
             self.insert.table(),
             shown.join(", ")
         );

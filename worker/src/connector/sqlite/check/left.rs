@@ -17,13 +17,13 @@ impl Asker<'_> {
             _ => Vec::new(),
         };
         if jobs.is_empty() {
-            return Ok(self.passed(name, "no job has left anything"));
+            return Ok(self.passed(name, "no CDC triggers from other jobs found"));
         }
         let only_one = jobs.len() == 1;
         let (mut found, mut fixes) = (Vec::new(), Vec::new());
         for row in &jobs {
             let job: String = cell(row, 0)?;
-            found.push(format!("triggers of job {job}"));
+            found.push(format!("CDC triggers of job {job}"));
             let sql = "SELECT name FROM sqlite_master WHERE type = 'trigger' AND \
                        instr(name, 'sterna_' || ?) = 1";
             for trigger in session.rows(sql, args([&job])).await? {
@@ -40,8 +40,9 @@ impl Asker<'_> {
             fixes.push("DROP TABLE sterna_log".to_owned());
         }
         let mut check = Check::warning(name, self.end, Code::CheckFound, listed(&found)).means(
-            "a job follows this file, or did: if it goes on, leave them; if its state directory is \
-             gone, nobody removes them, and every change is written down for ever",
+            "keep these triggers if their job is running or will be resumed. If its state \
+             directory was deleted, remove them manually, or the change table will grow \
+             without limit",
         );
         check.fixes = fixes;
         Ok(check)

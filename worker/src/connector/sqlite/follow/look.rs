@@ -20,7 +20,7 @@ pub struct Told {
     pub why: &'static str,
 }
 
-const NOT_LOGGED: &str = "what was changed in it since isn't logged";
+const NOT_LOGGED: &str = "later changes to the table were not captured";
 
 /// Those that are followed, by their numbers.
 fn numbered(watches: &[Option<Watch>]) -> impl Iterator<Item = (u32, &Watch)> {
@@ -43,10 +43,10 @@ pub async fn drifted(
             .map(|column| (column.name.clone(), column.native_type.clone()))
             .collect();
         let (effect, statement, why) = if there.is_empty() {
-            let gone = "it was dropped, or has another name".to_owned();
+            let gone = "the table was dropped or renamed".to_owned();
             (Effect::Rows, gone, NOT_LOGGED)
         } else if !is_logged(session, watch, uid, no).await? {
-            let other = "it was made anew, or its triggers were dropped".to_owned();
+            let other = "the table was recreated, or its CDC triggers were dropped".to_owned();
             (Effect::Rows, other, NOT_LOGGED)
         } else if there != planned {
             let shown: Vec<String> = { there.iter() }
@@ -54,20 +54,20 @@ pub async fn drifted(
                 .collect();
             let now = format!("columns are now {}", shown.join(", "));
             if there.starts_with(&planned) {
-                (Effect::Columns, now, "columns came")
+                (Effect::Columns, now, "columns were added")
             } else {
                 (
                     Effect::Rows,
                     now,
-                    "columns are others, or hold other values",
+                    "existing columns or their values may have changed",
                 )
             }
         } else if renumbered && has_own_numbers(session, watch).await? {
-            let vacuum = "VACUUM gave its rows other rowids".to_owned();
-            (Effect::Rows, vacuum, "nothing else tells them apart")
+            let vacuum = "VACUUM renumbered the table's rowids".to_owned();
+            (Effect::Rows, vacuum, "the table has no other key that identifies its rows")
         } else if let Some(trigger) = overtaking(session, watch, uid, no).await? {
-            let came = format!("it got the trigger {trigger}, which changes its new rows");
-            (Effect::Rows, came, "that is logged before the rows are")
+            let came = format!("trigger {trigger} was added, which modifies newly inserted rows");
+            (Effect::Rows, came, "the trigger's changes are captured before the insert that caused them")
         } else {
             continue;
         };
@@ -147,7 +147,7 @@ pub async fn check_readable(session: &mut Session, watches: &[Option<Watch>]) ->
         });
         if let Some(column) = missing {
             let what = format!(
-                "{} has no column {} any more",
+                "source table {} no longer has column {}",
                 watch.table.name, column.name
             );
             return Err(Error::permanent(Code::SchemaDrift, what));
@@ -214,8 +214,8 @@ pub async fn renew(
         );
         if !same && session.number(&sql, args([])).await? != Some(0) {
             let what = format!(
-                "{} is followed by its whole rows, and rows were changed before the new columns \
-                 could be logged",
+                "CDC logs full rows for table {}, and some rows changed before its triggers \
+                 were updated to capture the new columns",
                 watch.table.name
             );
             return Err(Error::permanent(Code::SchemaDrift, what));

@@ -41,7 +41,7 @@ impl Place {
 
     pub fn parse(text: &str) -> Result<Place> {
         let wrong = || {
-            let what = format!("{text:?} is no position in an SQLite file's change table");
+            let what = format!("{text:?} is not a valid SQLite change table position");
             Error::permanent(Code::Usage, what)
         };
         let mut words = text.split_whitespace();

@@ -150,7 +150,7 @@ async fn inode(path: &Path) -> Result<u64> {
     match tokio::fs::metadata(path).await {
         Ok(found) => Ok(found.ino()),
         Err(error) => {
-            let what = format!("{}: {error}", path.display());
+            let what = format!("cannot access {}: {error}", path.display());
             Err(Error::transient(Code::SourceFailed, what))
         }
     }
@@ -169,9 +169,9 @@ impl ChangeStream for Stream {
         };
         match ended {
             Ok(Err(error)) => Err(error),
-            Ok(Ok(())) => Err(Error::permanent(Code::Internal, "the stream has ended")),
+            Ok(Ok(())) => Err(Error::permanent(Code::Internal, "the SQLite change stream has already ended")),
             Err(error) => {
-                let what = format!("the following task ended: {error}");
+                let what = format!("the task that reads the SQLite change table failed: {error}");
                 Err(Error::permanent(Code::Internal, what))
             }
         }
@@ -238,7 +238,7 @@ impl Follower {
             if told.is_none_or(|at| at.elapsed() >= IDLE_EVERY) {
                 told = Some(Instant::now());
                 if inode(&self.path).await? != self.inode {
-                    let what = format!("{}: another file took its place", self.path.display());
+                    let what = format!("database file {} was replaced by another file", self.path.display());
                     return Err(Error::transient(Code::SourceFailed, what));
                 }
                 let position = self.place.position();
@@ -264,7 +264,7 @@ impl Follower {
         self.check_log(session).await?;
         let upto = last(session).await?;
         if upto < self.place.id {
-            let why = format!("its change log ends at {upto}, before {}", self.place.id);
+            let why = format!("the change table ends at ID {upto}, before the job's position {}", self.place.id);
             return Err(lost(&self.path, &why));
         }
         let cookie = cookie(session).await?;
@@ -298,16 +298,16 @@ impl Follower {
     /// That it is the log we know, and that it still holds what comes next.
     async fn check_log(&mut self, session: &mut Session) -> Result<()> {
         if !is_logged(session).await? {
-            return Err(lost(&self.path, "its change table is gone"));
+            return Err(lost(&self.path, "the change table sterna_changes or the table sterna_log no longer exists"));
         }
         let sql = format!("SELECT no, identity, purged FROM {LOG} WHERE job = ?");
         let Some(row) = session.row(&sql, args([&self.request.job.0])).await? else {
-            return Err(lost(&self.path, "its changes are not logged for this job"));
+            return Err(lost(&self.path, "changes are not being captured for this job: it has no row in sterna_log"));
         };
         let (identity, purged): (String, i64) = (cell(&row, 1)?, cell(&row, 2)?);
         if identity != self.request.identity {
             let what = format!(
-                "{} is another file than the one copied",
+                "{} is not the database that the job copied",
                 self.path.display()
             );
             return Err(Error::permanent(Code::SourceOther, what));
@@ -316,7 +316,8 @@ impl Follower {
             let (id, path) = (self.place.id, &self.path);
             return Err(lost(
                 path,
-                &format!("changes from {id} to {purged} were removed"),
+                &format!("the changes from ID {id} to {purged} are still needed but were purged \
+                     from the change table"),
             ));
         }
         self.job = cell(&row, 0)?;

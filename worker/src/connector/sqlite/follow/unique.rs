@@ -49,7 +49,7 @@ async fn rival(
     let columns = session.rows(sql, args([index, &table.name])).await?;
     let (terms, filter) = match statement {
         Some(statement) => parts(statement).ok_or_else(|| {
-            let what = format!("the statement of index {index} can't be read: {statement}");
+            let what = format!("cannot parse the definition of index {index}: {statement}");
             Error::permanent(Code::UnsupportedTable, what)
         })?,
         None => (Vec::new(), None),
@@ -66,7 +66,7 @@ async fn rival(
             }
             None => {
                 let expression = terms.get(place).ok_or_else(|| {
-                    let what = format!("index {index} of {} can't be read", table.name);
+                    let what = format!("cannot parse an expression in index {index} of table {}", table.name);
                     Error::permanent(Code::UnsupportedTable, what)
                 })?;
                 conditions.push(format!(

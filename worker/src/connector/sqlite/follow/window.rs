@@ -207,7 +207,7 @@ async fn refuse_null_keys(
     );
     if session.row(&sql, arguments).await?.is_some() {
         let what = format!(
-            "{}: a row came whose key ({}) has NULL in it; nothing tells it from another",
+            "table {}: a changed row has NULL in its key ({}), so CDC cannot identify it",
             watch.table.name,
             key.join(", ")
         );
@@ -274,7 +274,7 @@ async fn select(
     list: Vec<String>,
 ) -> Result<(String, Arguments)> {
     let Ident::Key(key) = &watch.ident else {
-        let what = format!("{} has no key", watch.table.name);
+        let what = format!("table {} has no key", watch.table.name);
         return Err(Error::permanent(Code::Internal, what));
     };
     let collations = collations(session, watch, key).await?;

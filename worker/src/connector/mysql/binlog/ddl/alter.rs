@@ -5,13 +5,13 @@ use std::ops::Range;
 use super::{GONE, Look, Meaning, NOT_KNOWN, Touched};
 use crate::connector::changes::{Added, Effect};
 
-pub const KEYS: &str = "keys, defaults or checks aren't as they were";
-pub const OTHER_KEY: &str = "its primary key is another one";
-const CAME: &str = "columns came";
-const PARTITION: &str = "the rows of a partition came or went, and the log doesn't hold them";
-const COLUMNS: &str = "columns are others, or hold other values";
-const IGNORED: &str = "rows that didn't fit were left out (ALTER IGNORE)";
-const FILE: &str = "its file was exchanged, with the rows in it";
+pub const KEYS: &str = "indexes, constraints or column defaults changed";
+pub const OTHER_KEY: &str = "the primary key changed";
+const CAME: &str = "columns were added";
+const PARTITION: &str = "a table partition operation added or removed rows, which the binlog does not record";
+const COLUMNS: &str = "columns were dropped, renamed or modified";
+const IGNORED: &str = "ALTER IGNORE may have deleted rows that violate the new definition";
+const FILE: &str = "the tablespace was discarded or imported, which replaces all rows";
 
 /// What one clause does; None = nothing that matters.
 type Done = Option<(Effect, &'static str)>;

@@ -307,7 +307,7 @@ mod tests {
             assert!(Wide::new(name).is_some(), "{name}");
         }
         for line in SINGLE.lines() {
-            let (name, points) = line.split_once(' ').expect("name and points");
+            let (name, points) = line.split_once(' ').expect("each line has a name and code points");
             assert!(matches!(points.len(), 512 | 1024), "{name}");
             assert!(single(name).is_some(), "{name}");
         }
