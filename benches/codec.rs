@@ -1,5 +1,7 @@
-//! What a worker's own work on rows costs: COPY's text in and out, LOAD DATA's text out.
-//! `cargo bench --workspace --bench codec [FILTER]`.
+//! Benchmarks the worker's row codecs: decoding and encoding of COPY text, and encoding of LOAD
+//! DATA text.
+//!
+//! `cargo bench --workspace --bench codec [FILTER]`
 
 use std::hint::black_box;
 use std::sync::Arc;
@@ -9,13 +11,13 @@ use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use futures::StreamExt;
 use worker::bench::{Encoder, Field, Shape, decode_row, infile};
 
-/// Bytes that are sent at once.
+/// Size of one chunk sent to the server, in bytes.
 const PIECE: usize = 256 << 10;
 
 criterion_group!(codec, copy, load_data);
 criterion_main!(codec);
 
-/// Rows as sysbench's, in COPY's text.
+/// Returns sysbench-like rows in COPY text format.
 fn lines() -> Vec<String> {
     let (c, pad) = ("c".repeat(120), "p".repeat(60));
     let line = |n: u32| format!("{n}\t{}\t{c}\t{pad}", n ^ 77);

@@ -1,6 +1,8 @@
-//! How fast the control plane is without databases: partitions assigned, prepared, decided and
-//! committed through real coordinators (a process each, real gRPC, a real Raft log with fsync), by
-//! simulated workers that answer at once. The leader is killed in the middle. Prints figures.
+//! Measures control plane throughput without databases.
+//!
+//! Partitions are assigned, prepared, decided and committed through real coordinators (one process
+//! each, with gRPC and a Raft log with fsync) and simulated workers that respond immediately. The
+//! leader is killed halfway through to measure failover.
 //!
 //! `cargo bench --bench control_plane -- [PARTITIONS] [WORKERS] [VOTERS]`
 
@@ -22,7 +24,7 @@ mod fixture;
 mod simulated;
 
 const SLOTS: u32 = 4;
-/// How long the cluster is watched while it has nothing to do.
+/// Period over which the CPU usage of the idle leader is measured.
 const IDLE: Duration = Duration::from_secs(10);
 
 fn main() {
@@ -48,7 +50,7 @@ struct Member {
 
 impl Drop for Member {
     fn drop(&mut self) {
-        // Ended already is as good.
+        // The process may already have exited.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
@@ -74,7 +76,7 @@ impl Member {
         }
     }
 
-    /// What it says of itself, by name; empty if it doesn't answer.
+    /// Returns the coordinator's metrics by name, or an empty map if it does not respond.
     fn metrics(&self) -> BTreeMap<String, f64> {
         let text = get(&self.http, "/metrics").unwrap_or_default();
         let sample = |line: &str| {
@@ -92,7 +94,7 @@ impl Member {
         self.metric("sterna_raft_is_leader") > 0.0
     }
 
-    /// Largest resident memory so far, MiB.
+    /// Returns the peak resident memory in MiB.
     fn memory_mib(&self) -> u64 {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.process.id()));
         let status = status.unwrap_or_default();
@@ -101,7 +103,7 @@ impl Member {
         kib.unwrap_or(0) / 1024
     }
 
-    /// CPU seconds so far.
+    /// Returns the user and system CPU time consumed so far, in seconds.
     fn cpu(&self) -> f64 {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.process.id()));
         let stat = stat.unwrap_or_default();
@@ -120,7 +122,8 @@ impl Member {
         (ticks(11) + ticks(12)) / 100.0
     }
 
-    /// The turn's time below which 99 of 100 turns were, by the histogram's buckets.
+    /// Returns the 99th percentile of the leader's tick duration, rounded up to a histogram bucket
+    /// bound.
     fn tick_p99_ms(&self) -> f64 {
         let metrics = self.metrics();
         let total = metrics.get("sterna_leader_tick_seconds_count").copied();
@@ -197,7 +200,7 @@ async fn run(partitions: u32, workers: u32, voters: u32) {
     tasks.shutdown().await;
 }
 
-/// What it costs to hear from every worker while there is nothing to do.
+/// Prints the leader's CPU usage for processing worker heartbeats while no job runs.
 async fn report_idle(members: &[Member], workers: u32) {
     let deadline = Instant::now() + Duration::from_secs(60);
     let attached = |member: &Member| {
@@ -224,7 +227,7 @@ fn commit_index(members: &[Member]) -> f64 {
     indexes.fold(0.0, f64::max)
 }
 
-/// Kills the leader and measures until the next partition is committed.
+/// Kills the leader and prints the time until the next partition is committed.
 async fn report_failover(members: &mut Vec<Member>) {
     let Some(leader) = members.iter().position(Member::leads) else {
         return println!("failover: no leader to kill");
@@ -309,7 +312,7 @@ async fn wait_for(addresses: &[String], done: impl Fn(&JobStatus) -> bool) -> Jo
     }
 }
 
-/// The name under which a simulated job's transactions go.
+/// Returns the job UID and target URL that identify the simulated job's transactions.
 fn job_of(_: JobId) -> (common::id::JobUid, String) {
     let uid = common::id::JobUid::parse(simulated::UID).expect("32 hex digits");
     (uid, "mysql://b/b".to_owned())

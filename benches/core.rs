@@ -1,5 +1,7 @@
-//! What the pure core costs: filling and fingerprinting a batch of rows, and one step of the
-//! protocol at many partitions. `cargo bench --workspace --bench core [FILTER]`.
+//! Benchmarks the pure core: filling and digesting a row batch, and single protocol steps of a job
+//! with many partitions.
+//!
+//! `cargo bench --workspace --bench core [FILTER]`
 
 use std::hint::black_box;
 
@@ -25,7 +27,8 @@ const SIZES: [u32; 2] = [10_000, 1_000_000];
 criterion_group!(core, rows, steps);
 criterion_main!(core);
 
-/// A megabyte of rows: `(number, number, 120 characters, 60 characters)`.
+/// Returns a batch of one megabyte with rows of the form `(number, number, 120 characters, 60
+/// characters)`.
 fn full_batch() -> RowBatch {
     let (c, pad) = ("c".repeat(120), "p".repeat(60));
     let mut batch = RowBatch::new(4);
@@ -67,7 +70,7 @@ fn rows(criterion: &mut Criterion) {
     group.finish();
 }
 
-/// The lease of a partition's first epoch.
+/// Returns the lease of a partition's first epoch.
 fn lease(no: u32) -> Lease {
     Lease {
         job: JobId(1),
@@ -87,7 +90,8 @@ fn loaded(no: u32) -> Loaded {
     }
 }
 
-/// The commands that take `count` partitions from `first` on from nobody's to committed.
+/// Returns the commands that take `count` partitions, starting at `first`, from unassigned to
+/// committed.
 fn whole_way(first: u32, count: u32) -> Vec<Command> {
     let mut commands = Vec::new();
     for no in first..first + count {
@@ -173,7 +177,7 @@ fn steps(criterion: &mut Criterion) {
     group.finish();
 }
 
-/// What a worker says that has prepared all it holds.
+/// Returns the report of a worker that has prepared all its assigned partitions.
 fn report(n: u32, state: &State) -> Report {
     let hello = fixture::hello(n, SLOTS);
     let worker = state.worker_of(&hello).expect("registered");

@@ -1,4 +1,4 @@
-//! A catalogue, a plan and a state of any size, without databases.
+//! Builds catalogs, plans and replicated states of any size for the benchmarks, without databases.
 
 #![allow(dead_code)]
 
@@ -17,8 +17,8 @@ use common::task::{TaskKind, TaskResult};
 use common::two_phase::decide;
 use common::view::{ClusterView, WorkerView};
 
-/// Whether figures are wanted: `cargo bench` says so. `cargo test` starts benchmarks as well, and whoever
-/// asks for a list of them.
+/// Returns true if the binary was started by `cargo bench` to measure. `cargo test` and `--list`
+/// also start benchmark binaries.
 pub fn is_wanted() -> bool {
     let has = |wanted: &str| std::env::args().any(|arg| arg == wanted);
     let wanted = has("--bench") && !has("--list");
@@ -28,10 +28,10 @@ pub fn is_wanted() -> bool {
     wanted
 }
 
-/// Bytes of a partition.
+/// Size of a partition, in bytes.
 pub const PARTITION_BYTES: u64 = 64 << 20;
 
-/// One table of four buckets a partition, as planned for real ones.
+/// Returns a catalog of one table with four buckets per partition, as in real plans.
 pub fn catalog(partitions: u32) -> Catalog {
     let facts = EndpointFacts {
         archive: None,
@@ -78,7 +78,8 @@ pub fn catalog(partitions: u32) -> Catalog {
     }
 }
 
-/// A job that copies, so many live workers, nothing handed out yet.
+/// Returns a state with a job in the Copying phase, `workers` live workers and no partition
+/// assigned yet.
 pub fn copying(partitions: u32, workers: u32, slots: u32) -> (State, ClusterView) {
     let mut state = State::default();
     let mut view = ClusterView::default();
@@ -100,7 +101,7 @@ pub fn copying(partitions: u32, workers: u32, slots: u32) -> (State, ClusterView
     let spec = Box::new(spec);
     let uid = JobUid::parse("0123456789abcdef0123456789abcdef").expect("32 hex digits");
     apply(&mut state, Command::SubmitJob { uid, spec });
-    // Inspect, plan, create: each is handed out and answered until partitions are.
+    // Assign and complete the inspect, plan and create steps until partitions can be assigned.
     while state
         .job(JobId(1))
         .expect("submitted")
@@ -141,7 +142,7 @@ fn answer(kind: &TaskKind, partitions: u32) -> TaskResult {
     }
 }
 
-/// What a worker says of itself.
+/// Returns the registration message of worker `n`.
 pub fn hello(n: u32, slots: u32) -> WorkerHello {
     WorkerHello {
         name: format!("w{n}"),
@@ -151,7 +152,7 @@ pub fn hello(n: u32, slots: u32) -> WorkerHello {
     }
 }
 
-/// Applies a command that must be taken.
+/// Applies a command. Panics if the command is rejected.
 pub fn apply(state: &mut State, command: Command) -> Applied {
     let entry = Entry {
         at: Millis(1),

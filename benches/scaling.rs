@@ -1,10 +1,14 @@
-//! Where adding workers stops to help: the product's own scheduler over modelled databases. Each
-//! stream gets the least of what a connection, its share of a worker, of the source and of the target
-//! give (processor sharing); a partition's two phases take their time beside it. Prints a table.
+//! Estimates the point at which adding workers stops helping, by running the real scheduler against
+//! modeled databases.
+//!
+//! Each stream runs at the minimum of the per-connection rate and its shares of the worker, the
+//! source and the target (processor sharing). The two-phase commit of each partition adds a fixed
+//! delay. Prints a table.
 //!
 //! `cargo bench --bench scaling -- [GIB] [SOURCE_MBS] [TARGET_MBS] [STREAM_MBS] [WORKER_MBS]`
 //!
-//! The defaults are what this project measured on two cores for rows of 190 bytes; put in your own.
+//! The default rates were measured on two cores with 190-byte rows. Pass the rates of your own
+//! system.
 
 use std::collections::BTreeMap;
 
@@ -21,11 +25,11 @@ use common::two_phase::decide;
 mod fixture;
 
 const SLOTS: u32 = 4;
-/// Seconds from a partition's last row to its commit and the next one's first row: two entries of the
-/// log, two fsyncs of the target, one round.
+/// Seconds from the last row of a partition, through its commit, to the first row of the next
+/// partition: two Raft log entries, two fsyncs on the target and one round trip.
 const BETWEEN: f64 = 0.03;
 
-/// Megabytes a second.
+/// Throughput limits, in MB/s.
 struct Rates {
     source: f64,
     target: f64,
@@ -33,11 +37,11 @@ struct Rates {
     worker: f64,
 }
 
-/// A partition on its way.
+/// A partition that is being copied.
 struct Stream {
     lease: Lease,
     worker: WorkerId,
-    /// Megabytes to go; then seconds to go.
+    /// Remaining megabytes while copying, or remaining seconds while committing.
     left: f64,
     between: bool,
 }
@@ -78,7 +82,8 @@ fn main() {
     }
 }
 
-/// Seconds to copy everything, and what the streams waited for most.
+/// Returns the seconds needed to copy all partitions, and the bottleneck that limited the streams
+/// for the longest time.
 fn copy(partitions: u32, workers: u32, rates: &Rates) -> (f64, &'static str) {
     let (mut state, view) = fixture::copying(partitions, workers, SLOTS);
     let (mut streams, mut now): (Vec<Stream>, f64) = (Vec::new(), 0.0);
@@ -113,8 +118,9 @@ fn copy(partitions: u32, workers: u32, rates: &Rates) -> (f64, &'static str) {
     (now, most.map_or("nothing", |(limit, _)| limit))
 }
 
-/// Megabytes a second of one stream and what bounds it; seconds a second between two partitions.
-/// `moving`: streams of each worker that move rows.
+/// Returns the rate of a stream in MB/s and its bottleneck. A committing stream has rate 1, since
+/// its remainder is in seconds. `moving` is the number of streams per worker that are transferring
+/// rows.
 fn share(stream: &Stream, moving: &BTreeMap<WorkerId, f64>, rates: &Rates) -> (f64, &'static str) {
     if stream.between {
         return (1.0, "two-phase commit");
@@ -146,7 +152,8 @@ fn begin(state: &mut State, command: Command) -> Option<Stream> {
     })
 }
 
-/// What is loaded is prepared and decided; what was decided is committed.
+/// Prepares and decides a fully loaded partition, or commits it once the commit delay has elapsed.
+/// Returns `None` after the commit.
 fn go_on(state: &mut State, mut stream: Stream) -> Option<Stream> {
     if stream.left > 1e-9 {
         return Some(stream);

@@ -1,4 +1,5 @@
-//! A worker without a database: it follows the leader and answers everything at once.
+//! A simulated worker without a database. It connects to the leader and acknowledges every
+//! directive immediately.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -21,14 +22,14 @@ use crate::{SLOTS, fixture, job_of};
 
 pub const UID: &str = "0123456789abcdef0123456789abcdef";
 
-/// What an inspection finds. Made once, before anybody is asked: it takes seconds, in which a worker
-/// here would be silent.
+/// Returns the catalog that the inspect task reports. It is built once, before the workers start,
+/// because building takes seconds during which a simulated worker would send no heartbeats.
 pub fn catalog(partitions: u32) -> &'static Catalog {
     static CATALOG: OnceLock<Catalog> = OnceLock::new();
     CATALOG.get_or_init(|| fixture::catalog(partitions))
 }
 
-/// Works for ever, with whoever leads.
+/// Runs worker `n` forever, reconnecting whenever the leader changes.
 pub async fn work(n: u32, addresses: Vec<String>, partitions: u32) {
     for turn in 0usize.. {
         let address = &addresses[(turn + n as usize) % addresses.len()];

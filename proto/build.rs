@@ -1,4 +1,4 @@
-//! Compiles the protobuf files in pure Rust: a fresh machine needs no protoc.
+//! Compiles the protobuf files with a pure Rust compiler, so that the build does not need protoc.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let files = [

@@ -1,5 +1,7 @@
-//! Has glibc give back the memory of long rows. Left to itself it keeps what rows of 4 to 32 MiB took, for each thread
-//! that has had one, and a worker grows to twice its 256 MiB.
+//! Configures glibc's allocator to return the memory of large rows to the operating system.
+//!
+//! By default, glibc retains the memory of rows of 4 to 32 MiB in every thread that handled one,
+//! and a worker grows to twice its 256 MiB budget.
 
 use std::env;
 use std::os::unix::process::CommandExt;
@@ -7,13 +9,15 @@ use std::process::Command;
 
 use common::limits::LONG_ROW_BYTES;
 
-/// Larger blocks are mapped by themselves, and unmapped when they are freed.
+/// Environment variable for the size above which glibc maps each allocation separately and unmaps
+/// it when freed.
 const MAPPED: &str = "MALLOC_MMAP_THRESHOLD_";
-/// So much may lie free at the end of a heap.
+/// Environment variable for the amount of free memory that glibc may retain at the top of a heap.
 const KEPT: &str = "MALLOC_TRIM_THRESHOLD_";
 
-/// Begins the program again, as the same process, with the settings in its environment: glibc reads them only at the
-/// start, and safe Rust has no other way to tell it. Returns where the user has chosen, or that isn't possible.
+/// Re-executes the program with the allocator settings in its environment. glibc reads them only at
+/// startup, and safe Rust cannot set them otherwise. Returns if the mmap threshold is already set
+/// or re-executing is not possible.
 pub fn settle() {
     if !cfg!(target_env = "gnu") || env::var_os(MAPPED).is_some() {
         return;
@@ -28,6 +32,6 @@ pub fn settle() {
     if env::var_os(KEPT).is_none() {
         again.env(KEPT, (2 * LONG_ROW_BYTES).to_string());
     }
-    // It works without them too, in more memory.
+    // If exec fails, the program still works but uses more memory.
     let _ = again.exec();
 }

@@ -1,4 +1,5 @@
-//! The command line: names, defaults and help texts. What a command does is in `commands/`.
+//! Command-line definitions: commands, options, defaults and help text. The doc comments on clap
+//! types are the `--help` output.
 
 mod backup;
 mod cutover;
@@ -25,8 +26,8 @@ pub use self::texts::EXIT_CODES;
 use clap::{ArgAction, Args, Parser, Subcommand, ValueEnum};
 use common::state::Phase;
 
-/// Moves whole databases on a cluster that may lose any machine at any moment, and proves that
-/// every row is there exactly once.
+/// Migrate live MySQL, MariaDB, PostgreSQL and SQLite databases with fault-tolerant parallel copy,
+/// change data capture (CDC), row-level verification and cutover.
 #[derive(Debug, Parser)]
 #[command(name = "sterna", version, after_help = EXAMPLES, propagate_version = true)]
 #[command(arg_required_else_help = true, subcommand_required = true)]
@@ -37,17 +38,17 @@ pub struct Cli {
     pub command: Command,
 }
 
-/// What help calls those of [`Global`], apart from the command's own.
+/// Help heading for the options that all commands accept.
 const EVERYWHERE: &str = "Global options";
 
-/// Options of every command.
+/// Options that all commands accept.
 #[derive(Clone, Debug, Args)]
 pub struct Global {
-    /// How answers are printed on stdout; json stays stable within one api_version
+    /// Set the format of stdout; json is stable within one api_version
     #[arg(short, long, global = true, value_enum, default_value_t = Output::Table)]
     #[arg(help_heading = EVERYWHERE)]
     pub output: Output,
-    /// Addresses of coordinators, any will do
+    /// Connect to the cluster through any of these coordinator addresses
     #[arg(
         short = 'C',
         long,
@@ -62,22 +63,22 @@ pub struct Global {
         help_heading = EVERYWHERE
     )]
     pub cluster: Vec<String>,
-    /// Print no progress and no hints, only errors
+    /// Suppress progress and hints; errors are still printed
     #[arg(short, long, global = true, help_heading = EVERYWHERE)]
     pub quiet: bool,
     /// Log more to stderr (-v, -vv)
     #[arg(short, long, global = true, action = ArgAction::Count)]
     #[arg(help_heading = EVERYWHERE)]
     pub verbose: u8,
-    /// No colours (also: the environment variable NO_COLOR)
+    /// Disable colored output (or set the environment variable NO_COLOR)
     #[arg(long, global = true, help_heading = EVERYWHERE)]
     pub no_color: bool,
 }
 
-/// The coordinator that is asked where none is named.
+/// The coordinator address used when neither `-C` nor `STERNA_ADDR` is set.
 pub const CLUSTER: &str = "127.0.0.1:7400";
 
-/// How an answer is printed.
+/// The format in which results are printed on stdout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Output {
     Table,
@@ -86,70 +87,71 @@ pub enum Output {
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Copy a database and prove the copy, without a cluster
+    /// Copy a database and verify the copy, without a cluster
     Clone(CloneArgs),
-    /// Apply a source's changes to a target that holds its rows already, without a cluster
+    /// Replicate changes (CDC) to a target that already has the data, without a cluster
     Follow(FollowArgs),
-    /// Show what a migration would do, value by value: nothing is changed
+    /// Preview a migration's tables, type mappings and DDL without changing anything
     Plan(PlanArgs),
-    /// Look for what would stop or spoil a migration, with the statements that mend it
+    /// Check the source and target for problems before a migration, and show how to fix them
     #[command(alias = "assess")]
     Check(CheckArgs),
-    /// Compare two databases row by row, between any two engines
+    /// Compare two databases row by row, on the same or different engines
     Verify(VerifyArgs),
-    /// Make the rows equal that `sterna verify` found to differ
+    /// Fix the target rows in which `sterna verify` found differences
     Repair(RepairArgs),
-    /// Archives in a folder or a bucket: a database's rows as Parquet, and all to make it again
+    /// Create and manage Parquet backups in a directory or an object storage bucket
     #[command(subcommand)]
     Backup(BackupCommand),
-    /// Copy a backup back into a database, of its own engine or another
+    /// Restore a backup into a database of the same or a different engine
     Restore(Box<RestoreArgs>),
-    /// Show it on sample data: a cluster on this machine, two kills, a proof
+    /// Copy sample data on a local cluster, kill two of its processes, and verify the result
     Demo(DemoArgs),
-    /// Run a coordinator
+    /// Run a coordinator, which stores the cluster state and assigns work
     Coordinator(CoordinatorArgs),
-    /// Run a worker
+    /// Run a worker, which connects to the databases and moves the data
     Worker(WorkerArgs),
-    /// Submit a job file to the cluster, or give its job what has changed in it
+    /// Submit a job file to the cluster, or update the job from a changed file
     Apply(ApplyArgs),
-    /// List the jobs
+    /// List the cluster's jobs
     Jobs,
-    /// Show one job
+    /// Show the status and progress of a job
     Status(StatusArgs),
-    /// Wait until a job is in a phase
+    /// Wait until a job reaches a phase
     Wait(WaitArgs),
-    /// What happened, one line an event: a partition's two-phase commit can be read here
+    /// Show the event history, including each partition's two-phase commit steps
     Events(EventsArgs),
-    /// Hand out no new work of a job; what is in flight ends
+    /// Pause a job: let running work finish and start no new work
     Pause(JobArg),
-    /// Go on with a paused or failed job
+    /// Resume a paused or failed job
     Resume(JobArg),
-    /// Show and change how a job spares its databases, while it runs
+    /// Show or change the throttling settings of a running job
     Set(SetArgs),
-    /// Copy tables of a job that follows again, alone, while the others go on being followed
+    /// Copy selected tables of a CDC job again while the other tables keep replicating
     Reload(ReloadArgs),
-    /// Lead the applications to the target: with seconds of write stop, and a way back
+    /// Switch applications to the target with seconds of write downtime, keeping failback possible
     Cutover(CutoverArgs),
-    /// Lead them back to the source, with every row that was written at either side
+    /// Fail back to the source after a cutover, keeping all rows written on either side
     Reverse(ReverseArgs),
-    /// End a job that follows its source: apply what the log holds, prove the result, let go
+    /// Finish a CDC job: apply remaining changes, verify the target, and remove replication slots
+    /// and triggers
     Complete(CompleteArgs),
-    /// End a job: roll back what is undecided, keep what is committed
+    /// Cancel a job: roll back undecided transactions and keep committed rows
     Cancel(JobArg),
-    /// For those who run the cluster
+    /// Manage Raft members, prepared transactions and replication slots
     #[command(subcommand)]
     Operator(OperatorCommand),
-    /// Workers of the cluster
+    /// List and drain the cluster's workers
     #[command(subcommand)]
     Node(NodeCommand),
-    /// What an error code or a loss code means and what to do
+    /// Explain an error code or a data loss code, and how to resolve it
     Explain(ExplainArgs),
-    /// Print a completion script for a shell
+    /// Print a shell completion script
     Completions {
         #[arg(value_enum)]
         shell: clap_complete::Shell,
     },
-    /// Print the manual page, or write all of them into a directory
+    /// Print the man page, or write the man pages of all commands to a directory
     Man {
         #[arg(value_name = "DIR")]
         dir: Option<PathBuf>,
@@ -160,14 +162,14 @@ pub enum Command {
     #[command(name = "exit-codes", hide = true, after_help = EXIT_CODES)]
     #[command(help_template = "{after-help}")]
     ExitCodes,
-    /// Write generated pages
+    /// Generate the reference pages of the manual
     #[command(hide = true)]
     Docs(DocsArgs),
 }
 
 #[derive(Clone, Debug, Args)]
 pub struct DemoArgs {
-    /// Rows of the sample database
+    /// Set the number of rows in the sample database
     #[arg(long, default_value_t = 300_000)]
     pub rows: u32,
     /// Keep the databases and logs of the demo
@@ -184,23 +186,23 @@ pub struct DemoArgs {
 At startup, the coordinator prints one line on stdout:
   listening grpc=HOST:PORT http=HOST:PORT")]
 pub struct CoordinatorArgs {
-    /// Name of this member, different on each
+    /// Set the name of this coordinator, which must be unique in the cluster
     #[arg(long, env = "STERNA_NAME")]
     pub name: String,
-    /// Where log and state are kept
+    /// Store the Raft log and the cluster state in this directory
     #[arg(long, value_name = "DIR", env = "STERNA_DATA_DIR")]
     pub data_dir: PathBuf,
-    /// Address for coordinators, workers and clients; port 0 picks a free one
+    /// Listen on this address for coordinators, workers and clients; port 0 selects a free port
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7400")]
     #[arg(env = "STERNA_LISTEN")]
     pub listen: String,
-    /// Address under which others reach this one [default: the one it listens on]
+    /// Advertise this address to other nodes [default: the listen address]
     #[arg(long, value_name = "HOST:PORT", env = "STERNA_ADVERTISE")]
     pub advertise: Option<String>,
-    /// Address of /metrics, /healthz and /readyz [default: none]
+    /// Serve /metrics, /healthz and /readyz on this address [default: disabled]
     #[arg(long, value_name = "HOST:PORT", env = "STERNA_HTTP")]
     pub http: Option<String>,
-    /// Addresses of the coordinators, itself among them or not
+    /// Join the coordinators at these addresses; the list may include this coordinator
     #[arg(
         long,
         value_name = "HOST:PORT,..",
@@ -208,7 +210,7 @@ pub struct CoordinatorArgs {
         env = "STERNA_JOIN"
     )]
     pub join: Vec<String>,
-    /// Form a cluster once so many coordinators see each other; 0 = wait to be added by
+    /// Form a new cluster once N coordinators can reach each other; with 0, wait to be added by
     /// `operator raft add-peer`
     #[arg(
         long,
@@ -217,7 +219,7 @@ pub struct CoordinatorArgs {
         env = "STERNA_BOOTSTRAP_EXPECT"
     )]
     pub bootstrap_expect: usize,
-    /// Log entries between snapshots
+    /// Take a Raft snapshot after every N log entries
     #[arg(
         long,
         value_name = "N",
@@ -225,16 +227,16 @@ pub struct CoordinatorArgs {
         hide_short_help = true
     )]
     pub snapshot_every: u64,
-    /// A worker not heard for so long loses its leases
+    /// Revoke the leases of a worker that has not reported for this many milliseconds
     #[arg(long, value_name = "MS", hide = true)]
     pub lease_ms: Option<u64>,
-    /// A worker whose connection broke has so long to come back
+    /// Allow a disconnected worker this many milliseconds to reconnect
     #[arg(long, value_name = "MS", hide = true)]
     pub reconnect_ms: Option<u64>,
-    /// Attempts of one unit that fail in a row before the job stops
+    /// Fail a job after N consecutive failed attempts of one work unit
     #[arg(long, value_name = "N", hide = true)]
     pub attempts_max: Option<u16>,
-    /// End when stdin ends
+    /// Exit when stdin is closed
     #[arg(long, hide = true)]
     pub exit_with_stdin: bool,
 }
@@ -246,10 +248,11 @@ pub struct CoordinatorArgs {
 On SIGTERM, the worker accepts no new work and waits up to --drain-timeout
 for running work to finish.")]
 pub struct WorkerArgs {
-    /// Name of this worker, different on each [default: host name and process id]
+    /// Set the name of this worker, which must be unique in the cluster [default: host name and
+    /// process ID]
     #[arg(long, env = "STERNA_NAME")]
     pub name: Option<String>,
-    /// Addresses of coordinators
+    /// Connect to the coordinators at these addresses
     #[arg(
         long,
         value_name = "HOST:PORT,..",
@@ -258,20 +261,20 @@ pub struct WorkerArgs {
     )]
     #[arg(default_value = "127.0.0.1:7400")]
     pub join: Vec<String>,
-    /// Partitions copied at a time
+    /// Copy up to this many partitions concurrently
     #[arg(long, default_value_t = 4, env = "STERNA_SLOTS")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=256))]
     pub slots: u32,
-    /// Address of /metrics, /healthz and /readyz [default: none]
+    /// Serve /metrics, /healthz and /readyz on this address [default: disabled]
     #[arg(long, value_name = "HOST:PORT", env = "STERNA_HTTP")]
     pub http: Option<String>,
-    /// How long SIGTERM waits for what is in flight; leaving it is safe, it is copied again
+    /// Wait this long for running work after SIGTERM; unfinished partitions are safely copied again
     #[arg(long, value_name = "DURATION", default_value = "60s")]
     #[arg(value_parser = parse_duration)]
     pub drain_timeout: Duration,
     #[command(flatten)]
     pub asks: AsksArgs,
-    /// End when stdin ends
+    /// Exit when stdin is closed
     #[arg(long, hide = true)]
     pub exit_with_stdin: bool,
 }
@@ -297,16 +300,16 @@ pub struct WorkerArgs {
   [throttle]                                  # see `sterna set --help` for all keys
   max_rate = { rows = \"50k/s\" }")]
 pub struct ApplyArgs {
-    /// The job file: .toml, .yaml, .yml or .json
+    /// Read the job from this .toml, .yaml, .yml or .json file
     #[arg(short, long, value_name = "FILE")]
     pub file: PathBuf,
-    /// Run a job that has completed once more, though nothing in the file has changed
+    /// Run a completed job again even if the file has not changed
     #[arg(long)]
     pub again: bool,
-    /// Then wait for a phase, as `sterna wait` does
+    /// Wait until the job reaches this phase, as `sterna wait` does
     #[arg(long, value_name = "PHASE", value_parser = parse_phase)]
     pub wait_for: Option<Phase>,
-    /// At most so long
+    /// Stop waiting after this long (with --wait-for)
     #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = parse_duration)]
     pub timeout: Duration,
 }
@@ -322,7 +325,7 @@ pub struct JobArg {
 pub struct StatusArgs {
     #[command(flatten)]
     pub job: JobArg,
-    /// Print it again every two seconds until the job has ended
+    /// Print the status every two seconds until the job ends
     #[arg(short, long)]
     pub watch: bool,
 }
@@ -340,72 +343,72 @@ pub struct WaitArgs {
     #[arg(long = "for", value_name = "PHASE", default_value = "Completed", help = phases())]
     #[arg(value_parser = parse_phase)]
     pub phase: Phase,
-    /// At most so long, as in 90s, 10m, 2h
+    /// Stop waiting after this long, such as 90s, 10m or 2h
     #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = parse_duration)]
     pub timeout: Duration,
 }
 
 #[derive(Clone, Debug, Args)]
 pub struct EventsArgs {
-    /// Only of this job
+    /// Show only the events of this job
     #[arg(short, long)]
     pub job: Option<String>,
-    /// Go on printing new ones
+    /// Keep printing new events as they occur
     #[arg(short, long)]
     pub follow: bool,
-    /// Only after this sequence number
+    /// Show only events after this sequence number
     #[arg(long, value_name = "SEQ", default_value_t = 0)]
     pub after: u64,
 }
 
 #[derive(Debug, Subcommand)]
 pub enum OperatorCommand {
-    /// Members of the coordinator cluster
+    /// Manage the coordinators in the Raft cluster
     #[command(subcommand)]
     Raft(RaftCommand),
-    /// Transactions that are prepared and not ended
+    /// Inspect unfinished prepared transactions on targets
     #[command(subcommand)]
     Txn(TxnCommand),
-    /// What jobs that follow keep at a PostgreSQL source: replication slots and their log
+    /// Manage the replication slots that CDC jobs hold on a PostgreSQL source
     #[command(subcommand)]
     Slot(SlotCommand),
 }
 
 #[derive(Debug, Subcommand)]
 pub enum SlotCommand {
-    /// List them
+    /// List Sterna's replication slots and the WAL that each retains
     List {
-        /// URL of the source
+        /// URL of the source database
         source: String,
     },
-    /// Remove one whose job is gone; a job that is to go on needs its own
+    /// Drop an orphaned replication slot; a job cannot resume without its slot
     Drop {
-        /// URL of the source
+        /// URL of the source database
         source: String,
-        /// As `list` shows it
+        /// Name of the replication slot, as shown by `sterna operator slot list`
         name: String,
     },
 }
 
 #[derive(Debug, Subcommand)]
 pub enum RaftCommand {
-    /// List the members and who leads
+    /// List the coordinators and show which one is the leader
     ListPeers,
     /// Add a running coordinator to the cluster
     AddPeer {
-        /// Its --name
+        /// Name of the coordinator, as given to its --name option
         name: String,
-        /// Its address, HOST:PORT
+        /// Address of the coordinator, as HOST:PORT
         address: String,
-        /// Don't let it vote
+        /// Add the coordinator as a non-voting member
         #[arg(long)]
         learner: bool,
     },
-    /// Take a member out of the cluster
+    /// Remove a coordinator from the cluster
     RemovePeer { name: String },
-    /// Hand leadership over
+    /// Transfer leadership to another coordinator
     TransferLeader {
-        /// To this member [default: whichever follows best]
+        /// Make this coordinator the leader [default: the most up-to-date voter]
         #[arg(long, value_name = "NAME")]
         to: Option<String>,
     },
@@ -413,7 +416,7 @@ pub enum RaftCommand {
 
 #[derive(Debug, Subcommand)]
 pub enum TxnCommand {
-    /// List them
+    /// List prepared transactions that are not yet committed or rolled back
     List,
 }
 
@@ -421,21 +424,22 @@ pub enum TxnCommand {
 pub enum NodeCommand {
     /// List the workers
     List,
-    /// Give a worker no new work
+    /// Stop assigning new work to a worker
     Drain { worker: String },
-    /// Give it work again
+    /// Resume assigning work to a drained worker
     Undrain { worker: String },
 }
 
 #[derive(Clone, Debug, Args)]
 pub struct ExplainArgs {
-    /// As printed in the error or by `sterna plan`: ST3001, zero-date [default: list all]
+    /// Code from an error message or from `sterna plan`, such as ST3001 or zero-date [default: list
+    /// all codes]
     pub code: Option<String>,
 }
 
 #[derive(Clone, Debug, Args)]
 pub struct DocsArgs {
-    /// `errors`, `cli` or `types`
+    /// Pages to generate: `errors`, `cli` or `types`
     pub kind: String,
     pub dir: PathBuf,
 }

@@ -1,5 +1,7 @@
-//! Talks to the cluster: to whichever coordinator answers, with a deadline. A request that may
-//! have been heard is sent again only because every admin request is repeatable.
+//! Client for the coordinators' admin API.
+//!
+//! Tries each coordinator in turn until one responds or a deadline passes. Retrying a request that
+//! may have been received is safe because all admin requests are idempotent.
 
 use std::time::Duration;
 
@@ -16,30 +18,32 @@ use tonic::{Response, Status, Streaming};
 
 use crate::error::Result;
 
-/// One coordinator's admin service.
+/// gRPC client for one coordinator's admin service.
 pub type Admin = AdminClient<Channel>;
 
-/// An answer that no coordinator gave so far is waited for this long; a leader may have died.
+/// Maximum time to retry while coordinators respond but have no leader, as during a failover.
 const NO_LEADER_DEADLINE: Duration = Duration::from_secs(15);
-/// Shorter: an address where nobody listens is most likely a wrong one.
+/// Maximum time to retry while no coordinator is reachable. It is short because the address is
+/// probably wrong.
 const UNREACHABLE_DEADLINE: Duration = Duration::from_secs(4);
 const REQUEST_DEADLINE: Duration = Duration::from_millis(CONNECT_DEADLINE_MS);
 const ROUND_PAUSE: Duration = Duration::from_millis(150);
 
-/// The coordinators of one cluster.
+/// An admin API client that fails over between the coordinators of one cluster.
 pub struct Client {
     peers: Vec<(String, Admin)>,
 }
 
-/// One failed attempt.
+/// A failed request, classified by whether it can be retried.
 enum Attempt {
-    /// Worth another one.
+    /// The request may succeed later or on another coordinator.
     Again(Failure),
     Final(Failure),
 }
 
 impl Client {
-    /// Connects lazily: a wrong address shows with the first request.
+    /// Creates a client without connecting. An unreachable address is reported by the first
+    /// request.
     pub fn new(addresses: &[String]) -> Result<Client> {
         let mut peers = Vec::new();
         for address in addresses {
@@ -62,7 +66,8 @@ impl Client {
         Ok(Client { peers })
     }
 
-    /// Asks one coordinator after the other until one answers.
+    /// Sends a request to each coordinator in turn until one responds, and decodes the JSON
+    /// response.
     pub async fn call<T: DeserializeOwned>(
         &self,
         ask: impl AsyncFn(Admin) -> std::result::Result<Response<v1::JsonReply>, Status>,
@@ -88,7 +93,8 @@ impl Client {
                 };
                 match judge(address, &status) {
                     Attempt::Final(failure) => return Err(failure),
-                    // Somebody being there tells more than somebody being absent.
+                    // A missing leader, reported by a live coordinator, is more informative than a
+                    // connection failure.
                     Attempt::Again(failure) if last.code != Code::NoLeader => last = failure,
                     Attempt::Again(_) => {}
                 }
@@ -113,12 +119,13 @@ impl Client {
         .await
     }
 
-    /// The job as it was submitted.
+    /// Returns the job's current options.
     pub async fn spec(&self, name: &str) -> Result<JobSpec> {
         Ok(self.spec_status(name).await?.spec)
     }
 
-    /// The job's options, and the job file's limits if `sterna set` overrides them.
+    /// Returns the job's options, and the job file's throttling settings if `sterna set` has
+    /// overridden them.
     pub async fn spec_status(&self, name: &str) -> Result<SpecStatus> {
         let job = name.to_owned();
         self.call(async |mut admin: Admin| {
@@ -133,7 +140,7 @@ impl Client {
             .await
     }
 
-    /// None if there is no job of that name.
+    /// Returns the status of the job with this name, or `None` if there is no such job.
     pub async fn find_job(&self, name: &str) -> Result<Option<JobStatus>> {
         match self.job(name).await {
             Ok(status) => Ok(Some(status)),
@@ -142,7 +149,7 @@ impl Client {
         }
     }
 
-    /// `uid` makes a repeated request the same job.
+    /// Submits a job. Repeating the request with the same `uid` does not create a second job.
     pub async fn submit(&self, spec: &JobSpec, uid: &str) -> Result<serde_json::Value> {
         let request = v1::SubmitJobRequest {
             spec: proto::to_json(spec),
@@ -152,12 +159,13 @@ impl Client {
             .await
     }
 
-    /// Gives a job that hasn't ended other options.
+    /// Changes the options of a job that has not ended.
     pub async fn amend(&self, job: &str, spec: &JobSpec) -> Result<JobStatus> {
         self.amend_if(job, spec, None).await
     }
 
-    /// The same, unless its options are others than `before` by now.
+    /// Changes a job's options. If `before` is given, fails unless the current options still equal
+    /// it.
     pub async fn amend_if(
         &self,
         job: &str,
@@ -182,7 +190,7 @@ impl Client {
             .await
     }
 
-    /// `action`: see [`v1::CutOverRequest`].
+    /// Starts or controls a cutover. `action` is "begin", "look" (a dry run), "abort" or "stopped".
     pub async fn cut_over(&self, job: &str, action: &str, to: &str) -> Result<JobStatus> {
         let request = v1::CutOverRequest {
             job: job.to_owned(),
@@ -202,7 +210,7 @@ impl Client {
             .await
     }
 
-    /// Events as JSON, one a message.
+    /// Opens a stream of events, with one JSON object in each message.
     pub async fn events(&self, request: v1::EventsRequest) -> Result<Streaming<v1::JsonReply>> {
         let response = self
             .try_each(&async |mut admin: Admin| admin.events(request.clone()).await)
@@ -211,12 +219,12 @@ impl Client {
     }
 }
 
-/// A random job uid: 32 hex digits.
+/// Generates a unique job uid of 32 hexadecimal digits.
 pub fn new_uid() -> String {
     uuid::Uuid::now_v7().simple().to_string()
 }
 
-/// What a refused or lost request means.
+/// Converts a gRPC error from the coordinator at `address` to a user-facing failure.
 pub fn failure_of(address: &str, status: &Status) -> Failure {
     match judge(address, status) {
         Attempt::Again(failure) | Attempt::Final(failure) => failure,
@@ -231,7 +239,8 @@ fn judge(address: &str, status: &Status) -> Attempt {
         };
     }
     let what = format!("{address}: {}", status.message());
-    // A connection that broke is no answer, whatever the transport calls it.
+    // A status with a source error comes from a broken connection, not from the server, whatever
+    // its code.
     let is_answer = std::error::Error::source(status).is_none();
     match status.code() {
         tonic::Code::Internal if !is_answer => {
@@ -267,7 +276,7 @@ mod tests {
 
     #[tokio::test]
     async fn nobody_there_is_said_with_the_address() {
-        // Port 1 of the loopback: nobody listens there.
+        // No service listens on loopback port 1.
         let client = Client::new(&["127.0.0.1:1".to_owned()]).expect("an address");
         let failure = client.job("x").await.expect_err("nobody answers");
         assert_eq!(failure.code, Code::NoCoordinator);

@@ -1,5 +1,7 @@
-//! Coordinator and workers inside this process, for `sterna clone`: the same ones as in a cluster,
-//! over the loopback. One coordinator needs nobody to elect it and finds its log where it left it.
+//! Runs a coordinator and its workers inside this process, for commands such as `sterna clone`.
+//!
+//! They use the same code as a real cluster and communicate over loopback gRPC. The single
+//! coordinator elects itself and resumes from its Raft log.
 
 use std::ffi::OsStr;
 use std::path::Path;
@@ -19,17 +21,19 @@ use crate::error::Result;
 
 const NO_GOVERNOR: &str = "STERNA_NO_GOVERNOR";
 const HEALTH_POLL: Duration = Duration::from_millis(200);
-/// To elect itself takes some milliseconds and some writes to the disk.
+/// Maximum wait for the coordinator to elect itself, which normally takes a few milliseconds and
+/// disk writes.
 const ELECTION: Duration = Duration::from_secs(5);
 
-/// One coordinator and its workers.
+/// A coordinator and its workers running in this process.
 pub struct Embedded {
     coordinator: Coordinator,
     workers: Vec<WorkerHandle>,
 }
 
 impl Embedded {
-    /// `data` is locked by this process from here on.
+    /// Starts the coordinator and the workers. This process locks the directory `data` until they
+    /// stop.
     pub async fn start(
         data: &Path,
         workers: u32,
@@ -51,12 +55,13 @@ impl Embedded {
             snapshot_every: 5_000,
         };
         let coordinator = { coordinator::start(config).await }.map_err(|e| e.failure())?;
-        // Who asks before it leads is told so, and asks again only after a while.
+        // Wait for the election first: a worker that connects earlier is rejected and retries only
+        // after a delay.
         let mut role = coordinator.role();
         let leads = async { role.wait_for(|role| role.leading).await.is_ok() };
         tokio::select! {
             _ = timeout(ELECTION, leads) => {}
-            // As whoever watches it finds, too.
+            // The caller detects and reports the same failure.
             _ = failed(&coordinator) => {}
         }
         let mut embedded = Embedded {
@@ -68,7 +73,7 @@ impl Embedded {
                 secrets: secrets.clone(),
                 asks: Asks {
                     reads: !no_governor,
-                    // Whoever may change the job runs as the same user.
+                    // This is safe because only the same operating system user can change the job.
                     commands: true,
                 },
                 ..WorkerConfig::new(format!("local-{number}"), embedded.addresses(), slots)
@@ -88,24 +93,25 @@ impl Embedded {
         vec![self.coordinator.grpc_address().to_string()]
     }
 
-    /// Returns once the job of that name has ended.
+    /// Waits until the named job has ended.
     pub async fn ended(&self, job: &str) {
         self.coordinator.ended(job).await;
     }
 
-    /// Returns once the state directory failed: nothing goes on without it.
+    /// Waits until the coordinator's state directory fails, which stops the job, and returns the
+    /// error.
     pub async fn failed(&self) -> Failure {
         failed(&self.coordinator).await
     }
 
-    /// Work in flight is rolled back and given back, then the log is closed.
+    /// Stops the workers, which roll back and release their running work, and then the coordinator.
     pub async fn stop(self) {
         join_all(self.workers.iter().map(WorkerHandle::stop)).await;
         self.coordinator.shutdown().await;
     }
 }
 
-/// What the variable of `sterna worker --no-governor` says, read as it is there.
+/// Parses `STERNA_NO_GOVERNOR` as a Boolean, in the same way as `sterna worker` does.
 fn says_yes(said: &OsStr) -> Result<bool> {
     let read = BoolishValueParser::new().parse_ref(&Command::new("worker"), None, said);
     read.map_err(|_| {
@@ -117,7 +123,7 @@ fn says_yes(said: &OsStr) -> Result<bool> {
     })
 }
 
-/// Watches a coordinator's state directory.
+/// Polls a coordinator until its state directory fails, and returns the error.
 pub async fn failed(coordinator: &Coordinator) -> Failure {
     loop {
         if let Some(failure) = coordinator.failure() {

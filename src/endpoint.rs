@@ -1,5 +1,6 @@
-//! URLs as the user types them: the password taken out, SQLite paths made absolute, one spelling
-//! for each scheme; and the command line without secrets, for messages.
+//! Parses and normalizes the database and archive URLs that the user specifies: extracts passwords,
+//! makes file paths absolute and unifies scheme aliases. Also redacts passwords from command lines
+//! shown in messages.
 
 use std::path::Path;
 
@@ -19,7 +20,8 @@ use crate::cli::Cli;
 use crate::error::Result;
 use crate::surroundings::Surroundings;
 
-/// An endpoint that may enter the log, and the password that may not.
+/// An endpoint that is safe to store in the Raft log, and its password, which must never be stored
+/// there.
 pub struct Taken {
     pub endpoint: Endpoint,
     pub password: Option<SecretString>,
@@ -27,14 +29,14 @@ pub struct Taken {
     pub is_looked_up: bool,
 }
 
-/// Reads the URL of `role` ("source" or "target"); the variable STERNA_<ROLE>_PASSWORD gives the
-/// password when the URL has none, else whatever the server's own client would go by.
+/// Parses the URL of `role` ("source" or "target"). If the URL has no password, uses
+/// `STERNA_<ROLE>_PASSWORD` or else the sources that `psql` or `mysql` would use.
 pub fn take(role: &str, text: &str) -> Result<Taken> {
     let variable = std::env::var(password_variable(role)).ok();
     take_with(role, text, variable, &Surroundings::of_process())
 }
 
-/// The password of `role` for a URL without one.
+/// Looks up the password of `role` in the environment and in client configuration files.
 pub fn password_of(role: &str, url: &str) -> Option<SecretString> {
     let variable = std::env::var(password_variable(role)).ok();
     let found = variable.or_else(|| Surroundings::of_process().password(url));
@@ -49,7 +51,7 @@ pub fn track_password(secrets: &mut Secrets, role: &str, url: &str, initial: Sec
     });
 }
 
-/// Where the password of `role` may come from.
+/// Returns the name of the environment variable that holds the password of `role`.
 pub fn password_variable(role: &str) -> String {
     format!("STERNA_{}_PASSWORD", role.to_uppercase())
 }
@@ -98,7 +100,7 @@ fn take_with(
     })
 }
 
-/// The password is kept apart from the URL, which has a reference to it.
+/// Builds an endpoint that refers to its password by `role` instead of containing it.
 fn taken(role: &str, url: String, password: Option<SecretString>) -> Taken {
     let reference = SecretRef::Session(role.to_owned());
     let endpoint = Endpoint {
@@ -112,7 +114,8 @@ fn taken(role: &str, url: String, password: Option<SecretString>) -> Taken {
     }
 }
 
-/// The URL of a file that was typed without its scheme; else what one may look like.
+/// Suggests a URL for `text`, which has no scheme: a SQLite URL if it is an existing file,
+/// otherwise the list of URL formats.
 fn as_file(text: &str) -> String {
     let facts = Engine::ALL.map(|engine| engine.facts());
     let file = { facts.iter() }.find(|facts| facts.is_file && Path::new(text).is_file());
@@ -120,7 +123,7 @@ fn as_file(text: &str) -> String {
     scheme.map_or_else(url_forms, |scheme| format!("{scheme}:{text}"))
 }
 
-/// What a URL may look like, for messages.
+/// Lists the supported URL formats, for error messages.
 fn url_forms() -> String {
     let databases = Engine::ALL.map(|engine| engine.facts().url_form);
     format!(
@@ -129,8 +132,8 @@ fn url_forms() -> String {
     )
 }
 
-/// An absolute path, which means the same to a worker elsewhere on this machine; `form` is what its URL
-/// looks like.
+/// Makes a database file path absolute, so that it does not depend on a worker's working directory.
+/// `form` is the URL format shown in errors.
 fn absolute(path: &str, form: &str) -> std::result::Result<String, String> {
     let path = path.strip_prefix("//").unwrap_or(path);
     if path.is_empty() {
@@ -141,7 +144,8 @@ fn absolute(path: &str, form: &str) -> std::result::Result<String, String> {
              file".to_owned());
     }
     let absolute = std::path::absolute(path).map_err(|error| error.to_string())?;
-    // The folder's real name, so that the same file always gives the same state directory.
+    // Resolve symbolic links in the directory, so that the same file always maps to the same state
+    // directory.
     let real = match (absolute.parent(), absolute.file_name()) {
         (Some(folder), Some(name)) => folder.canonicalize().map(|folder| folder.join(name)),
         _ => return Err("refers to a directory, not a file".to_owned()),
@@ -151,7 +155,8 @@ fn absolute(path: &str, form: &str) -> std::result::Result<String, String> {
     Ok(path.to_owned())
 }
 
-/// The URL of an archive, one spelling for each, and the secret of the key that it names.
+/// Normalizes an archive URL. Returns the URL without its secret access key, and that secret if
+/// present.
 fn archive_url(text: &str) -> std::result::Result<(String, Option<String>), String> {
     if let Some(path) = text.strip_prefix("file:") {
         let (path, options) = path.split_at(path.find('?').unwrap_or(path.len()));
@@ -186,14 +191,15 @@ fn archive_url(text: &str) -> std::result::Result<(String, Option<String>), Stri
     Ok((url.to_string(), secret))
 }
 
-/// The URL without its password, and the password, decoded. The text is never repeated in an error.
+/// Splits a server URL into the URL without its password and the decoded password. Errors never
+/// include the URL.
 fn server_url(text: &str) -> std::result::Result<(String, Option<String>), String> {
     let hint = "percent-encode special characters in the user name and password (%40 for @, %3A for \
          :, %2F for /), or pass the password in the environment";
     let place = text.split_once("://").map_or("", |(_, rest)| rest);
     let place = place.split(['/', '?']).next().unwrap_or_default();
     let (info, host) = place.rsplit_once('@').unwrap_or(("", place));
-    // Without an @ it may be a part of a password.
+    // If the @ comes later in the URL, the comma may be part of an unescaped password.
     if host.contains(',') && (!info.is_empty() || !text.contains('@')) {
         let what = "lists several servers: specify only one, which must be the primary for CDC or \
              for writing";
@@ -223,8 +229,8 @@ fn server_url(text: &str) -> std::result::Result<(String, Option<String>), Strin
     Ok((clean, password))
 }
 
-/// `postgresql://` and `postgres://` are one thing: the same two databases have one state
-/// directory, and a target that is the source is found out.
+/// Replaces `postgresql://` with `postgres://`, so that both forms share a state directory and a
+/// target that equals the source is detected.
 pub fn one_spelling(url: &str) -> String {
     match url.strip_prefix("postgresql://") {
         Some(rest) => format!("postgres://{rest}"),
@@ -232,7 +238,7 @@ pub fn one_spelling(url: &str) -> String {
     }
 }
 
-/// `%40` -> `@`.
+/// Decodes percent-encoded text, for example `%40` to `@`.
 pub fn decode(text: &str) -> std::result::Result<String, String> {
     let wrong = "has a password with a % that is not followed by two hexadecimal digits: write % as %25";
     let bytes: Vec<u8> = percent_encoding::percent_decode_str(text).collect();
@@ -243,7 +249,7 @@ pub fn decode(text: &str) -> std::result::Result<String, String> {
     String::from_utf8(bytes).map_err(|_| "has a password that is not valid UTF-8".to_owned())
 }
 
-/// The text with the password of every URL in it taken out.
+/// Returns `text` with the password removed from every URL in it.
 pub fn redact(text: &str) -> String {
     let mut clean = String::with_capacity(text.len());
     let mut rest = text;
@@ -253,7 +259,8 @@ pub fn redact(text: &str) -> String {
         let end = after.find([' ', '\'', '"', '\n']).unwrap_or(after.len());
         let (word, tail) = after.split_at(end);
         let word = match (has_secret_option(word), word.split_once('?')) {
-            // Whose it is belongs to the command; anything else may be a part of the password.
+            // Keep the user name, which the command needs. Any other parameter could be part of the
+            // password.
             (true, Some((place, query))) => {
                 match query.split('&').find(|pair| pair.starts_with("user=")) {
                     Some(user) => format!("{place}?{user}&…"),
@@ -277,24 +284,25 @@ pub fn redact(text: &str) -> String {
     clean
 }
 
-/// The command that was typed, without passwords, as a shell reads it.
+/// Returns this process's command line, quoted for a shell and without passwords.
 pub fn command_line() -> String {
     let words = std::env::args().map(|word| quote(&redact(&word)));
     words.collect::<Vec<_>>().join(" ")
 }
 
-/// Reads the command line; an error is printed (without passwords) and is an exit status.
+/// Parses the command line. On an error or a help request, prints the message without passwords and
+/// returns the exit status.
 pub fn parse_args() -> std::result::Result<Cli, u8> {
     Cli::try_parse().map_err(|error| {
         let text = error.render().to_string();
         let clean = redact(&text);
-        // Help repeats nothing that was typed, and belongs to stdout.
+        // Help text contains no user input and must go to stdout.
         let printed = if error.use_stderr() && clean != text {
             std::io::Write::write_all(&mut std::io::stderr(), clean.as_bytes())
         } else {
             error.print()
         };
-        // The status tells it all if the terminal is gone.
+        // If printing fails, the exit status still reports the result.
         let _ = printed;
         u8::try_from(error.exit_code()).unwrap_or(2)
     })

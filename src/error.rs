@@ -1,5 +1,5 @@
-//! How an error reaches the user: one object, the same on the terminal and as JSON. Where errors
-//! come from is not known here; `common::code` says what each one means.
+//! Renders a [`Failure`] for the terminal, as JSON and as a manual page. Titles, effects and
+//! default remedies come from the error code.
 
 use std::fmt::Write as _;
 use std::io::Write as _;
@@ -10,10 +10,11 @@ use common::status::API_VERSION;
 use crate::cli::Output;
 use crate::hint;
 
-/// What a command ends with: an exit status, or an error that has one.
+/// The result of a command. The error's code determines the exit status.
 pub type Result<T> = std::result::Result<T, Failure>;
 
-/// An I/O error on a file the user named, or on the state directory.
+/// Converts an I/O error on a user-specified file or the state directory to a failure. A full disk
+/// overrides `code`.
 pub fn io(code: Code, what: impl std::fmt::Display, error: &std::io::Error) -> Failure {
     let code = match error.kind() {
         std::io::ErrorKind::StorageFull => Code::StateDirFull,
@@ -22,7 +23,7 @@ pub fn io(code: Code, what: impl std::fmt::Display, error: &std::io::Error) -> F
     Failure::new(code, format!("{what}: {error}"))
 }
 
-/// Prints `failure` on stderr and, if asked for, as JSON on stdout.
+/// Prints `failure` on stderr and, with `-o json`, also as JSON on stdout.
 pub fn report(failure: &Failure, exit: u8, output: Output, color: bool) {
     lines(failure, color);
     if output == Output::Json {
@@ -31,15 +32,15 @@ pub fn report(failure: &Failure, exit: u8, output: Output, color: bool) {
     }
 }
 
-/// Prints `failure` on stderr alone.
+/// Prints `failure` on stderr only.
 pub fn lines(failure: &Failure, color: bool) {
     let mut stderr = std::io::stderr().lock();
-    // Nobody is left to tell when stderr itself is gone.
+    // A failure to write to stderr cannot be reported anywhere.
     let text = text(failure, color);
     let _ = stderr.write_all(hint::typed(&text).as_bytes());
 }
 
-/// The error as lines.
+/// Renders a failure as text: code and title, details, effect on the data, and remedies.
 pub fn text(failure: &Failure, color: bool) -> String {
     let code = failure.code;
     let (red, bold, off) = if color {
@@ -70,12 +71,12 @@ pub fn text(failure: &Failure, color: bool) -> String {
 fn block<'a>(text: &mut String, label: &str, lines: impl Iterator<Item = &'a str>) {
     for (at, line) in lines.enumerate() {
         let label = if at == 0 { label } else { "" };
-        // Writing to a string can't fail.
+        // Writing to a `String` cannot fail.
         let _ = writeln!(text, "  {label:<7} {}", crate::output::printable(line));
     }
 }
 
-/// The error as one JSON object.
+/// Renders a failure as one JSON object.
 pub fn json(failure: &Failure, exit: u8) -> serde_json::Value {
     let code = failure.code;
     let fixes = if failure.fixes.is_empty() {
@@ -96,7 +97,7 @@ pub fn json(failure: &Failure, exit: u8) -> serde_json::Value {
     })
 }
 
-/// A code's page, for `explain` and docs/errors.
+/// Renders the Markdown page of an error code, for `sterna explain` and the manual.
 pub fn page(code: Code) -> String {
     format!(
         "# {code}: {title}\n\n| | |\n|---|---|\n| name | `{code:?}` |\n| exit status | {exit} \

@@ -1,5 +1,5 @@
-//! Reads a job file as TOML, YAML or JSON into the tree that `common::job_file` checks. What the
-//! keys mean is not known here.
+//! Reads a job file in TOML, YAML or JSON and reports its errors with line numbers. The `common`
+//! crate interprets and validates the keys.
 
 mod syntax;
 
@@ -17,16 +17,17 @@ use self::syntax::tree;
 use crate::endpoint;
 use crate::error::Result;
 
-/// A job file has some hundred keys at most; anything larger is another kind of file.
+/// Maximum size of a job file. Job files have at most a few hundred keys, so a larger file is
+/// probably the wrong file.
 const BYTES_MAX: u64 = 1 << 20;
 const PROBLEMS_SHOWN_MAX: usize = 100;
 
-/// The job in the file, or every problem in it.
+/// Reads and validates a job file. The error lists all problems in the file.
 pub fn read_job(path: &Path) -> Result<JobSpec> {
     read_job_with(path, &[])
 }
 
-/// The same, with what `over` says in the place of what the file says.
+/// Reads and validates a job file, with the settings in `over` overriding those in the file.
 pub fn read_job_with(path: &Path, over: &[Node]) -> Result<JobSpec> {
     let shown = path.display();
     let unread = |error| crate::error::io(Code::JobFile, &shown, &error);
@@ -59,7 +60,7 @@ pub fn read_job_with(path: &Path, over: &[Node]) -> Result<JobSpec> {
     Ok(spec)
 }
 
-/// A text as editors and shells write it: in UTF-8 or UTF-16, with a mark in front or without.
+/// Decodes UTF-8 or UTF-16 text, with or without a byte order mark.
 fn text_of(bytes: Vec<u8>) -> Option<String> {
     let wide = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let units = bytes.chunks_exact(2);
@@ -71,7 +72,8 @@ fn text_of(bytes: Vec<u8>) -> Option<String> {
         [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
         [0xef, 0xbb, 0xbf, rest @ ..] => String::from_utf8(rest.to_vec()).ok(),
-        // A job file begins with a letter or a mark of ASCII.
+        // A job file starts with an ASCII character, so the position of the zero byte gives the
+        // byte order.
         [first, 0, ..] if *first != 0 => wide(&bytes, u16::from_le_bytes),
         [0, second, ..] if *second != 0 => wide(&bytes, u16::from_be_bytes),
         _ => String::from_utf8(bytes).ok(),

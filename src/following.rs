@@ -1,5 +1,4 @@
-//! A job that follows its source, in words: for progress, `status` and the report. Reads a
-//! [`FollowStatus`], decides nothing.
+//! Formats a job's CDC status for progress lines, `sterna status` and the final report.
 
 use std::time::Duration;
 
@@ -11,24 +10,27 @@ use common::view::ChangeRates;
 
 use crate::output;
 
-/// The one line that says that the target is where the source is.
+/// Returns the `in sync:` line, printed once when the target has caught up. Scripts wait for this
+/// prefix.
 pub fn in_sync(follow: &FollowStatus) -> String {
     let position = follow.position.as_deref().unwrap_or("the end of its change log");
     format!("in sync: the target is transactionally consistent with the source, as of {position}")
 }
 
-/// What a copy that has ended shows: the position, if there is one.
+/// Returns the source position at which the target of a completed job is consistent, if there is
+/// one.
 pub fn stands_for(status: &JobStatus) -> Option<&str> {
     let follow = status.follow.as_ref()?;
     let ended = status.phase == Phase::Completed && follow.stage == FollowStage::Standing;
     follow.position.as_deref().filter(|_| ended)
 }
 
-/// What the source keeps for a job that doesn't run, and the command that ends it.
+/// Describes the replication slot or triggers that a stopped job still holds on the source, and how
+/// to release them.
 pub fn kept(status: &JobStatus, spec: &JobSpec) -> Option<String> {
     status.follow.as_ref()?.secured_position.as_ref()?;
     let is_over = matches!(status.phase, Phase::Completed | Phase::Cancelled);
-    // For an incremental backup it keeps nothing but what the whole chain needs.
+    // For an incremental backup, the source retains only what the backup chain needs anyway.
     if is_over || spec.since().is_some() {
         return None;
     }
@@ -38,7 +40,7 @@ pub fn kept(status: &JobStatus, spec: &JobSpec) -> Option<String> {
     Some(format!("{give_up}; until then, the source {what}"))
 }
 
-/// For a line of progress, while changes are applied; else nothing.
+/// Returns the CDC fields of a progress line. Empty unless changes are being applied.
 pub fn parts(status: &JobStatus) -> Vec<String> {
     let Some(follow) = &status.follow else {
         return Vec::new();
@@ -82,7 +84,8 @@ pub fn seconds(ms: u64) -> String {
     }
 }
 
-/// For `sterna status`.
+/// Returns the CDC lines of `sterna status`: stage, position, lag, retention headroom and
+/// throughput.
 pub fn lines(status: &JobStatus) -> Vec<String> {
     let Some(follow) = &status.follow else {
         return Vec::new();

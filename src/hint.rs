@@ -1,12 +1,15 @@
-//! Commands that hints and errors name, as they are to be typed here: whoever has reached a cluster by `-C`
-//! reaches it by that the next time too, and a `sterna clone` that runs is one at an address of its own.
+//! Inserts `-C ADDRESS` into the commands that hints and errors suggest, so that they can be run as
+//! printed.
+//!
+//! The address is the one that the user passed with `-C`, or that of the coordinator embedded in a
+//! running `sterna clone`.
 
 use std::borrow::Cow;
 use std::sync::{PoisonError, RwLock};
 
 use crate::cli::{CLUSTER, Global};
 
-/// Commands that ask a cluster.
+/// Subcommands that connect to a cluster.
 const ASKING: [&str; 17] = [
     "apply",
     "cancel",
@@ -30,19 +33,20 @@ const PROGRAM: &str = "sterna ";
 
 static REACHED: RwLock<Option<String>> = RwLock::new(None);
 
-/// Hints are for this cluster from now on; None = it is found without an option.
+/// Sets the address to insert into suggested commands. `None` means that no `-C` option is needed.
 pub fn reach(address: Option<String>) {
     *REACHED.write().unwrap_or_else(PoisonError::into_inner) = address;
 }
 
-/// What was said on the command line alone: the environment is there the next time too.
+/// Returns the cluster address if it differs from `STERNA_ADDR` or the default, so that later
+/// commands need `-C`.
 pub fn named(global: &Global) -> Option<String> {
     let usual = std::env::var("STERNA_ADDR").unwrap_or_else(|_| CLUSTER.to_owned());
     let named = global.cluster.join(",");
     (named != usual).then_some(named)
 }
 
-/// The text, with commands that can be typed as they stand.
+/// Returns `text` with `-C ADDRESS` added to each cluster command, if an address is set.
 pub fn typed(text: &str) -> Cow<'_, str> {
     let reached = REACHED.read().unwrap_or_else(PoisonError::into_inner);
     match reached.as_deref() {

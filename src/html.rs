@@ -1,5 +1,5 @@
-//! Reports as one HTML file that needs nothing else: the page's frame with its style, escaping, and
-//! writing the file. What is on the page is decided by the commands.
+//! Building blocks for self-contained HTML reports: page layout, tables, escaping and atomic file
+//! writing.
 
 use std::fmt::Write as _;
 use std::io::Write as _;
@@ -9,7 +9,8 @@ use common::code::{Code, Failure};
 
 use crate::error::{Result, io};
 
-/// Light and dark by the reader's system; no script, no font, no picture from elsewhere.
+/// The report's style sheet. It follows the reader's light or dark mode and loads no external
+/// resources.
 const STYLE: &str = "\
 :root{color-scheme:light dark;--fg:#1b1f24;--bg:#fff;--soft:#57606a;--line:#d0d7de;--head:#f3f5f8;\
 --good:#116329;--bad:#a40e26;--warn:#7d4e00}
@@ -42,7 +43,7 @@ footer{margin-top:2.5rem;color:var(--soft);font-size:.875rem}
 @media print{body{max-width:none;padding:0}.wide{overflow:visible}}
 ";
 
-/// A page: `title` as plain text, `body` as HTML that was escaped already.
+/// Renders a complete HTML document. `title` is plain text, and `body` must already be escaped.
 pub fn page(title: &str, body: &str) -> String {
     let title = escape(title);
     let version = env!("CARGO_PKG_VERSION");
@@ -56,8 +57,8 @@ pub fn page(title: &str, body: &str) -> String {
     )
 }
 
-/// `text` as HTML shows it, also inside quoted attributes. Characters that HTML has no place for,
-/// and those that turn the direction of what follows, are shown as `\u{…}`.
+/// Escapes `text` for HTML content and quoted attributes. Control, zero-width and bidirectional
+/// formatting characters are shown as `\u{…}`.
 pub fn escape(text: &str) -> String {
     let mut clean = String::with_capacity(text.len());
     for c in text.chars() {
@@ -69,7 +70,7 @@ pub fn escape(text: &str) -> String {
             '\'' => clean.push_str("&#39;"),
             '\n' | '\t' => clean.push(c),
             c if is_hidden(c) => {
-                // Writing to a string can't fail.
+                // Writing to a `String` cannot fail.
                 let _ = write!(clean, "\\u{{{:x}}}", u32::from(c));
             }
             c => clean.push(c),
@@ -78,14 +79,16 @@ pub fn escape(text: &str) -> String {
     clean
 }
 
-/// Control characters, marks of direction and of no width: what isn't seen, or moves what is.
+/// Returns true for control, zero-width and bidirectional formatting characters, which are
+/// invisible or reorder other text.
 pub fn is_hidden(c: char) -> bool {
     c.is_control()
         || matches!(c, '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}')
         || matches!(c, '\u{feff}' | '\u{fffe}' | '\u{ffff}')
 }
 
-/// The numbers on top: a label, a number, and its class (`good`, `bad`, `warn` or empty).
+/// Renders the summary counts at the top of a report. Each has a label, a value and a CSS class
+/// (`good`, `bad`, `warn` or empty).
 pub fn counts(of: &[(&str, String, &str)]) -> String {
     let mut html = String::from("<dl class=\"counts\">\n");
     for (label, number, class) in of {
@@ -99,21 +102,21 @@ pub fn counts(of: &[(&str, String, &str)]) -> String {
     html
 }
 
-/// One cell of a table.
+/// One cell of an HTML table.
 pub enum Cell {
-    /// Plain text, escaped here.
+    /// Plain text, escaped when it is rendered.
     Text(String),
-    /// To the right.
+    /// A right-aligned number.
     Number(String),
-    /// A value of a database, or a statement; None = NULL.
+    /// A database value or SQL statement in a monospace font. `None` is shown as NULL.
     Value(Option<String>),
 }
 
-/// A table with a caption; headers that begin with `#` are of numbers. The first cell of each row
-/// is the row's header.
+/// Renders an HTML table with a caption. A header that starts with `#` marks a numeric column. The
+/// first cell of each row is the row header.
 pub fn table(caption: &str, headers: &[&str], rows: &[Vec<Cell>]) -> String {
     let caption = escape(caption);
-    // What can be scrolled can be reached by the keyboard.
+    // A scrollable region must be focusable with the keyboard.
     let mut html = format!(
         "<div class=\"wide\" role=\"region\" aria-label=\"{caption}\" tabindex=\"0\">\n<table>\n\
          <caption>{caption}</caption>\n<thead><tr>"
@@ -149,7 +152,7 @@ impl Cell {
         match self {
             Cell::Text(text) => ("", escape(text)),
             Cell::Number(text) => (" class=\"number\"", escape(text)),
-            // An empty cell says nothing.
+            // Label an empty string, which would otherwise look like a missing value.
             Cell::Value(Some(text)) if text.is_empty() => (
                 " class=\"value\"",
                 "<span class=\"null\">empty text</span>".to_owned(),
@@ -163,7 +166,7 @@ impl Cell {
     }
 }
 
-/// Writes `text` to `path`, whole or not at all, for its owner's eyes.
+/// Atomically writes `text` to `path`, readable only by the owner.
 pub fn write(path: &Path, text: &str) -> Result<()> {
     let failed = |error: std::io::Error| io(Code::Usage, path.display(), &error);
     let mut file = new_beside(path).map_err(failed)?;
@@ -173,11 +176,12 @@ pub fn write(path: &Path, text: &str) -> Result<()> {
     Ok(())
 }
 
-/// Nothing is written; an error if nothing could be, told before hours of work end with it.
+/// Checks that `path` can be written, without creating it, so that a long job does not fail at the
+/// very end.
 pub fn writable(path: &Path) -> Result<()> {
     let refused = |what: String| Err(Failure::new(Code::Usage, what));
     match std::fs::metadata(path) {
-        // It would be replaced: /dev/null, say.
+        // The rename would replace a special file such as /dev/null.
         Ok(found) if !found.is_file() => refused(format!("{} is not a regular file", path.display())),
         _ => match new_beside(path) {
             Ok(_) => Ok(()),
@@ -186,7 +190,8 @@ pub fn writable(path: &Path) -> Result<()> {
     }
 }
 
-/// A new file in the same folder, mode 0600, that is gone again unless it is kept.
+/// Creates a temporary file with mode 0600 in the directory of `path`. It is deleted on drop unless
+/// it is persisted.
 fn new_beside(path: &Path) -> std::io::Result<tempfile::NamedTempFile> {
     let folder = path
         .parent()

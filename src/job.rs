@@ -1,4 +1,5 @@
-//! From the arguments of `clone` and `plan`, or their job file, to a job: its passwords aside.
+//! Builds a [`JobSpec`] from command-line arguments or a job file. Passwords are returned
+//! separately and are never part of the job.
 
 use common::archive::is_archive;
 use common::change::{DriftMode, FollowMode};
@@ -13,12 +14,14 @@ use crate::endpoint::{self, Taken};
 use crate::error::Result;
 use crate::{files, settings};
 
-/// The job that the arguments ask for, and the passwords that were given to this process.
+/// Builds and validates the job that the arguments describe. Also returns the passwords given to
+/// this process.
 pub fn asked(args: &JobArgs) -> Result<(JobSpec, Secrets)> {
     asked_from(args, None)
 }
 
-/// As [`asked`]; with a position nothing is copied, changes are followed from there.
+/// Builds the job like [`asked`]. If `from` is given, the job skips the initial copy and replicates
+/// changes from that position.
 pub fn asked_from(args: &JobArgs, from: Option<&str>) -> Result<(JobSpec, Secrets)> {
     let mut secrets = Secrets::default();
     let set = settings::parse_all(&args.set)?;
@@ -43,7 +46,7 @@ pub fn asked_from(args: &JobArgs, from: Option<&str>) -> Result<(JobSpec, Secret
     Ok((spec, secrets))
 }
 
-/// Everything that is wrong with a job, in one error.
+/// Validates a job and returns all of its problems in one error.
 pub fn refuse_problems(spec: &JobSpec) -> Result<()> {
     let problems = spec.problems();
     if problems.is_empty() {
@@ -60,14 +63,14 @@ fn from_urls(source: &str, target: &str, secrets: &mut Secrets) -> Result<JobSpe
     Ok(JobSpec::new(name_after(&target.url), source, target))
 }
 
-/// A source alone, and its password.
+/// Parses a source URL into an endpoint and its password.
 pub fn source(url: &str) -> Result<(Endpoint, Secrets)> {
     let mut secrets = Secrets::default();
     let endpoint = keep("source", endpoint::take("source", url)?, &mut secrets);
     Ok((endpoint, secrets))
 }
 
-/// An archive alone, and the secret of its key, if the URL names one.
+/// Parses an archive URL into an endpoint and its secret access key, if any.
 pub fn archive(url: &str) -> Result<(Endpoint, Secrets)> {
     if !is_archive(url) {
         let what = format!("{} is not an archive URL", endpoint::redact(url));
@@ -91,7 +94,8 @@ fn keep(role: &str, taken: Taken, secrets: &mut Secrets) -> Endpoint {
     taken.endpoint
 }
 
-/// A job file names its passwords by reference; where it names none, those count that `clone` would find.
+/// Reads a job file. For a server without a password reference, looks up the password in the
+/// environment and client configuration files.
 fn from_file(file: &std::path::Path, set: &[Node], secrets: &mut Secrets) -> Result<JobSpec> {
     let mut spec = files::read_job_with(file, set)?;
     for (role, end) in [("source", &mut spec.source), ("target", &mut spec.target)] {
@@ -107,7 +111,8 @@ fn from_file(file: &std::path::Path, set: &[Node], secrets: &mut Secrets) -> Res
     Ok(spec)
 }
 
-/// What is said on the command line adds to a job file's lists and stands in for its choices.
+/// Applies command-line options to a job. Lists extend those of the job file; `--table` and single
+/// values replace them.
 pub fn add_options(args: &JobArgs, spec: &mut JobSpec) {
     if !args.tables.is_empty() {
         spec.include.clone_from(&args.tables);
@@ -166,7 +171,8 @@ pub fn add_options(args: &JobArgs, spec: &mut JobSpec) {
     }
 }
 
-/// The target's database or file name, in the letters a job's name may have.
+/// Derives a job name from the target's database or file name, replacing characters that job names
+/// do not allow.
 fn name_after(url: &str) -> String {
     let path = url.split('?').next().unwrap_or_default();
     let last = path.rsplit(['/', ':']).next().unwrap_or_default();

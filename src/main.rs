@@ -1,4 +1,5 @@
-//! The binary: reads the command line, starts the log, runs one command, ends with its status.
+//! Entry point of the `sterna` binary: parses the command line, sets up logging, runs one command
+//! and exits with its status.
 
 mod allocator;
 mod cli;
@@ -60,7 +61,7 @@ fn run(cli: cli::Cli) -> error::Result<u8> {
             stop = listener.second() => Ok(stop.exit()),
         }
     });
-    // Threads that are stuck in a system call don't keep the process alive.
+    // Threads blocked in a system call must not keep the process alive.
     runtime.shutdown_timeout(Duration::from_secs(1));
     result
 }

@@ -1,11 +1,11 @@
-//! Notes as people read them: what is said of many tables alike is said once, with all of their names.
-//! Scripts get each by itself.
+//! Merges notes that make the same statement about several objects into one line that lists them
+//! all. JSON output keeps the notes separate.
 
 use std::collections::BTreeMap;
 
 use common::note::Note;
 
-/// As many notes are one.
+/// Minimum number of similar notes that are merged into one line.
 const ALIKE: usize = 3;
 
 pub fn folded<'a>(notes: impl IntoIterator<Item = &'a str>) -> Vec<String> {
@@ -20,7 +20,7 @@ pub fn folded<'a>(notes: impl IntoIterator<Item = &'a str>) -> Vec<String> {
             .and_then(|note| Some((note.statement, alike.get_mut(note.statement)?)));
         match all {
             Some((says, all)) if all.len() >= ALIKE => lines.push(one(says, &std::mem::take(all))),
-            // The first of them has said it.
+            // This note is already included in a merged line.
             Some((_, all)) if all.is_empty() => {}
             _ => lines.push(note.to_owned()),
         }

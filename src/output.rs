@@ -1,5 +1,5 @@
-//! How answers look: tables and JSON on stdout, numbers for people. What is in them is decided by
-//! the commands.
+//! Terminal output: prints text, tables and JSON, and formats numbers, sizes and durations. The
+//! submodules render errors, progress and reports.
 
 use std::io::{IsTerminal, Write as _};
 use std::time::Duration;
@@ -13,7 +13,8 @@ use serde_json::Value;
 use crate::error::Result;
 use crate::hint;
 
-/// Prints a line for people on stdout.
+/// Prints human-readable text on stdout, escaping control characters and adding the cluster address
+/// to suggested commands.
 pub fn line(text: &str) -> Result<()> {
     plain(&printable(&hint::typed(text)))
 }
@@ -27,7 +28,8 @@ pub fn script(text: &str) -> Result<()> {
     }
 }
 
-/// `text` with terminal control characters written as `\u{…}`. Names and server messages may contain any.
+/// Returns `text` with terminal control characters written as `\u{…}`. Object names and server
+/// messages can contain any character.
 pub fn printable(text: &str) -> String {
     let mut clean = String::with_capacity(text.len());
     for character in text.chars() {
@@ -40,7 +42,8 @@ pub fn printable(text: &str) -> String {
     clean
 }
 
-/// Prints a line for programs on stdout, as it is. A reader that has seen enough (`| head`) is no error.
+/// Prints machine-readable text on stdout unchanged. A closed pipe, as with `| head`, is not an
+/// error.
 pub fn plain(text: &str) -> Result<()> {
     let mut stdout = std::io::stdout().lock();
     match writeln!(stdout, "{}", text.trim_end_matches('\n')) {
@@ -56,10 +59,10 @@ fn gone(error: std::io::Error) -> Failure {
     )
 }
 
-/// Prints a hint or a result for people on stderr.
+/// Prints a hint or status message on stderr, unless `quiet` is set.
 pub fn note(quiet: bool, text: &str) {
     if !quiet {
-        // Nobody is left to tell when stderr itself is gone.
+        // A failure to write to stderr cannot be reported anywhere.
         let _ = writeln!(std::io::stderr(), "{}", printable(&hint::typed(text)));
     }
 }
@@ -71,7 +74,8 @@ pub fn json(value: &impl Serialize) -> Result<()> {
     plain(&text)
 }
 
-/// A table without frames: columns whose header starts with `#` hold numbers.
+/// Renders a table without borders. A header that starts with `#` marks a right-aligned numeric
+/// column.
 pub fn table(headers: &[&str], rows: Vec<Vec<String>>) -> String {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING);
@@ -93,7 +97,7 @@ pub fn table(headers: &[&str], rows: Vec<Vec<String>>) -> String {
     lines.collect::<Vec<_>>().join("\n")
 }
 
-/// Columns of the terminal: as COLUMNS says, as it is, or 100 where there is none.
+/// Returns the output width: the value of `COLUMNS`, else the terminal's width, else 100.
 pub fn width() -> usize {
     let said = std::env::var("COLUMNS").ok();
     let said = said.and_then(|columns| columns.parse::<usize>().ok());
@@ -101,7 +105,7 @@ pub fn width() -> usize {
     found.filter(|columns| *columns > 0).unwrap_or(100)
 }
 
-/// A field of a JSON object as a table shows it; `-` when it isn't there.
+/// Formats a field of a JSON object for a table. A missing or empty field becomes `-`.
 pub fn cell(row: &Value, key: &str) -> String {
     match &row[key] {
         Value::Null => "-".to_owned(),
@@ -123,7 +127,7 @@ pub fn plural(number: u64, noun: &str) -> String {
     format!("{} {noun}{suffix}", count(number))
 }
 
-/// `1234567` -> `1 234 567`.
+/// Formats a count with thousands separators, such as `1 234 567`.
 pub fn count(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();
@@ -136,7 +140,7 @@ pub fn count(number: u64) -> String {
     text
 }
 
-/// `318 k`, `1.2 M`: for rates.
+/// Formats a number with a unit prefix, such as `318 k` or `1.2 M`.
 pub fn short(number: f64) -> String {
     match number {
         n if n >= 9_999_500.0 => format!("{:.0} M", n / 1e6),
@@ -147,7 +151,7 @@ pub fn short(number: f64) -> String {
     }
 }
 
-/// `12.3 MB`.
+/// Formats a size in decimal units, such as `12.3 MB`.
 pub fn bytes(number: u64) -> String {
     let n = number as f64;
     match number {
@@ -158,7 +162,7 @@ pub fn bytes(number: u64) -> String {
     }
 }
 
-/// `3.2 s`, `4m12s`, `2h03m`.
+/// Formats a duration, such as `3.2 s`, `4m12s` or `2h03m`.
 pub fn duration(time: Duration) -> String {
     let seconds = time.as_secs();
     match seconds {
@@ -168,7 +172,7 @@ pub fn duration(time: Duration) -> String {
     }
 }
 
-/// A moment in UTC, for event lines: `2026-12-01T12:01:02.345Z`.
+/// Formats Unix milliseconds as a UTC timestamp, such as `2026-12-01T12:01:02.345Z`.
 pub fn moment(ms: u64) -> String {
     let at = std::time::UNIX_EPOCH.checked_add(Duration::from_millis(ms));
     let at = at.unwrap_or(std::time::UNIX_EPOCH);

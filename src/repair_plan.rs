@@ -1,4 +1,4 @@
-//! The repair plan: what `sterna verify --plan` writes and `sterna repair --plan` reads.
+//! The repair plan file, which `sterna verify --plan` writes and `sterna repair --plan` reads.
 
 use std::path::Path;
 
@@ -13,17 +13,18 @@ use crate::html;
 
 const KIND: &str = "repair-plan";
 
-/// Where two databases differ. Passwords are not in it, some values of the rows are.
+/// The key ranges in which source and target differ. Contains some row values, but no passwords.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct RepairPlan {
     pub api_version: String,
     pub kind: String,
-    /// The verify job.
+    /// Options of the verification job that found the differences.
     pub spec: JobSpec,
     pub ranges: Vec<PlannedRange>,
 }
 
-/// One range. Only `table`, `columns`, `ranges` and `keys` say what is done; the rest is for people.
+/// A key range to repair. Only `table`, `columns`, `ranges` and `keys` control the repair; the
+/// other fields are informational.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct PlannedRange {
     #[serde(flatten)]
@@ -34,7 +35,7 @@ pub struct PlannedRange {
     pub listed: Vec<Difference>,
 }
 
-/// Writes the plan of what a verify job found, whole or not at all.
+/// Atomically writes a repair plan for the differences that a verification found.
 pub fn write(path: &Path, spec: &JobSpec, verify: &VerifyStatus) -> Result<()> {
     let range = |found: &common::status::DifferingStatus| PlannedRange {
         range: found.range.clone(),
@@ -52,7 +53,7 @@ pub fn write(path: &Path, spec: &JobSpec, verify: &VerifyStatus) -> Result<()> {
     html::write(path, &format!("{text}\n"))
 }
 
-/// Reads a plan, or says what is wrong with it.
+/// Reads and validates a repair plan.
 pub fn read(path: &Path) -> Result<RepairPlan> {
     let wrong = |what: String| {
         let what = format!("{}: {what}", path.display());

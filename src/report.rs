@@ -1,5 +1,5 @@
-//! What a finished job is told as: the tables with their rows, what was proven and how. Reads a
-//! [`JobStatus`], decides nothing.
+//! The final report of a migration, in text and JSON: the rows copied per table, and how the copy
+//! was verified.
 
 use std::io::IsTerminal;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::following;
 use crate::notes;
 use crate::output;
 
-/// The report for people.
+/// Renders the final report as text.
 pub fn text(status: &JobStatus, verify: VerifyMode) -> String {
     let rows = status.tables.iter().map(|table| {
         vec![
@@ -32,7 +32,7 @@ pub fn text(status: &JobStatus, verify: VerifyMode) -> String {
     let mut tables = output::table(&headers, rows.clone());
     let wide = |line: &str| line.chars().count() > output::width();
     if std::io::stdout().is_terminal() && tables.lines().any(wide) {
-        // How they were cut is the least that one wants to know.
+        // Drop the least important column, the split method, to fit the terminal.
         rows.iter_mut().for_each(|row| row.truncate(5));
         tables = output::table(&headers[..5], rows);
     }
@@ -69,7 +69,8 @@ pub fn text(status: &JobStatus, verify: VerifyMode) -> String {
     lines.join("\n")
 }
 
-/// The losses that the user accepted, a line each; what happened to how many values isn't counted.
+/// Returns one line for each lossy conversion that the user accepted. The affected values are not
+/// counted.
 pub fn accepted(status: &JobStatus) -> Vec<String> {
     let of_table = |table: &TableStatus| {
         let name = table.target.clone();
@@ -82,7 +83,7 @@ pub fn accepted(status: &JobStatus) -> Vec<String> {
     status.tables.iter().flat_map(of_table).collect()
 }
 
-/// The report for scripts: the status and what follows from it.
+/// Renders the final report as JSON: the job's status with an added summary object.
 pub fn json(status: &JobStatus, verify: VerifyMode) -> serde_json::Value {
     let mut value = json!(status);
     value["report"] = json!({
@@ -101,7 +102,7 @@ pub fn json(status: &JobStatus, verify: VerifyMode) -> serde_json::Value {
     value
 }
 
-/// The error of a job that appended its rows and was asked to verify them.
+/// Returns the error for a job in append mode whose requested verification was not possible.
 pub fn unverified_append(status: &JobStatus) -> Failure {
     let tables = status
         .tables
@@ -122,7 +123,7 @@ pub fn unverified_append(status: &JobStatus) -> Failure {
         .fix("or use --verify none in future appends to skip verification and exit with status 0")
 }
 
-/// Names the columns that a comparison left out. None if it compared all.
+/// Describes the columns that verification skipped. Returns `None` if all columns were compared.
 pub fn uncompared(status: &JobStatus) -> Option<String> {
     let cast = status.tables.iter().flat_map(|table| {
         let columns = table.uncompared_columns.iter();
@@ -140,7 +141,7 @@ pub fn uncompared(status: &JobStatus) -> Option<String> {
     (!left_out.is_empty()).then(|| format!("NOT compared: {}", left_out.join(", ")))
 }
 
-/// By what a table is proven.
+/// Returns the label for how a table was verified.
 fn verified(table: &TableStatus) -> &'static str {
     match (table.proof, table.written_since) {
         (TableProof::Compared, _) => "compared",
@@ -152,7 +153,7 @@ fn verified(table: &TableStatus) -> &'static str {
     }
 }
 
-/// What the words of [`verified`] mean, those that are there.
+/// Explains the verification labels that appear in this report.
 fn legend(status: &JobStatus) -> Option<String> {
     let said = [
         (

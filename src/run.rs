@@ -1,6 +1,8 @@
-//! One job in one process, from its submission to its end: what `clone`, `verify` and `repair`
-//! share. The same command again goes on, because it opens the same state directory and finds the
-//! job there; a signal stops it cleanly. What its end is told as is the commands' own.
+//! Runs one job on a cluster embedded in this process, for `sterna clone`, `sterna verify` and
+//! `sterna repair`.
+//!
+//! A signal stops the job cleanly. Running the same command again resumes the job, which it finds
+//! in the same state directory. Each command prints its own final report.
 
 mod begin;
 pub mod consent;
@@ -25,50 +27,54 @@ use crate::signals::{Signals, Stop};
 use crate::state_dir::StateDir;
 use crate::{endpoint, following, hint, output};
 
-/// Between two looks at how far the job is, at first; a status that takes its time is asked for less often.
+/// Initial interval between status polls. Polling slows down if computing the status is slow.
 const WATCH_POLL: Duration = Duration::from_millis(40);
-/// The same of a job that goes on: who looks on is told no more often than he reads.
+/// Interval between status polls once the job has run for a while. Faster updates would not be
+/// readable.
 const WATCH_LIVE: Duration = Duration::from_millis(250);
-/// A copy that takes this long may have to be slowed down.
+/// After a copy has run for this long, the user is shown how to throttle or pause it.
 const LONG: Duration = Duration::from_secs(8);
-/// To undo a cutover, or to end one past its commit point.
+/// Maximum wait at shutdown for a cutover to roll back or, after its commit point, to finish.
 const CUTOVER_DEADLINE: Duration = Duration::from_secs(30);
-/// To roll back what is in flight and say good-bye.
+/// Maximum wait at shutdown for workers to roll back running work and disconnect.
 const STOP_DEADLINE: Duration = Duration::from_secs(20);
 
-/// A job and how this process runs it.
+/// A job and the options for running it in this process.
 pub struct Ask<'a> {
     pub spec: &'a JobSpec,
     pub secrets: Secrets,
     pub workers: u32,
     pub slots: u32,
-    /// None = the directory of these two databases, below `$XDG_STATE_HOME/sterna`.
+    /// The state directory. `None` selects the default for this source and target under
+    /// `$XDG_STATE_HOME/sterna`.
     pub state_dir: Option<&'a Path>,
     pub progress: ProgressMode,
-    /// End a job that follows.
+    /// Finish the CDC job (`--complete`).
     pub complete: bool,
-    /// Don't ask before tables of the target go.
+    /// Skip confirmation prompts before target tables are dropped or truncated (`--yes`).
     pub yes: bool,
-    /// Tables of a job that follows to copy again.
+    /// Patterns of the tables that the resumed CDC job must copy again (`--reload`).
     pub reload: &'a [String],
 }
 
-/// How the run ended.
+/// The result of running a job in this process.
 pub enum End {
-    /// By a signal; see [`stopped`]. With what the source keeps for the job until it goes on.
+    /// A signal stopped the run. The text describes the resources that the job still holds on the
+    /// source.
     Stopped(Stop, Option<String>),
-    /// The job is Completed, Failed or Cancelled; see [`completed`].
+    /// The job completed, failed or was cancelled.
     Done(Box<Ended>),
 }
 
-/// A job that has ended and was not told of yet.
+/// A job that has ended but whose result has not been reported to the user yet.
 pub struct Ended {
     pub status: JobStatus,
     dir: StateDir,
 }
 
 impl Ended {
-    /// Its end was told: the same command again is a new job.
+    /// Records that the result was reported, so that running the same command again starts a new
+    /// job.
     pub fn told(mut self) {
         if let Err(failure) = self.dir.reported() {
             tracing::warn!(%failure, "could not update the state directory; the next run will report this job again");
@@ -76,13 +82,13 @@ impl Ended {
     }
 }
 
-/// Runs the job until it has ended or a signal says stop.
+/// Runs the job until it ends or a signal arrives.
 pub async fn run(ask: Ask<'_>, global: &Global, mut signals: Signals) -> Result<End> {
     let mut dir = StateDir::open(ask.state_dir, ask.spec)?;
     let mut progress = Progress::new(ask.progress, global);
     let embedded =
         Embedded::start(&dir.data(), ask.workers, ask.slots, ask.secrets.clone()).await?;
-    // What is said meanwhile can be typed elsewhere.
+    // Make suggested commands usable from another terminal while the job runs.
     hint::reach(Some(embedded.addresses().join(",")));
     let driving = async {
         let earlier = dir.submitted().map(|submitted| submitted.uid.clone());
@@ -107,7 +113,7 @@ pub async fn run(ask: Ask<'_>, global: &Global, mut signals: Signals) -> Result<
     if let Ok(Watched::Stopped(..)) = &end {
         output::note(global.quiet, "stopping: rolling back uncommitted work …");
     }
-    // Whatever is still open is resolved by the next run: leaving late helps nobody.
+    // The next run resolves any transactions that remain open, so there is no need to wait longer.
     if timeout(STOP_DEADLINE, embedded.stop()).await.is_err() {
         tracing::warn!("timed out waiting for the workers to stop");
     }
@@ -120,7 +126,7 @@ pub async fn run(ask: Ask<'_>, global: &Global, mut signals: Signals) -> Result<
     })
 }
 
-/// An error unless the job is Completed.
+/// Returns an error unless the job completed successfully.
 pub fn completed(status: &JobStatus) -> Result<()> {
     match (status.phase, &status.failure) {
         (Phase::Completed, _) => Ok(()),
@@ -132,15 +138,15 @@ pub fn completed(status: &JobStatus) -> Result<()> {
     }
 }
 
-/// How watching the job ended.
+/// The reason why monitoring of a job stopped: a signal, or the end of the job.
 enum Watched {
     Stopped(Stop, Option<String>),
     Done(Box<JobStatus>),
 }
 
 impl Watched {
-    /// Why a full backup that an `earlier` run had begun came to nothing. This run was asked for a backup, not for
-    /// that one.
+    /// Returns the error if a full backup resumed from the job `earlier` can no longer be finished.
+    /// The caller then starts a new backup instead.
     fn lost_backup(&self, spec: &JobSpec, earlier: Option<&str>) -> Option<&Failure> {
         let Watched::Done(status) = self else {
             return None;
@@ -152,7 +158,7 @@ impl Watched {
     }
 }
 
-/// Starts or continues the job and watches it.
+/// Starts or resumes the job, and shows its progress until it ends or a signal arrives.
 async fn drive(
     embedded: &Embedded,
     dir: &mut StateDir,
@@ -171,7 +177,7 @@ async fn drive(
         if !ask.yes {
             consent::to_complete(&client.job(&spec.name).await?).await?;
         }
-        // Too late for a job that has ended meanwhile: then that is what is reported.
+        // The job may have ended in the meantime. In that case its result is reported instead.
         match client.set_intent(&spec.name, "complete").await {
             Err(failure) if failure.code != Code::WrongState => return Err(failure),
             _ => progress.say("completing: applying the changes logged on the source so far"),
@@ -193,7 +199,7 @@ async fn drive(
         stop = signals.stop() => stop,
     };
     end_cutover(&client, &spec.name).await;
-    // So that the workers are given nothing new while they stop.
+    // Pause the job, so that the workers receive no new work while they stop.
     let pausing = async {
         if let Err(failure) = client.set_intent(&spec.name, "pause").await {
             tracing::info!(%failure, "could not pause the job");
@@ -205,8 +211,8 @@ async fn drive(
     Ok(Watched::Stopped(stop, kept.ok().flatten()))
 }
 
-/// Whoever stops in the middle of a cutover mustn't leave writers standing: it is undone, or, past its commit
-/// point, goes on to its end.
+/// Aborts a running cutover or, after its commit point, waits for it to finish, so that exiting
+/// does not leave writes blocked.
 async fn end_cutover(client: &Client, name: &str) {
     let is_active = |status: &JobStatus| {
         let cutover = status.cutover.as_ref();
@@ -229,8 +235,8 @@ async fn end_cutover(client: &Client, name: &str) {
     }
 }
 
-/// Ends the job of these two databases, whatever its options were: nothing of it is kept at the source
-/// any more. False if there is none.
+/// Cancels the job for this source and target, regardless of its options, and releases its
+/// resources on the source. Returns false if there is no such job.
 pub async fn give_up(ask: Ask<'_>, global: &Global, mut signals: Signals) -> Result<bool> {
     let dir = StateDir::open(ask.state_dir, ask.spec)?;
     let embedded = Embedded::start(&dir.data(), ask.workers, ask.slots, ask.secrets).await?;
@@ -259,7 +265,8 @@ fn interrupted(_: Stop) -> Failure {
     Failure::new(Code::Interrupted, what)
 }
 
-/// How this run is reached from another terminal.
+/// Returns the line that shows how to control this job from another terminal. Scripts parse the
+/// `sterna -C` command in it.
 fn elsewhere(embedded: &Embedded, verbs: &str, spec: &JobSpec) -> String {
     let address = embedded.addresses().join(",");
     format!(
@@ -268,7 +275,8 @@ fn elsewhere(embedded: &Embedded, verbs: &str, spec: &JobSpec) -> String {
     )
 }
 
-/// `told`: said of a copy that takes its time.
+/// Polls the job and shows its progress until it ends. Prints the given hint once if the copy takes
+/// long.
 async fn watch(
     (embedded, client): (&Embedded, &Client),
     spec: &JobSpec,
@@ -279,7 +287,7 @@ async fn watch(
     loop {
         let asked = Instant::now();
         let mut status = client.job(&spec.name).await?;
-        // This process has its own, which are about to join.
+        // The embedded workers are about to join, so do not tell the user to start one.
         status.limited_by.take_if(|why| why == NO_WORKER);
         progress.update(&status);
         let long = status.phase == Phase::Copying && began.elapsed() >= LONG;
@@ -304,7 +312,8 @@ async fn watch(
     }
 }
 
-/// Says what is kept, at the target and (`held`) at the source, and how to go on; the exit status.
+/// Reports that a signal stopped the job, what is kept on the target and the source, and how to
+/// resume. Returns the exit status.
 pub fn stopped(stop: Stop, kept: &str, held: Option<String>, global: &Global) -> u8 {
     let typed = endpoint::command_line();
     let had_password = std::env::args().any(|word| endpoint::redact(&word) != word);

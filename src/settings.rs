@@ -1,5 +1,5 @@
-//! Keys of a job file, one by one: `throttle.max_rate.rows=50k/s`. A key is written as TOML has it; a value
-//! too, but that a text needs no quotes.
+//! Parses `KEY=VALUE` overrides of job-file settings, such as `throttle.max_rate.rows=50k/s`, for
+//! `--set` and `sterna set`. Keys and values use TOML syntax, except that strings need no quotes.
 
 use common::code::{Code, Failure};
 use common::job::JobSpec;
@@ -8,7 +8,7 @@ use common::job_file::{self, Entry, FileProblem, Node, Value, flat};
 use crate::error::Result;
 use crate::files;
 
-/// The trees that `KEY=VALUE` stand for.
+/// Parses each `KEY=VALUE` argument into a job-file tree.
 pub fn parse_all(settings: &[String]) -> Result<Vec<Node>> {
     let parse = |setting: &String| {
         let (key, value) = split(setting).ok_or_else(|| {
@@ -23,7 +23,7 @@ pub fn parse_all(settings: &[String]) -> Result<Vec<Node>> {
     settings.iter().map(parse).collect()
 }
 
-/// At the first `=` outside of quotes.
+/// Splits a setting into key and value at the first `=` outside quotes.
 pub fn split(setting: &str) -> Option<(&str, &str)> {
     let mut quote = None;
     for (at, c) in setting.char_indices() {
@@ -45,7 +45,8 @@ fn parse(key: &str, value: &str) -> Result<Node> {
     read.map_err(|problems| failure(&problems))
 }
 
-/// The parts of a key: those with other signs than letters, digits, `-` and `_` are in quotes.
+/// Splits a dotted key into its segments. A segment with characters other than letters, digits, `-`
+/// and `_` must be quoted.
 pub fn path(key: &str) -> Result<Vec<String>> {
     let wrong = || Failure::new(Code::Usage, format!("{key:?} is not a valid job-file key"));
     let mut node = files::from_toml(&format!("{key} = 0")).map_err(|_| wrong())?;
@@ -63,21 +64,22 @@ pub fn path(key: &str) -> Result<Vec<String>> {
     Ok(path)
 }
 
-/// A key as answers have it, however it was written.
+/// Returns a key in the canonical form used in output, regardless of how it was quoted.
 pub fn normal(key: &str) -> Result<String> {
     path(key)?;
     let node = files::from_toml(&format!("{key} = 0")).map_err(|problems| failure(&problems))?;
     Ok(flat(&node).into_keys().next().unwrap_or_default())
 }
 
-/// What is wrong with what was set, by its keys: there are no lines.
+/// Combines problems into one usage error. They are identified by key, because arguments have no
+/// line numbers.
 pub fn failure(problems: &[FileProblem]) -> Failure {
     let line = |problem: &FileProblem| format!("{} {}", problem.path, problem.message);
     let lines: Vec<String> = problems.iter().map(line).collect();
     Failure::new(Code::Usage, lines.join("\n"))
 }
 
-/// A job of two URLs with settings of a job file over it.
+/// Applies `--set` overrides to a job that was built from two URLs.
 pub fn over(spec: JobSpec, set: Vec<Node>) -> Result<JobSpec> {
     if set.is_empty() {
         return Ok(spec);

@@ -1,11 +1,12 @@
-//! Ctrl-C and SIGTERM: the first asks for a clean stop, the second leaves at once.
+//! Handles SIGINT (Ctrl-C) and SIGTERM. The first signal requests a clean stop, and the second
+//! exits immediately.
 
 use std::io;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
-/// What asked the process to end.
+/// The signal that asked the process to stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stop {
     Interrupt,
@@ -13,7 +14,7 @@ pub enum Stop {
 }
 
 impl Stop {
-    /// The exit status of a process that was stopped so.
+    /// Returns the conventional exit status for this signal.
     pub fn exit(self) -> u8 {
         match self {
             Stop::Interrupt => 130,
@@ -22,23 +23,24 @@ impl Stop {
     }
 }
 
-/// Who wants to know of the first signal.
+/// A handle with which a command waits for the first stop signal.
 #[derive(Clone)]
 pub struct Signals {
     first: watch::Receiver<Option<Stop>>,
 }
 
 impl Signals {
-    /// The first signal; never returns without one.
+    /// Waits for the first SIGINT or SIGTERM.
     pub async fn stop(&mut self) -> Stop {
         match self.first.wait_for(Option::is_some).await.map(|stop| *stop) {
             Ok(Some(stop)) => stop,
-            // The listener ends with the process only.
+            // The listener is dropped only when the process exits.
             _ => std::future::pending().await,
         }
     }
 
-    /// For servers: the exit status once a signal came, or, if asked for, once stdin ended.
+    /// Waits for a stop signal or, if `with_stdin` is set, for stdin to close. Returns the exit
+    /// status.
     pub async fn stop_or_stdin(&mut self, with_stdin: bool) -> u8 {
         tokio::select! {
             stop = self.stop() => stop.exit(),
@@ -47,10 +49,11 @@ impl Signals {
     }
 }
 
-/// Whoever started this process holds the other end: it ends with them, even by kill -9.
+/// Waits until stdin is closed. With a pipe, this detects the exit of the parent process, even by
+/// kill -9.
 async fn stdin_ends() {
     let (ended, wait) = tokio::sync::oneshot::channel();
-    // A thread of its own: a read that blocks for ever must not hold up the runtime's end.
+    // Use a detached thread, so that a blocked read does not delay the runtime's shutdown.
     std::thread::spawn(move || {
         let mut stdin = io::stdin().lock();
         let mut buffer = [0; 64];
@@ -60,14 +63,14 @@ async fn stdin_ends() {
     let _ = wait.await;
 }
 
-/// Counts signals; owned and polled by `main`.
+/// Receives SIGINT and SIGTERM from the operating system. Owned and polled by `main`.
 pub struct Listener {
     interrupt: Signal,
     terminate: Signal,
     first: watch::Sender<Option<Stop>>,
 }
 
-/// Takes the signals over from the system.
+/// Installs the handlers for SIGINT and SIGTERM.
 pub fn listen() -> io::Result<(Listener, Signals)> {
     let (sender, receiver) = watch::channel(None);
     let listener = Listener {
@@ -79,7 +82,7 @@ pub fn listen() -> io::Result<(Listener, Signals)> {
 }
 
 impl Listener {
-    /// Hands the first signal on and returns at the second.
+    /// Passes the first signal to the running command, and returns when a second signal arrives.
     pub async fn second(mut self) -> Stop {
         let first = self.next().await;
         self.first.send_replace(Some(first));

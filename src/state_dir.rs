@@ -1,7 +1,8 @@
-//! The state directory of `sterna clone`, `verify` and `repair`: where it is, whose it is, and what
-//! was last submitted from it. Who may work in it is decided by the lock of the coordinator's store
-//! inside. A verify's and a repair's are folders of their own within it, so that they never meet
-//! the clone's job.
+//! The state directory from which `sterna clone`, `sterna verify` and `sterna repair` resume. It
+//! records its source and target and the last submitted job.
+//!
+//! The lock on the embedded coordinator's store prevents concurrent use. Verifications and repairs
+//! use subdirectories, so they never interfere with the migration's job.
 
 use std::path::{Path, PathBuf};
 
@@ -16,12 +17,13 @@ use crate::error::{Result, io};
 
 const FILE: &str = "clone.json";
 
-/// What the directory is for. Holds no password: a [`JobSpec`] can't.
+/// Contents of `clone.json`: the source and target to which a state directory belongs, and its last
+/// job. Contains no passwords.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Identity {
     pub source: String,
     pub target: String,
-    /// What was submitted last, under which uid.
+    /// The job that was last submitted from this directory.
     pub submitted: Option<Submitted>,
 }
 
@@ -36,7 +38,7 @@ impl Identity {
 pub struct Submitted {
     pub uid: String,
     pub spec: JobSpec,
-    /// Its end was told to whoever ran the command.
+    /// True once the job's result has been reported to the user.
     #[serde(default)]
     pub reported: bool,
 }
@@ -45,13 +47,13 @@ pub struct Submitted {
 pub struct StateDir {
     path: PathBuf,
     identity: Identity,
-    /// A migration that keeps its progress elsewhere is found from the usual place by this link, until
-    /// its end was told.
+    /// For a custom `--state-dir`, a symbolic link in the default location through which other
+    /// commands find the job. It is removed once the result is reported.
     link: Option<PathBuf>,
 }
 
 impl StateDir {
-    /// Opens or creates it; refuses one that belongs to other endpoints.
+    /// Opens or creates the state directory. Fails if it belongs to a different source or target.
     pub fn open(path: Option<&Path>, spec: &JobSpec) -> Result<StateDir> {
         let (source, target) = (spec.source.url.clone(), spec.target.url.clone());
         let link = match (path, &spec.purpose) {
@@ -102,7 +104,7 @@ impl StateDir {
         &self.path
     }
 
-    /// Where the coordinator keeps its log.
+    /// Returns the directory in which the embedded coordinator stores its Raft log.
     pub fn data(&self) -> PathBuf {
         self.path.join("coordinator")
     }
@@ -111,7 +113,8 @@ impl StateDir {
         self.identity.submitted.as_ref()
     }
 
-    /// The job's end was told: the same command again is a new job.
+    /// Records that the job's result was reported, so that running the same command again starts a
+    /// new job.
     pub fn reported(&mut self) -> Result<()> {
         if let Some(submitted) = &mut self.identity.submitted {
             submitted.reported = true;
@@ -122,7 +125,8 @@ impl StateDir {
         self.remember(None)
     }
 
-    /// Keeps what is about to be submitted; durable before this returns.
+    /// Durably writes the directory's metadata, including the job that is about to be submitted, if
+    /// given.
     pub fn remember(&mut self, submitted: Option<Submitted>) -> Result<()> {
         if submitted.is_some() {
             self.identity.submitted = submitted;
@@ -142,14 +146,15 @@ impl StateDir {
 }
 
 impl StateDir {
-    /// Best effort: without it the job goes on all the same.
+    /// Links a custom state directory from the default location. Errors are ignored, because the
+    /// job does not need the link.
     fn make_link(&self) {
         let (Some(link), Ok(path)) = (&self.link, self.path.canonicalize()) else {
             return;
         };
         let Some(base) = link.parent() else { return };
         let _ = std::fs::create_dir_all(base);
-        // Those of directories that were removed since lead nowhere.
+        // Remove dangling links to directories that were deleted.
         for entry in std::fs::read_dir(base).into_iter().flatten().flatten() {
             let is_link = entry.file_type().is_ok_and(|kind| kind.is_symlink());
             if is_link && !entry.path().exists() {
@@ -165,7 +170,7 @@ fn link_to(path: &Path) -> Option<PathBuf> {
     Some(base().ok()?.join(key("", &path.display().to_string())))
 }
 
-/// What `sterna clone` needs beside the two URLs to find that directory; nothing for the usual one.
+/// Returns the `--state-dir` option that selects `dir`, or an empty string if `dir` is the default.
 pub fn option(dir: &Path, identity: &Identity) -> String {
     let usual = default_path(&identity.source, &identity.target).ok();
     match usual.and_then(|usual| usual.canonicalize().ok()) {
@@ -174,12 +179,13 @@ pub fn option(dir: &Path, identity: &Identity) -> String {
     }
 }
 
-/// The migration that this user has begun under that uid, and where.
+/// Finds this user's state directory for the job with `uid`, and returns it with its metadata.
 pub fn of_job(uid: &str) -> Option<(PathBuf, Identity)> {
     known(|_, submitted| submitted.uid == uid)
 }
 
-/// A migration that this user has begun, and whose end wasn't told yet: it can go on.
+/// Finds a job of this user whose uid satisfies the predicate and that can be resumed because its
+/// result has not been reported.
 pub fn unfinished(is_it: impl Fn(&str) -> bool) -> Option<Identity> {
     known(|_, submitted| !submitted.reported && is_it(&submitted.uid)).map(|(_, identity)| identity)
 }
@@ -199,20 +205,21 @@ fn known(is_it: impl Fn(&Identity, &Submitted) -> bool) -> Option<(PathBuf, Iden
     })
 }
 
-/// Where a job is kept of which nobody says it. One that has begun may have done so with other words for TLS: they come
-/// from the environment too.
+/// Returns the state directory to use without `--state-dir`. Also finds an unfinished job whose
+/// URLs differ only in TLS options, since those can come from the environment.
 fn usual(spec: &JobSpec) -> Result<PathBuf> {
     let own = default_path(&spec.source.url, &spec.target.url)?;
     if own.join(FILE).exists() {
         return Ok(own);
     }
     let begun = known(|identity, job| !job.reported && identity.is_of(spec));
-    // Not one that was given a directory of its own.
+    // Ignore jobs that were started with a custom state directory.
     let begun = begun.and_then(|(_, begun)| default_path(&begun.source, &begun.target).ok());
     Ok(begun.filter(|path| path.join(FILE).exists()).unwrap_or(own))
 }
 
-/// `$XDG_STATE_HOME/sterna/<hash>`, below `~/.local/state` by default.
+/// Returns `$XDG_STATE_HOME/sterna/<hash of the URLs>`. `XDG_STATE_HOME` defaults to
+/// `~/.local/state`.
 fn default_path(source: &str, target: &str) -> Result<PathBuf> {
     Ok(base()?.join(key(source, target)))
 }

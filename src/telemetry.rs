@@ -1,5 +1,5 @@
-//! Logs: to stderr, never to stdout. `STERNA_LOG` chooses what (as in `info,openraft=warn`),
-//! `STERNA_LOG_FORMAT=json` how.
+//! Sets up logging, which always goes to stderr. `STERNA_LOG` sets the filter, such as
+//! `info,openraft=warn`, and `STERNA_LOG_FORMAT=json` selects JSON lines.
 
 use std::fmt;
 use std::io::IsTerminal;
@@ -11,15 +11,15 @@ use tracing_subscriber::fmt::format::{Writer, debug_fn};
 
 use crate::cli::{Command, Global};
 
-/// Starts logging for this process. Commands that people watch log warnings only, so that progress
-/// isn't disturbed; servers tell what they do.
+/// Initializes logging. By default, coordinators and workers log at the info level, and other
+/// commands log only errors so that progress output stays readable.
 pub fn start(global: &Global, command: &Command) {
     let server = matches!(command, Command::Coordinator(_) | Command::Worker(_));
     let default = match (global.verbose, server, global.quiet) {
         (0, _, true) => "error,openraft=off,pgwire_replication=off",
-        // The library repeats itself for as long as a member is away.
+        // openraft repeats the same message for as long as a member is unreachable.
         (0, true, false) => "info,openraft=off,pgwire_replication=off",
-        // What goes wrong there shows in the command's own error.
+        // Failures in these libraries appear in the command's own error.
         (0, false, false) => "error,openraft=off,pgwire_replication=off",
         (1, ..) => "info,openraft=warn,pgwire_replication=off",
         _ => "debug,openraft=info,h2=info,hyper=info,tower=info",
@@ -28,11 +28,12 @@ pub fn start(global: &Global, command: &Command) {
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr)
-        // The library would say on stderr that stderr takes nothing, and panic in whatever task has logged.
+        // Otherwise a failed write to stderr is reported on stderr, which panics in the task that
+        // logged.
         .log_internal_errors(false)
         .with_ansi(color(global));
     let json = std::env::var("STERNA_LOG_FORMAT").is_ok_and(|format| format == "json");
-    // A second start (in tests) keeps the first one's settings.
+    // A second initialization, as in tests, keeps the first one's settings.
     let _ = if json {
         builder.json().try_init()
     } else {
@@ -53,7 +54,7 @@ fn write_field(writer: &mut Writer<'_>, field: &Field, value: &dyn fmt::Debug) -
     }
 }
 
-/// Whether stderr may be coloured.
+/// Returns true if output on stderr may use color.
 pub fn color(global: &Global) -> bool {
     let refused = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
     !global.no_color && !refused && std::io::stderr().is_terminal()

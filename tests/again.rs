@@ -1,5 +1,5 @@
-//! The same command, or the same file, once more: with other options, after the job has completed, and
-//! before rows of the target go.
+//! Rerunning a command or reapplying a job file: with changed options, after the job has completed,
+//! and with confirmation before target rows are deleted.
 
 use std::process::{Command, Stdio};
 
@@ -9,7 +9,7 @@ use crate::harness::lab::{Kind, Lab};
 use crate::harness::oracle::values;
 use crate::harness::process::{Dir, soon};
 
-/// A value stops the job; accepted on the same command line it goes on from there.
+/// A zero date stops the job. Rerunning with `--accept` continues from the same position.
 #[tokio::test(flavor = "multi_thread")]
 async fn options_are_taken_when_a_clone_goes_on() {
     let kinds = [Kind::Mariadb, Kind::Postgres];
@@ -47,7 +47,8 @@ async fn options_are_taken_when_a_clone_goes_on() {
     assert_eq!(found, "1");
 }
 
-/// One table has stopped a clone: the same command copies it again, and the others go on from where they were.
+/// Rerunning with `--reload` reloads the table that stopped the job, while the other tables
+/// continue from their position.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_clone_copies_the_table_again_that_has_stopped_it() {
     let lab = Lab::new(&[Kind::Mariadb]).await.expect("always there");
@@ -75,7 +76,7 @@ async fn a_clone_copies_the_table_again_that_has_stopped_it() {
     values::assert_same(&source, &target, &[]).await;
 }
 
-/// A timer applies the file of a job that has completed, whose target is in use by now.
+/// Simulates a scheduler that reapplies the file of a completed job whose target is now in use.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unchanged_file_changes_nothing() {
     let dir = Dir::new();
@@ -99,17 +100,17 @@ async fn an_unchanged_file_changes_nothing() {
     sql(target.clone(), "INSERT INTO t VALUES (2)").await;
     let again = apply(file(""), &[]).await;
     assert!(again.stdout.contains("unchanged"), "{again}");
-    // What only says how to copy is no reason to copy again.
+    // Changing only tuning settings does not restart the copy.
     let how = apply(file("[parallel]\nmax_source_connections = 2"), &[]).await;
     assert!(how.stdout.contains("parallel"), "{how}");
     sql(target.clone(), "INSERT INTO t VALUES (3)").await;
     let asked = apply(file(""), &["--again"]).await;
     assert!(asked.stdout.contains("submitted again"), "{asked}");
-    // The rows that others had added are gone only now.
+    // This insert succeeds only because `--again` removed the added rows.
     sql(target, "INSERT INTO t VALUES (2), (3)").await;
 }
 
-/// `sterna clone -vv … 2>&1 | head`, and a log on a full disk.
+/// Covers `sterna clone -vv … 2>&1 | head` and a log on a full disk.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_ends_though_nobody_takes_its_log() {
     let dir = Dir::new();
@@ -126,7 +127,7 @@ async fn a_job_ends_though_nobody_takes_its_log() {
     assert!(ended.expect("it ends").expect("it runs").success());
 }
 
-/// At a terminal nothing is dropped without a yes.
+/// On a terminal, no table is dropped without confirmation.
 #[tokio::test(flavor = "multi_thread")]
 async fn rows_of_the_target_go_after_a_yes_only() {
     let dir = Dir::new();
@@ -141,7 +142,7 @@ async fn rows_of_the_target_go_after_a_yes_only() {
             "{bin} clone sqlite:{source} sqlite:{target} --target-mode recreate --progress none \
              --state-dir {state} {more}"
         );
-        // It gives the command a terminal.
+        // `script` runs the command in a pseudo-terminal.
         let script = format!("printf '{answer}\\n' | script -qefc \"$COMMAND\" /dev/null");
         let mut shell = Command::new("sh");
         shell
@@ -161,7 +162,7 @@ async fn rows_of_the_target_go_after_a_yes_only() {
     assert!(code == Some(0) && !said.contains("Go on?"), "{said}");
 }
 
-/// What was planned is no more: the message says so, and its way out leads out.
+/// The error says that the plan is outdated, and its remedy works.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_table_that_is_altered_before_it_is_copied_is_named() {
     let lab = Lab::new(&[Kind::Postgres]).await.expect("always there");

@@ -1,5 +1,5 @@
-//! The target is the source under another name, or one is a replica of the other: refused by name
-//! before anything is changed, whatever the target mode. Schemas of their own on one server are fine.
+//! A job whose target is the source under another name, or its replica or primary, is rejected
+//! before anything changes, in every target mode. Separate databases on one server are allowed.
 
 use crate::harness::lab::{Kind, Lab, mysql_exec};
 use crate::harness::postgres;
@@ -12,9 +12,9 @@ const CRATES: [&str; 2] = [
     "INSERT INTO crate VALUES (1, 'x'), (2, 'y')",
 ];
 
-/// Every command that would write says the same and writes nothing.
+/// Asserts that `clone` in every target mode, `plan` and `check` all reject the pair.
 async fn refused(dir: &Dir, source: &str, target: &str) {
-    // A state directory belongs to one pair.
+    // A state directory is tied to one source and target.
     let pair = format!("{source}-{target}").replace(|c: char| !c.is_ascii_alphanumeric(), "");
     for mode in ["require-empty", "append", "truncate", "recreate"] {
         let args = ["clone", source, target, "--target-mode", mode];
@@ -63,7 +63,7 @@ async fn a_source_under_another_name_is_never_the_target() {
     }
 }
 
-/// The source's replica would lose its rows with its primary's.
+/// Overwriting a primary would also delete the rows of the replica that is the source.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_and_its_primary_are_no_pair() {
     let dir = Dir::new();
@@ -91,7 +91,7 @@ async fn a_replica_and_its_primary_are_no_pair() {
     refused(&dir, &replica.url("shop"), &shop).await;
     refused(&dir, &shop, &replica.url("shop")).await;
     assert_eq!(primary.count("shop.crate").await, 2);
-    // Another database of the primary is in nobody's way.
+    // A different database on the primary is a valid target.
     let (source, copy) = (replica.url("shop"), primary.create("copy").await);
     let copied = Sterna::new(dir.path(), &["clone", &source, &copy])
         .run()

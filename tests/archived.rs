@@ -1,5 +1,6 @@
-//! Databases through an archive: back into their own engine with nothing lost, and into another one as
-//! from the database itself. The judges are the engines' own dumps and values, as for any other copy.
+//! Round trips through an archive. Restoring to the same engine loses nothing, and restoring to
+//! another engine equals a direct copy. Results are compared by values and with each engine's dump
+//! tool.
 
 use crate::harness::dumps;
 use crate::harness::lab::{Database, Kind, Lab};
@@ -11,7 +12,7 @@ use crate::torture::{self, allowed};
 
 use Kind::{Mariadb, Mysql9, Postgres, Sqlite};
 
-/// An archive in a folder of the lab, for databases of that kind.
+/// Returns an archive endpoint in the lab's directory, for databases of `kind`.
 pub fn archive(lab: &Lab, kind: Kind) -> Database {
     let folder = lab.dir.file("archive");
     Database {
@@ -21,7 +22,7 @@ pub fn archive(lab: &Lab, kind: Kind) -> Database {
     }
 }
 
-/// The torture database of an engine into an archive and back.
+/// Backs up an engine's torture database and restores it to the same engine.
 async fn there_and_back(kind: Kind) {
     let Some(lab) = Lab::new(&[kind]).await else {
         return;
@@ -35,7 +36,7 @@ async fn there_and_back(kind: Kind) {
     dumps::assert_same(&source, &target, allowed(kind)).await;
 }
 
-/// The same, and then into another engine.
+/// Backs up a database of edge-case values and restores it to another engine.
 async fn on_to(from: Kind, to: Kind) {
     let Some(lab) = Lab::new(&[from, to]).await else {
         return;
@@ -49,7 +50,7 @@ async fn on_to(from: Kind, to: Kind) {
     hostile.assert_there(&target).await;
 }
 
-/// Small, and the first to look at: the music shop.
+/// Backs up and restores the small Chinook database. Debug this case first.
 async fn shop(from: Kind, to: Kind) {
     let Some(lab) = Lab::new(&[from, to]).await else {
         return;

@@ -1,4 +1,5 @@
-//! What a user can get wrong: one clear error, the documented exit status, nothing changed.
+//! Common user mistakes: each gives one clear error and the documented exit status, and changes
+//! nothing.
 
 use std::path::Path;
 
@@ -9,8 +10,8 @@ use crate::harness::skip::skipped;
 use crate::harness::wait::secs;
 use crate::harness::{dataset, leftovers, oracle, server};
 
-/// Asserts the exit status, the code, and that there is exactly one error that says what, effect
-/// and do.
+/// Asserts the exit status and error code, and that exactly one error is printed, with its `what`,
+/// `effect` and `do` parts.
 fn refused(finished: &Finished, exit: i32, code: &str) {
     assert_eq!(finished.code, exit, "{finished}");
     let errors = finished.stderr.matches("error[ST").count();
@@ -103,7 +104,7 @@ async fn a_target_that_is_not_empty_is_left_alone() {
     );
     oracle::assert_equal(&server.url("twin"), &target).await;
     leftovers::none_on(&server).await;
-    // The same for a file.
+    // Repeat with a SQLite target.
     dataset::sqlite_exec(
         &dir.file("t.db"),
         "CREATE TABLE keyed (mine INTEGER PRIMARY KEY)",
@@ -130,7 +131,7 @@ async fn a_target_that_can_t_be_written() {
     let source = dataset::shop_sqlite(&dir.file("shop.db")).await;
     let target = format!("mysql://app:pw@127.0.0.1:{}/copy", server.port);
     refused(&clone(&dir, &source, &target).run().await, 8, "ST3002");
-    // A user without rights on a server that could be written.
+    // The server is writable, but the user lacks privileges.
     let server = server::lend().await;
     server.create("copy").await;
     server
@@ -228,7 +229,7 @@ async fn a_second_clone_of_the_same_job_is_refused() {
     let finished = first.finish(secs(120)).await;
     assert_eq!(finished.code, 0, "{finished}");
     oracle::assert_equal(&source, &target).await;
-    // And a state directory serves one migration.
+    // A state directory cannot be reused for a different migration.
     let other = server.create("other").await;
     refused(&clone(&dir, &source, &other).run().await, 7, "ST1008");
 }
@@ -307,7 +308,7 @@ async fn a_source_that_changes_is_noticed() {
         let dir = Dir::new();
         let source = dataset::narrow(&server, database, 40_000).await;
         let target = server.create(&format!("{database}_copy")).await;
-        // The third partition waits before its commit: two are there, eight are still to be read.
+        // Pause before the third partition commits: two are copied and eight are unread.
         let hold = Hold::new();
         let mut command = clone(&dir, &source, &target)
             .args(&["--partition-size", "200KiB", "--slots", "1", "--no-replay"])
@@ -332,9 +333,10 @@ async fn a_source_that_changes_is_noticed() {
             refused(&finished, 1, "ST2005")
         }
         if !allow {
-            // The job can be gone on with, so its ledger stays; nothing that holds a lock does.
+            // The ledger stays so that the job can resume, but no prepared transaction may keep
+            // holding locks.
             assert_eq!(leftovers::prepared(&server).await, Vec::<String>::new());
-            // The advice of the error, followed to the letter.
+            // Follow the error's remedy exactly.
             let again = clone(&dir, &source, &target).args(&["--target-mode", "recreate"]);
             again.ok().await;
             oracle::assert_equal(&source, &target).await;
@@ -365,15 +367,15 @@ async fn no_cluster_no_job() {
     refused(&finished, 6, "ST1005");
 }
 
-/// Tables of a MariaDB database; a refused job leaves none.
+/// Returns the table names of a MariaDB database.
 async fn tables(database: &lab::Database) -> Vec<String> {
     use mysql_async::prelude::Queryable;
     let mut conn = lab::mysql(&database.url).await;
     conn.query("SHOW TABLES").await.expect("a list")
 }
 
-/// A plan and a copy of what can't be moved: both are refused with the same exit status, name the
-/// thing, and leave the target as it was.
+/// Asserts that `plan` and `clone` both fail with status `exit`, mention `word`, and leave the
+/// target unchanged.
 async fn refused_twice(lab: &Lab, from: &lab::Database, args: &[&str], exit: i32, word: &str) {
     let to = lab.database(Kind::Mariadb, "copy").await;
     let plan = Sterna::new(lab.dir.path(), &["plan", &from.url, &to.url]).args(args);
@@ -397,7 +399,7 @@ async fn what_can_t_be_moved_exactly_is_named_before_anything_is_changed() {
         from.exec(&[statement]).await;
         from
     };
-    // A name longer than the 64 characters there are.
+    // The name exceeds MariaDB's limit of 64 characters.
     let long = "n".repeat(70);
     let create = format!("CREATE TABLE {long} (id INTEGER NOT NULL PRIMARY KEY)");
     let from = sqlite(&create).await;
@@ -405,7 +407,7 @@ async fn what_can_t_be_moved_exactly_is_named_before_anything_is_changed() {
     let create = format!("CREATE TABLE t (id INTEGER NOT NULL PRIMARY KEY, {long} TEXT)");
     let from = sqlite(&create).await;
     refused_twice(&lab, &from, &[], 8, &long).await;
-    // A cast that changes values is refused until it is accepted by name.
+    // A lossy cast is rejected unless it is explicitly accepted.
     let from = sqlite("CREATE TABLE t (id INTEGER NOT NULL PRIMARY KEY, word TEXT)").await;
     let cast = ["--cast", "text=int"];
     refused_twice(&lab, &from, &cast, 8, "t.word").await;

@@ -1,5 +1,5 @@
-//! A job beside others: it steps back where they feel it at the source, and where replicas that somebody
-//! needs fall behind; it says why, and goes on at full speed once it may.
+//! Throttling by source latency, server load and replica lag. The job slows down, reports the
+//! reason, and returns to full speed when the cause is gone.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -48,7 +48,7 @@ async fn a_copy_steps_back_where_a_source_gets_slow_and_speeds_up_again() {
             }
         }
     });
-    // The way to the source gets slow, whatever else this machine does.
+    // A proxy adds latency to the source, independently of this machine's load.
     let way = Proxy::to(port).await;
     let url = source.url.replace(&port.to_string(), &way.port.to_string());
     let cluster = Cluster::with_env(1, 1, &[("STERNA_NO_GOVERNOR", "false")]).await;
@@ -85,10 +85,10 @@ async fn a_copy_steps_back_where_a_source_gets_slow_and_speeds_up_again() {
     assert_eq!(target.says(all).await, Ok(true));
 }
 
-/// So many that a job at 500 a second is there for two minutes.
+/// Enough rows for a job to run two minutes at 500 rows per second.
 const ROWS: u64 = 60_000;
 
-/// A session that is at work until it is ended.
+/// Keeps a session active until it is terminated.
 async fn sleeps(url: String) {
     let mut conn = sqlx::PgConnection::connect(&url).await.expect("it answers");
     let _ = sqlx::raw_sql("SELECT pg_sleep(900)")
@@ -138,7 +138,7 @@ async fn a_standby_that_stops_replaying_slows_a_job_down() {
     cluster
         .until_status("shop", "the job to speed up", soon(), free)
         .await;
-    // Sessions that work, as their users know them.
+    // Next, limit the number of active sessions.
     let busy = [(); 3].map(|()| tokio::spawn(sleeps(primary.url("dst"))));
     let most = [
         "set",
@@ -205,7 +205,7 @@ async fn a_replica_that_stops_applying_slows_a_job_down() {
 
     let unlocked = lock.query_drop("UNLOCK TABLES").await;
     unlocked.expect("the lock is released");
-    // The changed file does what `sterna set` does.
+    // Applying the changed job file has the same effect as `sterna set`.
     let free = cluster.apply("shop", &source, &target, &limits("")).await;
     free.expect_ok();
     cluster.wait_completed("shop", secs(60)).await.expect_ok();
@@ -214,6 +214,6 @@ async fn a_replica_that_stops_applying_slows_a_job_down() {
         (replica.count("dst.t").await == ROWS).then_some(())
     })
     .await;
-    // Nobody reads the primary's log when the next test gets it.
+    // Stop reading the binlog before the next test reuses the primary.
     replica.exec("", &["STOP SLAVE"]).await;
 }

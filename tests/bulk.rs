@@ -1,5 +1,5 @@
-//! Rows are read in bulk, whichever way the user signs in. A copy through the drivers would be as
-//! exact, so nothing else notices.
+//! The bulk reader is used with every authentication method. A fallback to the drivers would copy
+//! the same data, so no other test would detect it.
 
 use crate::harness::lab::{Database, Kind, Lab, shared_postgres};
 use crate::harness::postgres;
@@ -75,7 +75,7 @@ async fn postgres_by_scram() {
     is_read_in_bulk(&lab, &Database { kind, url, name }).await;
 }
 
-/// Each connection is a process at the server, which reads its catalogue anew.
+/// Connections are expensive: each is a server process that loads the catalog again.
 #[tokio::test(flavor = "multi_thread")]
 async fn many_tables_of_postgres_take_few_connections() {
     const TABLES: u32 = 100;

@@ -1,4 +1,5 @@
-//! Servers that know their clients by certificates: rows, log and proof each have a way of their own to them.
+//! Client certificate authentication for bulk reads, CDC and verification, each of which opens its
+//! own connections.
 
 use std::process::Command;
 
@@ -7,8 +8,9 @@ use crate::harness::postgres;
 use crate::harness::process::Sterna;
 use crate::harness::server::Server;
 
-/// An authority, and what it has signed: the server's certificate and that of the user `known`, whose key is also
-/// there behind a passphrase, and in one file with the certificate.
+/// Script that creates a CA and signs certificates for the server and the user `known`. It also
+/// writes the user's key with a passphrase, the key and certificate in one file, and an untrusted
+/// certificate.
 const MAKE: &str = r#"
 set -e
 new() { openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 "$@"; }
@@ -39,8 +41,9 @@ fn with(database: &Database, options: &str) -> Database {
     }
 }
 
-/// `shop` is refused without a certificate and with a stranger's. With its own it is followed into a file while
-/// `change` writes a row, and takes a table. `names` are the URL's words for certificate and key.
+/// Checks that `shop` rejects missing and invalid certificates. With the valid one, uses `shop` as
+/// a CDC source while `change` writes a row, and then as a target. `names` are the URL parameters
+/// for the certificate and key.
 async fn both_ways(lab: &Lab, shop: &Database, names: [&str; 2], change: impl Future<Output = ()>) {
     let showing = |certificate: &str, key: &str| {
         let [certificate, key] = [certificate, key].map(|file| lab.dir.file(file));
@@ -74,7 +77,7 @@ async fn both_ways(lab: &Lab, shop: &Database, names: [&str; 2], change: impl Fu
     let own = showing("own.crt", "own.key");
     lab.follow_a_while(&own, &copy, &[]).await;
     change.await;
-    // A job goes on with another file: certificates are renewed.
+    // A job must resume with a different file, because certificates get renewed.
     let renewed = with(shop, &format!("{}={}", names[0], lab.dir.file("both.pem")));
     lab.follow(&renewed, &copy, &["--complete"]).ok().await;
     assert_eq!(copy.says("SELECT count(*) = 2 FROM visit").await, Ok(true));
@@ -87,7 +90,7 @@ async fn both_ways(lab: &Lab, shop: &Database, names: [&str; 2], change: impl Fu
     lab.clone(&file, &own, &[]).ok().await;
 }
 
-/// `sterna plan` of `shop`, whose URL says nothing of certificates.
+/// Builds `sterna plan` for `shop` without certificate options in the URL.
 fn plan(lab: &Lab, shop: &Database) -> Sterna {
     let target = format!("sqlite:{}", lab.dir.file("planned.db"));
     Sterna::new(lab.dir.path(), &["plan", &shop.url, &target])
@@ -148,7 +151,7 @@ async fn a_mariadb_whose_account_requires_one() {
     };
     with_file("own.key");
     plan(&lab, &shop).env("HOME", &home).ok().await;
-    // One that is of no use keeps nobody from an account that needs none.
+    // An unusable certificate must not block an account that requires none.
     with_file("locked.key");
     let open = Database { url, ..shop };
     let planned = plan(&lab, &open).env("HOME", &home).ok().await;

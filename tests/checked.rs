@@ -1,5 +1,5 @@
-//! A job asks the checks first: what fails stops it before anything is made, and the statement that
-//! is told makes the same command work.
+//! Preflight checks run before a job creates anything. After the suggested statement is run, the
+//! same command succeeds.
 
 use mysql_async::prelude::Queryable;
 
@@ -43,7 +43,7 @@ async fn a_job_is_refused_by_a_check_and_runs_after_its_fix() {
     server.exec("copy", &["DROP USER half"]).await;
 }
 
-/// Hosted servers keep a binary log, and give nobody all rights.
+/// Managed servers enable the binlog and do not grant SUPER.
 #[tokio::test(flavor = "multi_thread")]
 async fn views_and_functions_of_others_are_made_without_super() {
     let server = server::lend().await;

@@ -1,11 +1,13 @@
-//! The command line itself: the demo of the README, help, explanations, generated pages.
+//! End-to-end tests of the command line. This file covers the demo, help, error explanations and
+//! generated pages.
 
 use common::code::Code;
 
 use crate::harness::process::{Dir, Sterna};
 use crate::harness::wait::secs;
 
-/// The README's first command: a cluster as processes, a worker and the leader killed, a proof.
+/// Runs the README's first command, which starts a cluster, kills a worker and the leader, and
+/// verifies the copy.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_demo_survives_its_kills_and_proves_it() {
     let dir = Dir::new();
@@ -70,7 +72,7 @@ async fn completions_manual_and_version() {
     );
 }
 
-/// The units of systemd start what is there, with settings that it knows.
+/// The systemd units use only commands and environment variables that exist.
 #[tokio::test(flavor = "multi_thread")]
 async fn services_are_those_of_this_version() {
     let dir = Dir::new();
@@ -90,7 +92,7 @@ async fn services_are_those_of_this_version() {
     }
 }
 
-/// `sterna clone --help | less`
+/// Help goes to stdout, so that `sterna clone --help | less` works.
 #[tokio::test(flavor = "multi_thread")]
 async fn help_goes_to_a_pager() {
     let dir = Dir::new();
@@ -104,7 +106,7 @@ async fn help_goes_to_a_pager() {
     }
 }
 
-/// What is wrong is said before a database is opened: these files don't exist.
+/// The database files do not exist, so the errors must be reported before any database is opened.
 #[tokio::test(flavor = "multi_thread")]
 async fn verify_refuses_bad_input_before_it_reads() {
     let dir = Dir::new();
@@ -139,7 +141,7 @@ async fn the_commands_of_proof_say_how_they_are_used() {
         let help = Sterna::new(dir.path(), &["help", command]).ok().await;
         assert!(help.stdout.contains(said), "{help}");
     }
-    // Nobody listens on port 1.
+    // Nothing listens on port 1.
     let nobody = ["-C", "127.0.0.1:1", "verify", "-j", "shop"];
     let refused = Sterna::new(dir.path(), &nobody).run().await;
     assert_eq!(refused.code, 5, "{refused}");

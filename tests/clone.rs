@@ -1,4 +1,5 @@
-//! `sterna clone` with no cluster: every pair of engines, what it chooses, what it prints.
+//! Basic `sterna clone` without a cluster: SQLite and MariaDB copies, table selection, target modes
+//! and output.
 
 use std::path::Path;
 
@@ -16,7 +17,8 @@ async fn sqlite_to_sqlite() {
     leftovers::none_in_sqlite(&dir.file("copy.db")).await;
 }
 
-/// The round trip of the issue: SQLite, MariaDB, MariaDB, SQLite; every stop equals the start.
+/// Copies from SQLite to MariaDB, to MariaDB and back to SQLite. Every copy must equal the
+/// original.
 #[tokio::test(flavor = "multi_thread")]
 async fn round_trip_through_mariadb() {
     let server = server::lend().await;
@@ -48,7 +50,7 @@ async fn mariadb_to_mariadb_keeps_every_type_and_key() {
     clone(&dir, &source, &target).ok().await;
     oracle::assert_equal(&source, &target).await;
     leftovers::none_on(&server).await;
-    // The next row gets the next number, as at the source.
+    // The next AUTO_INCREMENT value must match the source's.
     let insert = "INSERT INTO staff (name) VALUES ('new')";
     server.exec("shop", &[insert]).await;
     server.exec("copy", &[insert]).await;
@@ -196,7 +198,8 @@ fn no_terminal_codes(finished: &Finished) {
     }
 }
 
-/// A source that may change may have rows of another moment: the target still has to have every table.
+/// `--allow-changing-source` permits rows from different times, but the target must still have
+/// every table.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_table_that_came_is_missing_whatever_is_allowed() {
     let dir = Dir::new();

@@ -1,4 +1,5 @@
-//! A cluster as its operator meets it: jobs, events, members, drains, health, secrets.
+//! End-to-end tests of cluster operation. This file covers job control, events, membership,
+//! draining, health endpoints and secrets.
 
 use std::time::{Duration, Instant};
 
@@ -10,12 +11,12 @@ use crate::harness::process::soon;
 use crate::harness::wait::{secs, until};
 use crate::harness::{dataset, leftovers, oracle, server};
 
-/// Small partitions, so that few rows have many.
+/// Small partitions, so that a small table has many.
 const CHUNKS: &str = "[chunk]\npartition_bytes = \"256KiB\"\nbucket_bytes = \"64KiB\"\n";
-/// Some fifteen partitions.
+/// Enough rows for about fifteen partitions.
 const ROWS: u64 = 60_000;
 
-/// A cluster whose workers copy one partition at a time, armed as STERNA_FAULT takes it.
+/// Starts a cluster whose workers have one slot each and use `armed` as `STERNA_FAULT`.
 async fn armed_cluster(coordinators: usize, workers: usize, armed: &str) -> Cluster {
     let mut cluster = Box::pin(Cluster::start(coordinators, 0)).await;
     cluster.slots = 1;
@@ -63,11 +64,12 @@ async fn a_job_s_life_can_be_read_in_status_and_events() {
     assert_eq!(again.code, 0, "waiting for an earlier phase must succeed: {again}");
 }
 
-/// One partition's two-phase commit: assigned, prepared, decided, committed, all of one epoch.
+/// Asserts that the partition was assigned, prepared, decided and committed, in that order and in
+/// one epoch.
 fn assert_transcript(events: &[Value], partition: u64) {
     let of_it: Vec<&Value> = { events.iter() }
         .filter(|event| event["partition"] == partition)
-        // It may be half of one that was too much for a slow worker.
+        // The partition may result from splitting one that was too large for a slow worker.
         .filter(|event| event["event"] != "cut")
         .collect();
     let names: Vec<&str> = of_it
@@ -97,8 +99,8 @@ async fn pause_resume_and_cancel() {
     let server = server::lend().await;
     let source = dataset::narrow(&server, "big", ROWS).await;
     let target = server.create("copy").await;
-    // Three partitions are copied, or two of which one was tried again, then it stands; the same once more when
-    // it goes on.
+    // The worker pauses after three partition attempts, which may include a retry, and again after
+    // three more.
     let (hold, again) = (Hold::new(), Hold::new());
     let point = "worker-before-prepare";
     let armed = format!("{}@4,{}@8", hold.at(point), again.at(point));
@@ -166,7 +168,8 @@ async fn two_jobs_at_once_and_a_name_only_once() {
     let first = dataset::narrow(&server, "first", 20_000).await;
     let second = dataset::text_keyed(&server, "second", 20_000).await;
     let (a, b) = (server.create("a").await, server.create("b").await);
-    // Alone until both are submitted: the first can't end before.
+    // The only worker is paused until both jobs are submitted, so the first job cannot finish
+    // earlier.
     let (mut cluster, hold) = (Box::pin(Cluster::start(1, 0)).await, Hold::new());
     cluster.start_worker("slow", &[("STERNA_FAULT", &hold.at("worker-mid-load"))]);
     cluster.apply("one", &first, &a, CHUNKS).await.expect_ok();
@@ -220,7 +223,7 @@ async fn members_come_and_go_and_everyone_answers() {
         cluster.leader_now().await.filter(|name| *name != old)
     })
     .await;
-    // A fourth joins, one of the three leaves.
+    // Add a fourth coordinator, then remove one of the original three.
     let address = cluster.add_coordinator().await;
     cluster
         .sterna(&["operator", "raft", "add-peer", "c4", &address])
@@ -268,7 +271,7 @@ async fn sigterm_of_the_leader_hands_over() {
     println!("hand-over took {:?}", started.elapsed());
     let finished = process.finish(soon()).await;
     assert!([0, 143].contains(&finished.code), "{finished}");
-    // Without that another one would lead as well, once an election has timed out.
+    // Check the log, because an election timeout would also produce a new leader.
     let handed_over = finished.stderr.contains("the leadership was handed over");
     assert!(handed_over, "{finished}");
 }
@@ -319,7 +322,7 @@ async fn health_and_metrics_are_served() {
         assert!(metrics.contains("# TYPE sterna_"), "{metrics}");
         assert_eq!(get("/nothing").await.expect("an answer").0, 404);
     }
-    // Without a quorum: alive, not ready, and a command says so.
+    // Without a quorum the coordinator is live but not ready, and commands fail.
     for coordinator in &mut cluster.coordinators[1..] {
         coordinator.process.take().expect("it runs").kill().await;
     }
@@ -338,7 +341,7 @@ async fn health_and_metrics_are_served() {
     assert_eq!(finished.code, 20, "{finished}");
 }
 
-/// A password goes through a reference; whatever anybody writes, it isn't in it.
+/// A password passed by reference appears in no log, state file, metric or command output.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_password_is_written_nowhere() {
     const CANARY: &str = "c4nary-p4ss";
@@ -390,7 +393,7 @@ async fn a_password_is_written_nowhere() {
     }
 }
 
-/// A password typed into a job file's URL is refused, and not repeated.
+/// A password in a job file's URL is rejected without being printed.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_password_in_a_job_file_is_refused() {
     let cluster = Box::pin(Cluster::start(1, 0)).await;
@@ -405,7 +408,7 @@ async fn a_cluster_that_was_killed_goes_on_where_it_was() {
     let server = server::lend().await;
     let source = dataset::narrow(&server, "big", ROWS).await;
     let target = server.create("copy").await;
-    // Each worker copies two partitions, or one that it had to try again, and stands.
+    // Each worker pauses after two partition attempts, which may include a retry.
     let hold = Hold::new();
     let armed = hold.at("worker-before-prepare") + "@3";
     let mut cluster = Box::pin(armed_cluster(3, 2, &armed)).await;

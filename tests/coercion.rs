@@ -1,6 +1,6 @@
-//! Values that a server would silently truncate, clamp, round or zero. Each arrives as it was, or
-//! stops the copy with an error that names table, column and the acceptance; once accepted, it is
-//! changed as the acceptance says and nothing else is.
+//! Values that a server would silently truncate, clamp, round or zero. Each is either copied
+//! exactly or stops the job with an error that names the table, the column and the `--accept`
+//! option. Once the loss is accepted, only that value changes, in the documented way.
 
 mod planted;
 
@@ -14,20 +14,20 @@ use crate::harness::oracle::meaning::canonical;
 use crate::harness::oracle::values::{self, View};
 use crate::harness::process::Finished;
 
-/// A planted value in a table of its own, among others of its source.
+/// A source table that holds one lossy test value.
 struct Bed<'a> {
     case: &'a Planted,
     table: String,
     source: &'a Database,
 }
 
-/// Each is refused alone; then all that can be accepted are, in one copy.
+/// Checks that each value is rejected on its own, then copies all acceptable values in one job.
 async fn each(from: Kind, to: Kind, cases: &[&[Planted]]) {
     let Some(lab) = Lab::new(&[from, to]).await else {
         return;
     };
     let source = lab.database(from, "planted").await;
-    // MySQL 9 takes and refuses what MariaDB does: there a value of each loss is enough.
+    // MySQL 9 accepts and rejects the same values as MariaDB, so one value per loss suffices.
     let mut losses = BTreeSet::new();
     let is_asked =
         |case: &&Planted| losses.insert(case.loss) || ![from, to].contains(&Kind::Mysql9);
@@ -57,7 +57,7 @@ async fn each(from: Kind, to: Kind, cases: &[&[Planted]]) {
     );
 }
 
-/// What isn't as accepted after a copy of all of them.
+/// Copies all tables with their losses accepted and returns the unexpected results.
 async fn together(lab: &Lab, to: Kind, source: &Database, beds: &[&Bed<'_>]) -> Vec<String> {
     if beds.is_empty() {
         return Vec::new();
@@ -98,7 +98,7 @@ impl Bed<'_> {
             let planted = format!("INSERT INTO {table} VALUES (2, {bad})");
             return vec![create, plain, planted];
         }
-        // What is planted is what a strict session would refuse.
+        // A session in strict mode would reject the test value.
         vec![
             create,
             "SET sql_mode = 'STRICT_ALL_TABLES'".to_owned(),
@@ -112,13 +112,14 @@ impl Bed<'_> {
         format!("{}:{}.v", self.case.loss, self.table)
     }
 
-    /// Copies this table as it is, which is refused by name. True = it would go if it were accepted.
+    /// Copies this table without `--accept` and checks the outcome. Returns whether the copy failed
+    /// and accepting the loss would let it succeed.
     async fn alone(&self, lab: &Lab, to: Kind) -> Result<bool, String> {
         let target = lab.database(to, "strict").await;
         let only = ["-t", self.table.as_str()];
         let refused = lab.clone(self.source, &target, &only).run().await;
         if refused.code == 0 {
-            // Then it must have arrived as it was.
+            // The copy succeeded, so the value must be unchanged.
             let tables = values::tables(self.source, View::Meaning).await;
             let others = tables.iter().map(|table| table.name.as_str());
             let others: Vec<&str> = others.filter(|name| *name != self.table).collect();
@@ -131,7 +132,7 @@ impl Bed<'_> {
         }
         let is_final = matches!(self.case.becomes, Refused);
         if is_final {
-            // It may say at once that accepting wouldn't help.
+            // The error need not suggest `--accept` if that would not help.
             self.is_named(&refused)?;
         } else {
             self.names_acceptance(&refused)?;
@@ -151,7 +152,8 @@ impl Bed<'_> {
         named.or_else(|_| self.is_named(&accepted)).map(|()| false)
     }
 
-    /// One clear error with exit status 1 or 8 that names the column and how to accept the loss.
+    /// Checks for a single error with exit status 1 or 8 that names the column and the `--accept`
+    /// option.
     fn names_acceptance(&self, finished: &Finished) -> Result<(), String> {
         self.is_named(finished)?;
         let said = finished.stderr.replace('\'', "");
@@ -173,7 +175,7 @@ impl Bed<'_> {
         }
     }
 
-    /// Whatever a refused copy left at the target is of the source, unchanged.
+    /// Checks that every row that a failed copy left on the target equals a source row.
     async fn is_unharmed(&self, target: &Database) -> Result<(), String> {
         let at_source = self.cells(self.source).await;
         for row in self.cells(target).await {
@@ -184,7 +186,7 @@ impl Bed<'_> {
         Ok(())
     }
 
-    /// As the acceptance says, and nothing else is changed.
+    /// Checks that the lossy value was converted as documented and that no other value changed.
     async fn became(&self, target: &Database) -> Result<(), String> {
         let expected = match self.case.becomes {
             Value(text) => Some(text),
@@ -197,7 +199,8 @@ impl Bed<'_> {
             }
         }
         let mut got = self.cells(target).await;
-        // A real number's normal text shows its bits, the expectation is a plain number.
+        // The canonical text of a float includes its bits, while the expected value is a plain
+        // number.
         for row in got.iter_mut().chain(&mut wanted) {
             if let Some(Some(text)) = row.get_mut(1)
                 && let Some((_, plain)) = text.split_once(" (")
@@ -217,7 +220,7 @@ impl Bed<'_> {
         }
     }
 
-    /// Its rows, by the source's meaning as far as both have one; none if the table isn't there.
+    /// Returns the table's rows in canonical form, or no rows if the table does not exist.
     async fn cells(&self, database: &Database) -> Vec<Vec<Option<String>>> {
         if database.kind == Kind::Sqlite && !std::path::Path::new(&database.name).exists() {
             return Vec::new();
@@ -279,7 +282,7 @@ async fn postgres_to_sqlite() {
     each(Kind::Postgres, Kind::Sqlite, &[POSTGRES_TO_SQLITE]).await;
 }
 
-/// All of these values at once on one engine: nothing is in their way.
+/// Checks that all values are copied exactly between databases of the same engine.
 async fn same_engine(kind: Kind, cases: &[&[Planted]]) {
     let Some(lab) = Lab::new(&[kind]).await else {
         return;

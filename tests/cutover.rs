@@ -1,4 +1,5 @@
-//! Cutover and the way back, with applications at work: between private servers, through the real PgBouncer.
+//! End-to-end tests of cutover and failback. The test in this file runs pgbench through PgBouncer
+//! against two private PostgreSQL servers.
 
 mod choices;
 mod late;
@@ -20,21 +21,21 @@ use crate::harness::postgres::{Server, bin};
 use crate::harness::process::Dir;
 use crate::harness::wait::{secs, until};
 
-/// What pgbench keeps equal in every transaction.
+/// Query for the balance invariant that every pgbench transaction preserves.
 const BALANCES: &str = "SELECT (SELECT sum(abalance) FROM pgbench_accounts) = (SELECT sum(delta) FROM \
     pgbench_history) AND (SELECT sum(tbalance) FROM pgbench_tellers) = (SELECT sum(delta) FROM \
     pgbench_history) AND (SELECT sum(bbalance) FROM pgbench_branches) = (SELECT sum(delta) FROM \
     pgbench_history)";
-/// Everything that the two sides hold.
+/// Query for a checksum of all pgbench tables.
 const CONTENT: &str = "SELECT (SELECT md5(string_agg(t::text, ',' ORDER BY t::text)) FROM pgbench_accounts t) \
     || (SELECT md5(string_agg(t::text, ',' ORDER BY t::text)) FROM pgbench_tellers t) || (SELECT \
     md5(string_agg(t::text, ',' ORDER BY t::text)) FROM pgbench_branches t) || coalesce((SELECT \
     md5(string_agg(t::text, ',' ORDER BY t::text)) FROM pgbench_history t), '')";
 
-/// The longest that a client waits.
+/// Limit on the time that a client waits during a cutover.
 const PAUSE_MS: u64 = 1_500;
 
-/// Source and target, and PgBouncer in front.
+/// Starts the source and target servers, with PgBouncer in front of the source.
 fn servers() -> (Server, Server, Pooler) {
     let (source, target) = (Server::start(&[]), Server::start(&[]));
     source.create("shop");
@@ -55,24 +56,24 @@ fn pgbench(port: u16, args: &[&str]) -> Command {
     command
 }
 
-/// Clients at work, until they are told that their time is over.
+/// pgbench clients that run until they are stopped.
 struct Clients {
     pgbench: Child,
     log: String,
 }
 
 impl Clients {
-    /// At a steady pace: as fast as they can they would keep the whole machine from everything else.
+    /// Starts pgbench at a fixed rate, because at full speed it would starve the other tests.
     fn start(port: u16, log: String) -> Clients {
         let args = ["-n", "-c4", "-R100", "-T600", "-l", "--log-prefix", &log];
         let pgbench = pgbench(port, &args).spawn().expect("it runs");
         Clients { pgbench, log }
     }
 
-    /// What pgbench says in the end, and its transactions.
+    /// Stops pgbench and returns its output and its logged transactions.
     fn stop(self) -> (String, Vec<Transaction>) {
         let pid = self.pgbench.id().to_string();
-        // Its own timer ends it in order.
+        // SIGALRM fires pgbench's own timer, so that it exits cleanly.
         let told = Command::new("kill").args(["-ALRM", &pid]).status();
         assert!(told.expect("kill runs").success());
         let ended = self.pgbench.wait_with_output().expect("it ends");
@@ -84,16 +85,16 @@ impl Clients {
     }
 }
 
-/// One that a client has waited for, in milliseconds.
+/// Timing of one pgbench transaction.
 struct Transaction {
-    /// Of Unix time.
+    /// End time, in milliseconds since the Unix epoch.
     ended: u64,
-    /// Without what it began late by.
+    /// Latency in milliseconds, excluding schedule lag.
     took: u64,
 }
 
 impl Transaction {
-    /// Of a line in pgbench's log.
+    /// Parses a line of pgbench's transaction log.
     fn read(line: &str) -> Option<Transaction> {
         let cells: Vec<&str> = line.split(' ').collect();
         let cell = |at: usize| cells.get(at)?.parse::<u64>().ok();
@@ -109,8 +110,9 @@ fn now_ms() -> u64 {
     since.expect("a clock").as_millis() as u64
 }
 
-/// How often the applications are led to the other side: an odd number. Asked for by `STERNA_CUTOVER_ROUNDS`, the
-/// median of their pauses is held to [`PAUSE_MS`], for which nothing else may run on the machine.
+/// Returns the number of traffic switches, which must be odd, and whether `STERNA_CUTOVER_ROUNDS`
+/// set it. If so, the median pause must be below [`PAUSE_MS`], which requires an otherwise idle
+/// machine.
 fn rounds() -> (usize, bool) {
     match std::env::var("STERNA_CUTOVER_ROUNDS") {
         Ok(count) => (count.parse().expect("a number of rounds"), true),
@@ -156,7 +158,8 @@ async fn forth_and_back_under_pgbench() {
     println!("{said}\nlongest transaction of each round: {pauses:?} ms");
     assert!(said.contains("number of failed transactions: 0"), "{said}");
     pauses.sort_unstable();
-    // Some hundred on an idle machine; those that nobody lets go wait for a minute.
+    // A pause lasts a few hundred milliseconds on an idle machine. Clients that are never released
+    // wait for a minute.
     assert!(pauses[rounds - 1] < 30_000, "{pauses:?} ms");
     assert!(
         !is_measured || pauses[rounds / 2] < PAUSE_MS,
@@ -176,7 +179,7 @@ async fn forth_and_back_under_pgbench() {
         "the inactive side must reject writes"
     );
     scene.complete().await;
-    // Its own sessions go first.
+    // Close PgBouncer's sessions before looking for leftovers.
     drop(pooler);
     for server in [&source, &target] {
         let database = Database {

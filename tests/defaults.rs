@@ -1,9 +1,10 @@
-//! What a column gives new rows, or changed ones, in a table that is made from its columns: the same as at the source,
-//! or the report names it.
+//! DEFAULT and ON UPDATE clauses in translated table definitions: each behaves as in the source or
+//! is listed in the report.
 
 use crate::harness::lab::{Database, Kind, Lab};
 
-/// A column's definition, and what is true of it in a new row; nothing = its default is named and left out.
+/// A column definition and a condition that holds for its default value. An empty condition means
+/// that the default is omitted and reported.
 type Case = (&'static str, &'static str);
 
 async fn assert_defaults(from: Kind, targets: &[Kind], cases: &[Case]) {

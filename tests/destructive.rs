@@ -8,7 +8,8 @@ use crate::harness::process::{Dir, soon};
 const ITEM: &str = "CREATE TABLE item (id integer NOT NULL PRIMARY KEY)";
 const HAS_NEW_ROW: &str = "SELECT count(*) = 1 FROM item WHERE id = 2";
 
-/// Each run has a new state directory, so it knows nothing about the cutover.
+/// Asserts that a clone with `mode` is rejected. It uses a new state directory, so it has no record
+/// of the cutover.
 async fn assert_refused(lab: &Lab, source: &Database, target: &Database, mode: &str) {
     let refused = lab
         .clone(source, target, &["--target-mode", mode, "--yes"])
@@ -45,7 +46,7 @@ async fn active_side_is_protected(kind: Kind) {
         .exec(&["INSERT INTO item VALUES (2)", extra[0], extra[1]])
         .await;
 
-    // The target's open gate protects the tables of the cutover, and only those.
+    // The target's inactive write block protects the tables of the cutover, and only those.
     assert_refused(&lab, &unrelated, &target, "truncate").await;
     lab.clone(
         &unrelated,
@@ -55,7 +56,7 @@ async fn active_side_is_protected(kind: Kind) {
     .ok()
     .await;
 
-    // After completion, only the source's closed gate is left.
+    // After completion, only the source's active write block remains.
     scene.complete_with(&[]).await;
     target.exec(&["INSERT INTO item VALUES (3)"]).await;
     assert_refused(&lab, &source, &target, "recreate").await;
@@ -69,7 +70,7 @@ async fn active_side_is_protected(kind: Kind) {
     let is_overwritten = "SELECT count(*) = 0 FROM item WHERE id = 3";
     assert_eq!(target.says(is_overwritten).await, Ok(true));
     if kind.is_mysql() {
-        // The next test on this server expects no gate.
+        // The next test on this server expects no write block.
         source.exec(&["DROP TABLE item, sterna_gate"]).await;
     }
 }

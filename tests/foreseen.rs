@@ -1,5 +1,5 @@
-//! What would stop a job after its rows are copied is found by `check` and `plan`, or doesn't stop it; and what a
-//! refusal advises leads to no second one.
+//! Schema problems that would otherwise surface after the copy are either reported by `check` and
+//! `plan` or do not stop the job. Following a remedy must not lead to a second error.
 
 use crate::faults::hands::texts;
 use crate::harness::accounts::use_superuser;
@@ -17,7 +17,8 @@ async fn ends(from: Kind, to: Kind) -> Option<(Lab, Database, Database)> {
     Some((lab, source, target))
 }
 
-/// All three say these words, and the target has no table `t`.
+/// Asserts that `check`, `plan` and `clone` all fail with each of `words`, and that the target has
+/// no table `t`.
 async fn refused(lab: &Lab, source: &Database, target: &Database, words: &[&str]) {
     let asked = |command| Sterna::new(lab.dir.path(), &[command, &source.url, &target.url]);
     for command in [
@@ -55,7 +56,7 @@ async fn names_that_other_tables_have() {
     }
 }
 
-/// The source's catalogue is told that it has what no machine has.
+/// The source's catalog is edited to name an extension and a locale that no machine has.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_extension_and_a_locale_that_the_target_lacks() {
     let (lab, source, target) = ends(Kind::Postgres, Kind::Postgres)
@@ -124,7 +125,7 @@ async fn what_needs_something_that_stays_behind_is_named() {
     assert_eq!(target.says(made).await, Ok(true));
 }
 
-/// A table needs the operator; the cast is what lets JDBC write texts to an enum.
+/// A table depends on the operator, and the cast lets JDBC clients write strings to an enum column.
 #[tokio::test(flavor = "multi_thread")]
 async fn operators_and_casts_of_a_database_without_the_schema_public() {
     let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
@@ -219,7 +220,7 @@ async fn libraries_go_along_with_their_routines() {
     assert_eq!(target.says(own).await, Ok(true));
 }
 
-/// The column was made NOT NULL before anybody knew of the value.
+/// The target column was created as NOT NULL before the zero date was found.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_value_that_becomes_null_is_accepted_after_its_refusal() {
     const ACCEPT: [&str; 2] = ["--accept", "zero-date:post.at"];
@@ -255,7 +256,8 @@ async fn a_value_that_becomes_null_is_accepted_after_its_refusal() {
     }
 }
 
-/// A foreign key stops nothing, a CHECK does: both are told before the copy.
+/// A violated CHECK stops the job and a violated foreign key does not. Both are reported before the
+/// copy.
 #[tokio::test(flavor = "multi_thread")]
 async fn rows_that_break_their_own_constraints() {
     let key = "CREATE TABLE c (id int PRIMARY KEY, t int, CONSTRAINT c_t FOREIGN KEY (t) REFERENCES t (id))";
@@ -409,7 +411,7 @@ async fn tables_that_another_engine_refuses_are_named_before_any_is_made() {
     assert_eq!(target.says(whole).await, Ok(true));
 }
 
-/// As when a database is copied to another one of its server.
+/// This happens when a database is copied to another database on the same server.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_definer_without_rights_at_the_target_is_named_with_the_grant() {
     let (lab, source, target) = ends(Kind::Mariadb, Kind::Mariadb).await.expect("never off");
@@ -462,7 +464,7 @@ async fn a_carried_check_refuses_no_row_of_the_source() {
     }
 }
 
-/// As Android has the collation LOCALIZED.
+/// For example, Android defines the collation LOCALIZED.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_with_its_program_s_collations_and_functions_is_followed() {
     let (lab, source, target) = ends(Kind::Sqlite, Kind::Postgres).await.expect("never off");

@@ -1,4 +1,5 @@
-//! MySQL's catalogue shows an emoji as `?`, and garbles expressions. Dumps are made of it and can't judge: queries do.
+//! Non-ASCII text in MySQL definitions. The catalog shows emoji as `?` and garbles expressions.
+//! Dumps come from the same catalog, so these tests check results with queries.
 
 use mysql_async::prelude::Queryable;
 
@@ -30,7 +31,7 @@ fn verify(lab: &Lab, source: &Database, target: &Database) -> Sterna {
         .env("XDG_STATE_HOME", &lab.dir.file("verified"))
 }
 
-/// The row that was copied, and one that the target makes.
+/// Asserts that the copied row and a newly inserted row both have the original characters.
 async fn assert_whole(target: &Database) {
     target.exec(&["INSERT INTO votes (id) VALUES (2)"]).await;
     let both = "SELECT count(*) = 2 FROM votes WHERE vote = '👎 no' AND moods = 'plain,😡 cross' AND wide = '🐦' \
@@ -88,7 +89,7 @@ async fn a_backup_has_them_and_verify_finds_a_copy_without() {
     assert!(found.code == 10 && found.stdout.contains('👍'), "{found}");
 }
 
-/// The log has their numbers.
+/// The binlog contains only the indexes of enum values.
 #[tokio::test(flavor = "multi_thread")]
 async fn labels_are_followed_and_more_may_come() {
     let kinds = [Kind::Mariadb, Kind::Postgres];

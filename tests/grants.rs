@@ -1,4 +1,5 @@
-//! `--grants`: the application can sign in at the target as it did, and may do there what it might.
+//! With `--grants`, application accounts can authenticate on the target and have the same
+//! privileges as on the source.
 
 use mysql_async::prelude::Queryable;
 use sqlx::{Connection, PgConnection};
@@ -100,10 +101,10 @@ async fn roles_of_postgres_go_along() {
         let done = sqlx::raw_sql(sql).execute(&mut *app).await;
         assert_eq!(done.is_ok(), may, "{sql}: {done:?}");
     }
-    // No hash of a password is written down.
+    // The state directory must not contain password hashes.
     let kept = std::process::Command::new("grep")
         .args(["-rq", "SCRAM-SHA", &state])
         .status();
-    // It has looked, and found none; 2 = it couldn't look.
+    // grep exits with 1 for no match and with 2 for an error.
     assert_eq!(kept.expect("grep runs").code(), Some(1));
 }

@@ -1,16 +1,17 @@
-//! Indexes and foreign keys that the target wouldn't take as the source has them. They are made after the rows, so
-//! `plan` says what becomes of them, and the copy doesn't fail at its end.
+//! Indexes and foreign keys that the target cannot create as defined in the source. They are
+//! created after loading, so `plan` must report how they change, rather than letting the copy fail
+//! at its end.
 
 use crate::harness::lab::{Database, Kind, Lab};
 use crate::harness::process::Sterna;
 
-/// `c1 int, c2 int, …`, and the names alone.
+/// Returns 20 column definitions (`c1 int, c2 int, …`) and the list of their names.
 fn many_columns() -> (String, String) {
     let names = Vec::from_iter((1..=20).map(|no| format!("c{no}")));
     (names.join(" int, ") + " int", names.join(", "))
 }
 
-/// The copy, of which the plan has said these words, and which `verify` finds equal.
+/// Asserts that the plan contains `notes`, then copies and verifies. Returns the target.
 async fn copied(lab: &Lab, source: &Database, to: Kind, notes: &[&str]) -> Database {
     let target = lab.database(to, "keyed_copy").await;
     let asked = |verb| Sterna::new(lab.dir.path(), &[verb, &source.url, &target.url]);
@@ -32,10 +33,10 @@ async fn assert_refuses(database: &Database, statement: &str) {
     assert!(is_refused, "{statement}: {said:?}");
 }
 
-/// PostgreSQL says it only when it makes the index.
+/// PostgreSQL itself reports this only when it builds the index.
 #[tokio::test(flavor = "multi_thread")]
 async fn values_too_long_for_an_index_are_told_before_the_copy() {
-    // Of 3,000 bytes that nothing makes smaller.
+    // Each value is about 3,000 incompressible bytes.
     let mariadb = "CONCAT(TO_BASE64(RANDOM_BYTES(1024)), TO_BASE64(RANDOM_BYTES(1024)), HEX(RANDOM_BYTES(116)))";
     for (from, kind, long) in [
         (Kind::Sqlite, "TEXT", "hex(randomblob(1500))"),
@@ -163,7 +164,7 @@ async fn of_postgres() {
     }
 }
 
-/// It takes any key, and says that one is wrong when a row is written.
+/// SQLite accepts any foreign key definition and reports an invalid one only when a row is written.
 #[tokio::test(flavor = "multi_thread")]
 async fn of_sqlite() {
     let kinds = [Kind::Sqlite, Kind::Postgres, Kind::Mariadb];
@@ -223,7 +224,7 @@ async fn of_mariadb_in_mysql() {
     let done = "SELECT (SELECT count(*) FROM child) = 0 AND (SELECT max(id) FROM grouped) = 2";
     assert_eq!(target.says(done).await, Ok(true));
 
-    // As texts its first two columns are longer.
+    // The first two key columns become longer when converted to text.
     let long =
         "CREATE TABLE longer (a inet6, b uuid, c varchar(750) CHARSET utf8mb4, KEY (a, b, c))";
     source.exec(&[long]).await;

@@ -1,5 +1,5 @@
-//! A job beside people who work: it keeps to what it is told, says what holds it back, and goes on as
-//! soon as it may.
+//! Configured throttling: rate limits, time windows, external checks and critical load. The job
+//! obeys each limit, reports it, and continues as soon as the limit is lifted.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,7 +16,7 @@ use crate::harness::lab::{Kind, Lab};
 use crate::harness::process::{Dir, Sterna, clone, soon};
 use crate::harness::wait::{secs, until};
 
-/// An address that says yes or no; where it is.
+/// Starts an HTTP check that returns 200 while `yes` is true and 503 otherwise. Returns its URL.
 async fn oncall(yes: Arc<AtomicBool>) -> String {
     let answer = move || async move {
         if yes.load(Ordering::Relaxed) {
@@ -111,7 +111,8 @@ async fn a_job_waits_for_whoever_may_say_no_and_names_him() {
 #[tokio::test(flavor = "multi_thread")]
 async fn comparing_keeps_to_a_rate_as_copying_does() {
     let dir = Dir::new();
-    // So many that it is seen on any machine, and nothing else to read: those that a filter leaves out count too.
+    // Enough rows to reach the limit on any machine. The filter excludes them all, but filtered
+    // rows count too.
     let one = ids_sqlite(&dir.file("a.db"), 60_000).await;
     let other = ids_sqlite(&dir.file("b.db"), 1).await;
     let mut running = Sterna::new(dir.path(), &["verify", &one, &other])
@@ -119,7 +120,8 @@ async fn comparing_keeps_to_a_rate_as_copying_does() {
         .args(&["--set", "table=[{ name = \"t\", filter = \"1 > 2\" }]"])
         .args(&["--state-dir", &dir.file("state"), "--progress", "plain"])
         .spawn();
-    // Said only where a range has waited for its rate. How long it takes tells nothing on a busy machine.
+    // This text appears only after a range has waited for the rate limit. Elapsed time is
+    // unreliable on a busy machine.
     running.says("at most 3k rows/s", soon()).await;
     running.kill().await;
 }
@@ -141,7 +143,7 @@ async fn rows_that_a_filter_leaves_out_are_read_at_the_rate_too() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rate_holds_from_the_beginning_and_is_changed_while_it_runs() {
     let dir = Dir::new();
-    // So many that it is seen on any machine.
+    // Enough rows to reach the limit on any machine.
     let from = ids_sqlite(&dir.file("a.db"), 60_000).await;
     let to = format!("sqlite:{}", dir.file("b.db"));
     let began = Instant::now();
@@ -167,7 +169,7 @@ async fn a_rate_holds_from_the_beginning_and_is_changed_while_it_runs() {
     let status = Sterna::new(dir.path(), &status).ok().await.json();
     let through = ["rows_copied", "rows_in_flight"].map(|name| status[name].as_f64());
     let through: f64 = through.into_iter().flatten().sum();
-    // Half a second of the rate may have been saved up before, and a batch is on its way.
+    // Allow for half a second of burst and one batch in flight.
     let most = 3_000.0 * (began.elapsed().as_secs_f64() + 1.0);
     assert!(through <= most, "{through} rows, at most {most}");
     let shown = set(&["throttle.max_rate=?"]).ok().await;

@@ -1,8 +1,9 @@
-//! The integration tests: real processes, real servers, real faults. One binary, so that the
-//! servers are started once; `scripts/test` runs it with the right number of threads.
+//! End-to-end tests with real processes, database servers and faults, grouped by feature. They form
+//! one binary so that servers are started only once; `scripts/test` runs it with a suitable number
+//! of threads.
 //!
-//! Every test gets its own directory, ports and MariaDB (from a pool), and judges the result by
-//! `harness::oracle`, which shares no code with the copier.
+//! Every test gets its own directory, ports and pooled MariaDB server. Results are checked by a
+//! test oracle that shares no code with Sterna.
 
 mod again;
 mod apart;

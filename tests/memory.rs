@@ -1,4 +1,4 @@
-//! Memory is bounded by slots and batches, not by tables or rows.
+//! A worker's memory use is bounded by slots and batches, regardless of table or row size.
 
 use crate::archived::archive;
 use crate::harness::cluster::Cluster;
@@ -8,11 +8,12 @@ use crate::harness::wait::{secs, until};
 use crate::harness::{dataset, leftovers, oracle, server};
 
 const PEAK_MAX: u64 = 256 << 20;
-/// 64 MiB that nothing makes smaller, in PostgreSQL's words.
+/// PostgreSQL expression for 64 MiB of incompressible bytes.
 const NOISE: &str =
     "(SELECT string_agg(sha512(int4send(i)), '' ORDER BY i) FROM generate_series(1, 1 << 20) i)";
 
-/// Runs jobs on a cluster with one worker, from each place to the next; the worker's peak memory in bytes.
+/// Copies each URL in `places` to the next on a cluster with one worker. Returns the worker's peak
+/// memory in bytes.
 async fn peak_of_jobs(places: &[&str], more: &str) -> u64 {
     let cluster = Box::pin(Cluster::start(1, 1)).await;
     cluster.until_workers(1).await;
@@ -65,7 +66,7 @@ async fn a_row_of_64_mib_fits_into_256_mib() {
     leftovers::none_on(&server).await;
 }
 
-/// Files of an archive are made and read whole, as many at a time as there are slots.
+/// Archive files are written and read whole, one per slot at a time.
 #[tokio::test(flavor = "multi_thread")]
 async fn large_rows_go_through_an_archive_in_256_mib() {
     const FILES: &str = "[chunk]\nsplit_bytes_min = \"24MiB\"";
@@ -90,7 +91,7 @@ async fn large_rows_go_through_an_archive_in_256_mib() {
     assert_eq!(target.says(whole).await, Ok(true));
 }
 
-/// Bytes that nothing makes smaller, and a text, which would otherwise go into a dictionary.
+/// Covers incompressible bytes, and text that would normally be dictionary-encoded.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_row_of_64_mib_goes_through_an_archive_in_256_mib() {
     let lab = Lab::new(&[Kind::Sqlite]).await.expect("always there");
@@ -119,7 +120,7 @@ async fn a_row_of_64_mib_goes_through_an_archive_in_256_mib() {
     }
 }
 
-/// Bytes that nothing makes smaller, which PostgreSQL sends and takes as twice as many digits.
+/// PostgreSQL transfers these incompressible bytes as twice as many hexadecimal digits.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bytea_of_64_mib_goes_through_an_archive_in_256_mib() {
     let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
@@ -139,7 +140,8 @@ async fn a_bytea_of_64_mib_goes_through_an_archive_in_256_mib() {
     assert_eq!(target.says(&whole).await, Ok(true));
 }
 
-/// A table without a key is read in a snapshot, and under a limit its rows come in portions.
+/// A keyless table is read in a snapshot, and a rate limit makes the server send its rows in small
+/// portions.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bytea_of_64_mib_is_read_in_portions_of_a_snapshot_in_256_mib() {
     const LIMIT: &str = "[throttle]\nmax_rate = { rows = \"100/s\" }";
@@ -160,7 +162,7 @@ async fn a_bytea_of_64_mib_is_read_in_portions_of_a_snapshot_in_256_mib() {
     assert_eq!(target.says(&whole).await, Ok(true));
 }
 
-/// Of a size that glibc would keep for each thread.
+/// glibc would retain freed blocks of this size in each thread's arena.
 #[tokio::test(flavor = "multi_thread")]
 async fn rows_of_12_mib_go_to_an_archive_in_256_mib() {
     let lab = Lab::new(&[Kind::Sqlite]).await.expect("always there");
@@ -180,7 +182,8 @@ async fn rows_of_12_mib_go_to_an_archive_in_256_mib() {
     assert!(peak < PEAK_MAX, "{} MiB", peak >> 20);
 }
 
-/// Each slot has a table, whose estimate says nothing of its rows: PostgreSQL has compressed them.
+/// Each slot reads a table whose size estimate understates its rows, because PostgreSQL compressed
+/// them.
 #[tokio::test(flavor = "multi_thread")]
 async fn long_rows_of_several_tables_take_turns() {
     let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
@@ -205,8 +208,7 @@ async fn long_rows_of_several_tables_take_turns() {
     }
 }
 
-/// Of a transaction that MySQL has compressed, no more is unpacked at a time than a row, also where it
-/// comes encrypted.
+/// A compressed MySQL binlog transaction is decompressed one row at a time, also over TLS.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_compressed_transaction_is_not_unpacked_whole() {
     let Some(lab) = Lab::new(&[Kind::Mysql9]).await else {

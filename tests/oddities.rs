@@ -1,4 +1,5 @@
-//! Databases that hold what few do, and are copied all the same, or refused before anything is made.
+//! Unusual source databases, which must either be copied correctly or be rejected before anything
+//! is created.
 
 use crate::harness::accounts::use_superuser;
 use crate::harness::lab::{Kind, Lab};
@@ -14,7 +15,7 @@ async fn a_database_without_tables_is_copied() {
     assert_eq!(empty.code, 8, "{empty}");
     assert!(empty.stderr.contains("ST2017"), "{empty}");
     assert!(!empty.stderr.contains("pattern"), "{empty}");
-    // Older servers know packages in this mode only, in which names are quoted otherwise.
+    // Older servers support packages only in this mode, which quotes identifiers differently.
     let in_mode = "SET sql_mode = ORACLE";
     source
         .exec(&[
@@ -41,7 +42,8 @@ async fn a_database_without_tables_is_copied() {
     }
 }
 
-/// The source may be at the same server: a view that goes on reading it looks right until it is dropped.
+/// If both databases are on one server, a view that still reads the source appears correct until
+/// the source is dropped.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_view_over_two_databases_reads_that_of_the_target() {
     let lab = Lab::new(&[Kind::Mariadb]).await.expect("always there");
@@ -55,19 +57,19 @@ async fn a_view_over_two_databases_reads_that_of_the_target() {
         "CREATE VIEW bills AS SELECT id FROM bill UNION ALL SELECT id FROM {}.bill",
         old.name
     );
-    // Without its database this function would be the server's own.
+    // Without the database qualifier, this name refers to the built-in function.
     let abs = "CREATE FUNCTION abs(n INT) RETURNS INT DETERMINISTIC RETURN n + 100";
     let pairs = format!(
         "CREATE VIEW pairs AS SELECT bill.id, {}.abs(o.id) AS n FROM bill PARTITION (p0) JOIN {}.bill PARTITION \
          (p0) o",
         source.name, old.name
     );
-    // Its body is kept as it was typed.
+    // The server stores a procedure body verbatim.
     let typed = format!(
         "CREATE PROCEDURE more() INSERT INTO {}.bill VALUES (9)",
         source.name
     );
-    // As MySQL Workbench writes them.
+    // Fully qualified, as MySQL Workbench writes triggers.
     let trigger = format!(
         "CREATE TRIGGER `{0}`.`later` BEFORE INSERT ON `{0}`.`bill` FOR EACH ROW SET NEW.id = NEW.id + 10",
         source.name
@@ -112,7 +114,8 @@ async fn a_unique_key_of_any_length_goes_to_mysql_9() {
     );
 }
 
-/// Rows that break a foreign key at the source come as they are; the key holds for new ones.
+/// Source rows that violate a foreign key are copied unchanged, and the key is enforced for new
+/// rows.
 #[tokio::test(flavor = "multi_thread")]
 async fn rows_without_their_parents_are_copied_and_named() {
     let lab = Lab::new(&[Kind::Postgres]).await.expect("always there");
@@ -153,7 +156,7 @@ async fn rows_without_their_parents_are_copied_and_named() {
         .await;
 }
 
-/// The value of such a column is the target's to make: rows are told apart without it.
+/// The target computes the generated column, so rows are identified without it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_key_with_a_generated_column_is_copied() {
     let Some(lab) = Lab::new(&[Kind::Mysql9]).await else {
@@ -178,8 +181,9 @@ async fn a_key_with_a_generated_column_is_copied() {
         .await;
 }
 
-/// The first job's state directory is lost: its slot is named by whoever looks next, with the statement
-/// that removes it. What a job makes when it is completed is no difference before.
+/// When a job's state directory is lost, the next job or check reports its replication slot and the
+/// statement that drops it. Also checks that objects created only at completion are not reported as
+/// differences during CDC.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_a_lost_job_left_at_the_source_is_named() {
     let lab = Lab::new(&[Kind::Postgres]).await.expect("always there");
@@ -228,7 +232,8 @@ async fn what_a_lost_job_left_at_the_source_is_named() {
     server.sql(&source.name, &format!("DROP PUBLICATION \"{slot}\""));
 }
 
-/// Its log says too little of such rows. Who lets the job change that for its time finds the table as it was.
+/// By default the WAL does not identify rows of a keyless table. `--set-replica-identity` changes
+/// that for the duration of the job and then restores the setting.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_table_without_a_key_is_followed_if_it_may_log_whole_rows() {
     let lab = Lab::new(&[Kind::Postgres]).await.expect("always there");
@@ -238,12 +243,12 @@ async fn a_table_without_a_key_is_followed_if_it_may_log_whole_rows() {
         .exec(&[
             "CREATE TABLE visit (a int, b text)",
             "INSERT INTO visit VALUES (1, 'x'), (2, 'y'), (2, 'y')",
-            // A unique index is as good as a key.
+            // A unique index works as the replica identity.
             "CREATE TABLE route (a int NOT NULL, b int NOT NULL)",
             "CREATE UNIQUE INDEX route_ab ON route (a, b)",
             "ALTER TABLE route REPLICA IDENTITY USING INDEX route_ab",
             "INSERT INTO route VALUES (1, 2)",
-            // One whose index is gone logs nothing of an old row.
+            // A table whose replica identity index was dropped logs no old row values.
             "CREATE TABLE tour (a int NOT NULL)",
             "CREATE UNIQUE INDEX tour_a ON tour (a)",
             "ALTER TABLE tour REPLICA IDENTITY USING INDEX tour_a",
@@ -256,7 +261,7 @@ async fn a_table_without_a_key_is_followed_if_it_may_log_whole_rows() {
     assert!(refused.stderr.contains(option), "{refused}");
     assert!(!refused.stderr.contains("route"), "{refused}");
     lab.follow_a_while(&source, &target, &[option]).await;
-    // Another job finds whole rows in the log, and is the last that needs them.
+    // A second job relies on the changed replica identity and finishes last.
     let copy = lab.database(Kind::Sqlite, "copy").await;
     lab.follow_a_while(&source, &copy, &[]).await;
     let changes = "DELETE FROM visit WHERE ctid = (SELECT max(ctid) FROM visit)";

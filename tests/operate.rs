@@ -1,5 +1,4 @@
-//! What an operator meets on ordinary days: slips that must not cost anything, and a log that says
-//! what changed, once.
+//! Routine operation: operator mistakes cause no damage, and logs report each state change once.
 
 use serde_json::Value;
 
@@ -12,7 +11,7 @@ use crate::harness::server::is_root;
 use crate::harness::skip::skipped;
 use crate::harness::wait::{secs, until};
 
-/// Three coordinators, one of them lost: the healthy ones can't be removed, it can.
+/// With one of three coordinators down, only that coordinator can be removed.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_quorum_is_never_removed() {
     let mut cluster = Cluster::start(3, 0).await;
@@ -77,7 +76,7 @@ async fn a_worker_that_finds_nobody_says_where_it_looks() {
     until("the address in the worker's log", secs(30), says).await;
 }
 
-/// Also of one that is gone, whose name another has taken.
+/// The name must still be shown after the worker is lost.
 #[tokio::test(flavor = "multi_thread")]
 async fn events_name_workers_as_people_do() {
     let mut cluster = Cluster::start(1, 0).await;
@@ -102,8 +101,8 @@ async fn events_name_workers_as_people_do() {
     assert!(named(&said.stdout), "{said}");
 }
 
-/// A migration reads files with the rights of who runs it: another user of the machine can't send it
-/// a job, nor see it.
+/// A job reads files with the permissions of the user who runs it, so other local users must not
+/// submit or view jobs.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_clone_answers_its_own_user_alone() {
     use std::os::unix::fs::PermissionsExt;
@@ -126,7 +125,7 @@ async fn a_clone_answers_its_own_user_alone() {
         .nth(1)
         .and_then(|rest| rest.split(' ').next());
     let address = address.expect("the output contains the coordinator address").to_owned();
-    // Where anybody can run it.
+    // Copy the binary to a directory where any user can execute it.
     let binary = dir.file("sterna");
     std::fs::copy(env!("CARGO_BIN_EXE_sterna"), &binary).expect("copied");
     let open = std::fs::Permissions::from_mode(0o755);
@@ -143,8 +142,8 @@ async fn a_clone_answers_its_own_user_alone() {
     assert!(own.stdout.contains("Following"), "{own}");
 }
 
-/// What a source keeps for a job that has failed is named, and goes when the job is given up; or by its
-/// name, when nobody knows the job any more.
+/// A failed job reports its replication slot. `--cancel` drops the slot, and `operator slot drop`
+/// does so if the job's state is lost.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_source_is_let_go_by_who_gives_up() {
     let started = tokio::task::spawn_blocking(|| postgres::Server::start(&[]));
@@ -173,7 +172,7 @@ async fn a_source_is_let_go_by_who_gives_up() {
     let again = clone("lost", &["--target-mode", "recreate"]).run().await;
     assert_ne!(again.code, 0, "{again}");
     let slot = slots();
-    // What could go on with it is gone.
+    // Delete the state needed to resume the job.
     std::fs::remove_dir_all(dir.file("lost")).expect("the job's state");
     let operator = |args: &[&str]| Sterna::new(dir.path(), &["operator", "slot"]).args(args);
     let listed = operator(&["list", &from]).ok().await;
@@ -182,8 +181,8 @@ async fn a_source_is_let_go_by_who_gives_up() {
     assert_eq!(slots(), "");
 }
 
-/// A job that copies rows reads no log and needs its slot all the same, and so does one that has stopped and
-/// can go on.
+/// A job needs its replication slot even when not reading from it: during the bulk copy, and while
+/// stopped but resumable.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slot_is_not_taken_from_a_job_that_needs_it() {
     let started = tokio::task::spawn_blocking(|| postgres::Server::start(&[]));
@@ -207,7 +206,7 @@ async fn a_slot_is_not_taken_from_a_job_that_needs_it() {
     };
     let stalls = |hold: &Hold| clone().env("STERNA_FAULT", &hold.at("worker-before-commit"));
     let hold = Hold::new();
-    // Its state is where nobody looks.
+    // Use a state directory that `operator slot drop` does not search.
     let copy = stalls(&hold).env("XDG_STATE_HOME", &dir.file("other"));
     let mut copy = copy.spawn();
     copy.says("fault point stalls", soon()).await;
@@ -220,7 +219,7 @@ async fn a_slot_is_not_taken_from_a_job_that_needs_it() {
     let mut copy = again.args(&own).spawn();
     copy.says("fault point stalls", soon()).await;
     copy.signal("INT");
-    // From then on it is given nothing more to do, and doesn't complete.
+    // After this message the job starts no more work, so it cannot complete.
     copy.says("stopping: ", soon()).await;
     hold.let_go();
     copy.finish(soon()).await;

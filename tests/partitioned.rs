@@ -1,4 +1,5 @@
-//! Between two PostgreSQL databases partitions are tables of their own, and go with the table that they are a part of.
+//! Selection of partitioned tables between PostgreSQL databases. Table partitions are copied as
+//! separate tables, and are included or excluded with their parent.
 
 use crate::harness::lab::{Database, Kind, Lab};
 use crate::harness::process::Sterna;

@@ -1,4 +1,4 @@
-//! `sterna plan`: what it shows, that it changes nothing, and that a job does as it was planned.
+//! Tests of `sterna plan`: its output is complete, it changes nothing, and a job runs as planned.
 
 use serde_json::Value;
 
@@ -10,14 +10,14 @@ fn plan(lab: &Lab, from: &Database, to: &Database) -> Sterna {
     Sterna::new(lab.dir.path(), &["plan", &from.url, &to.url])
 }
 
-/// The table of that name in a plan or report.
+/// Returns the table `name` from a plan or report.
 fn table<'a>(document: &'a Value, name: &str) -> &'a Value {
     let tables = document["tables"].as_array().expect("tables");
     let found = tables.iter().find(|table| table["name"] == name);
     found.unwrap_or_else(|| panic!("no table {name}: {document:#}"))
 }
 
-/// Files of the test's directory, the outputs of commands aside.
+/// Returns the file names in the test's directory, except captured command output.
 fn files(lab: &Lab) -> Vec<String> {
     let entries = std::fs::read_dir(lab.dir.path()).expect("readable");
     let names = entries.map(|entry| entry.expect("there").file_name());
@@ -29,7 +29,7 @@ fn files(lab: &Lab) -> Vec<String> {
     names
 }
 
-/// Nothing of ours is there; a SQLite file, which a copy would make, isn't there at all.
+/// Asserts that Sterna created nothing in the database. For SQLite, the file must not exist.
 async fn untouched(lab: &Lab, database: &Database) {
     match database.kind {
         Kind::Sqlite => assert!(!std::path::Path::new(&database.name).exists()),
@@ -43,7 +43,7 @@ async fn shop(lab: &Lab) -> Database {
     database
 }
 
-/// The keys that a plan as JSON always has.
+/// Asserts that a JSON plan has all required keys.
 fn assert_shape(plan: &Value) {
     for key in [
         "api_version",
@@ -128,7 +128,7 @@ async fn the_ddl_alone_is_a_script_that_runs() {
         let planned = plan(&lab, &from, &to).args(&["--ddl"]).ok().await;
         assert!(planned.stdout.starts_with("CREATE TABLE"), "{planned}");
         to.script(&planned.stdout).await;
-        // What was made is in the way of a plan now.
+        // The tables now exist, so a new plan is rejected.
         let refused = plan(&lab, &from, &to).run().await;
         assert_eq!(refused.code, 8, "{refused}");
         assert!(refused.stderr.contains("error[ST3001]"), "{refused}");
@@ -189,13 +189,13 @@ async fn a_job_file_says_the_same_as_the_command_line() {
     let state = lab.dir.file("state");
     let cloned = run(&["clone", "-f", "job.toml", "--state-dir", &state]);
     cloned.ok().await;
-    // The same databases by their URLs find the half-done or finished job, whatever its name was.
+    // The same URLs find the existing job, finished or not, regardless of its name.
     let again = run(&["clone", &from.url, &to.url, "--state-dir", &state]);
     let again = again.args(&["-t", "a*", "--target-mode", "recreate"]);
     again.ok().await;
 }
 
-/// A slip of the pen, and a table that was to stay behind would be copied.
+/// Otherwise a typo would silently copy a table that should be excluded.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pattern_that_leaves_nothing_out_is_said() {
     let lab = Lab::new(&[]).await.expect("no server is needed");
@@ -277,7 +277,7 @@ async fn a_narrow_terminal_gets_short_lines() {
     assert!(!planned.stdout.contains('\u{1b}'), "{planned}");
 }
 
-/// Each pair of engines, PostgreSQL's among them, from a small table that all of them have.
+/// Plans a small portable table for every pair of SQLite, MariaDB and PostgreSQL.
 #[tokio::test(flavor = "multi_thread")]
 async fn every_pair_of_engines_can_be_planned() {
     let kinds = [Kind::Sqlite, Kind::Mariadb, Kind::Postgres];
@@ -306,7 +306,7 @@ async fn every_pair_of_engines_can_be_planned() {
     }
 }
 
-/// A column that can lose something says what, and how that is accepted.
+/// Asserts that every guarded or lossy column lists its losses and how to accept them.
 fn assert_no_silent_loss(finished: &Finished, columns: &[Value]) {
     for column in columns {
         let verdict = column["verdict"].as_str().unwrap_or_default();

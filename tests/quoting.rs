@@ -1,24 +1,26 @@
-//! Ten thousand hostile names and as many hostile values for each engine, against the real
-//! servers: tables and columns made with them are copied on the same engine and to the others. The
-//! source stays as it was, the target is equal, and no name is ever run as a statement.
+//! Quoting of about ten thousand hostile identifiers, and at least as many values, per engine.
+//! Tables that use them are copied within and across engines on real servers. The source must stay
+//! unchanged, the target must be equal, and no name may be executed as SQL.
 
 use crate::harness::lab::{Database, Kind, Lab};
 use crate::harness::literal;
 use crate::harness::oracle::values;
 use crate::random::Random;
 
-/// 10,100 names on one engine; a fifth of them between two. Few tables, and wide ones: each takes a copy's whole way.
+/// Number of tables within one engine, giving 10,100 names. Cross-engine tests use a fifth of that.
+/// Tables are few and wide because each adds the fixed cost of a copy.
 const TABLES: usize = 18;
 const TABLES_ACROSS: usize = 4;
-/// No more fit into a row of InnoDB: of its 8,126 bytes a text takes 41, and 8 an integer that comes from SQLite.
+/// Number of text columns. With the integer columns they fill an InnoDB row of 8,126 bytes: a text
+/// takes 41 bytes and an integer from SQLite 8.
 const TEXTS: usize = 100;
 const NUMBERS: usize = 460;
 const COLUMNS: usize = TEXTS + NUMBERS;
-/// Twenty thousand values on one engine.
+/// Rows per table, giving twenty thousand text values within one engine.
 const ROWS: usize = 11;
 
-/// What names and values are put together from: quotes of every kind, escapes, comments, statement
-/// ends, parameters, the bytes that follow 0x5C in sjis and gbk, and words that are reserved.
+/// Fragments of names and values: quotes, escapes, comments, statement terminators, parameters,
+/// characters whose sjis or gbk encoding contains 0x5C, and reserved words.
 const PIECES: &[&str] = &[
     "'",
     "\"",
@@ -107,15 +109,15 @@ fn hostile(random: &mut Random, pieces: u64, bytes_max: usize) -> String {
     text
 }
 
-/// A name that all engines take: unique without case, at most 63 bytes, no blank at its end (MySQL
-/// refuses it) and no character beyond U+FFFF (the same).
+/// Returns a name that is valid on all engines: unique regardless of case, at most 63 bytes, and
+/// without trailing spaces or characters above U+FFFF, which MySQL rejects.
 fn name(random: &mut Random, number: usize) -> String {
     let unique = format!("{number}");
     let mut name: String = hostile(random, 12, 63 - unique.len() - 1)
         .chars()
         .filter(|c| *c <= '\u{ffff}')
         .collect();
-    // Sometimes filled up to the last byte that PostgreSQL keeps.
+    // Sometimes pad the name to PostgreSQL's maximum length.
     if random.below(8) == 0 {
         while name.len() + unique.len() < 63 {
             name.push('x');
@@ -124,7 +126,7 @@ fn name(random: &mut Random, number: usize) -> String {
     format!("{name}{unique}")
 }
 
-/// Tables with hostile names and columns, a row each with hostile values.
+/// Creates and fills tables with hostile names, columns and values. Returns the table names.
 async fn fill(database: &Database, seed: u64, tables: usize) -> Vec<String> {
     let kind = database.kind;
     let mut random = Random(seed);
@@ -138,7 +140,8 @@ async fn fill(database: &Database, seed: u64, tables: usize) -> Vec<String> {
         let list: Vec<String> = { columns.iter().zip(types) }
             .map(|(column, type_)| format!("{} {type_}", literal::name(kind, column)))
             .collect();
-        // A key of a hostile name too: it is sampled, compared and ordered by.
+        // The key has a hostile name too, because it appears in sampling, comparison and ORDER BY
+        // queries.
         let key = literal::name(kind, &name(&mut random, COLUMNS));
         let unquoted = list.join(", ");
         statements.push(format!(
@@ -155,7 +158,7 @@ async fn fill(database: &Database, seed: u64, tables: usize) -> Vec<String> {
         }
         names.push(table);
     }
-    // What the names above try to drop.
+    // The table that the injection fragments try to drop.
     statements.push("CREATE TABLE t (id INTEGER PRIMARY KEY)".to_owned());
     statements.push("INSERT INTO t VALUES (1)".to_owned());
     names.push("t".to_owned());
@@ -191,7 +194,8 @@ async fn copied(from: Kind, to: Kind) {
     }
 }
 
-/// In a subquery SQLite calls the first two otherwise; the others are names of Sterna's own there.
+/// In a subquery, SQLite renames columns called `true` or `false`. The other two names are used by
+/// Sterna's own change log.
 #[tokio::test(flavor = "multi_thread")]
 async fn columns_of_sqlite_are_followed_and_restored_whatever_they_are_called() {
     let lab = Lab::new(&[Kind::Sqlite, Kind::Postgres]).await;
@@ -218,7 +222,7 @@ async fn columns_of_sqlite_are_followed_and_restored_whatever_they_are_called() 
     }
     lab.follow(&source, &followed, &["--complete"]).ok().await;
     values::assert_same(&source, &followed, &[]).await;
-    // A value of another kind is converted by a query of SQLite's.
+    // A value of another storage class is converted by a SQLite query.
     let stray = r#"UPDATE keyless SET "false" = '6th'"#;
     source.exec(&[stray]).await;
     let archive = crate::archived::archive(&lab, Kind::Sqlite);

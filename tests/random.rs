@@ -1,9 +1,10 @@
-//! Random values of every type as SQL literals, from a seed that a failure prints.
+//! Seeded generation of random SQL literals for every column type. Tests print the seed so that
+//! failures can be replayed.
 
 use crate::harness::lab::Kind;
 use crate::harness::literal;
 
-/// splitmix64: small, and the same everywhere.
+/// A splitmix64 generator, which gives the same sequence on every platform.
 pub struct Random(pub u64);
 
 impl Random {
@@ -15,7 +16,7 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// Below `n`.
+    /// Returns a random number below `n`.
     pub fn below(&mut self, n: u64) -> u64 {
         self.next() % n.max(1)
     }
@@ -36,12 +37,12 @@ impl Random {
     }
 }
 
-/// What a column's values look like.
+/// The kind and range of values to generate for a column.
 #[derive(Clone, Copy, Debug)]
 pub enum Values {
-    /// Any integer of the range, small ones and the ends more often.
+    /// An integer in the inclusive range, biased toward small values and the bounds.
     Int(i128, i128),
-    /// Up to that many digits before and after the point.
+    /// A decimal with up to `whole` integer digits and `scale` fractional digits.
     Decimal {
         whole: u64,
         scale: u64,
@@ -49,21 +50,21 @@ pub enum Values {
     },
     Float32,
     Float64,
-    /// At most that many characters of every script, without NUL.
+    /// Text of at most this many characters, from various scripts and without NUL.
     Text(u64),
-    /// Latin-1 only.
+    /// Latin-1 text of at most this many characters.
     Latin(u64),
     Bytes {
         min: u64,
         max: u64,
     },
-    /// Years from 1 to 9999.
+    /// A date in the years 1 to 9999.
     Date,
-    /// Digits of the fraction.
+    /// A timestamp with this many fractional digits.
     Moment(u32),
-    /// From 1970 to 2038.
+    /// A timestamp between 1970 and 2038, with this many fractional digits.
     Instant(u32),
-    /// Hours to, digits of the fraction, negative too.
+    /// A time below `hours` hours with `fraction` fractional digits, possibly negative if `signed`.
     Time {
         hours: u64,
         fraction: u32,
@@ -73,9 +74,9 @@ pub enum Values {
     Uuid,
     Inet4,
     Inet6,
-    /// A bit string of exactly that width.
+    /// A bit string of exactly this width.
     Bits(u64),
-    /// Literals to choose from.
+    /// One of the given literals.
     One(&'static [&'static str]),
 }
 
@@ -91,7 +92,7 @@ const LATIN: &[&str] = &[
 ];
 
 impl Values {
-    /// One more value, as a literal of the engine.
+    /// Returns a random value as a SQL literal for `kind`.
     pub fn literal(self, kind: Kind, random: &mut Random) -> String {
         match self {
             Values::Int(low, high) => int(random, low, high).to_string(),
@@ -173,7 +174,8 @@ fn decimal(random: &mut Random, whole: u64, scale: u64, unsigned: bool) -> Strin
     }
 }
 
-/// Any finite bits but -0 (MariaDB has no literal for it), seldom huge.
+/// Returns any finite double except -0, for which MariaDB has no literal. Most values are of
+/// moderate size.
 fn float64(random: &mut Random) -> String {
     loop {
         let value = match random.below(3) {
@@ -187,7 +189,7 @@ fn float64(random: &mut Random) -> String {
     }
 }
 
-/// Normal numbers: servers disagree about reading the literals of others.
+/// Returns a normal float, because servers parse the literals of other values differently.
 fn float32(random: &mut Random) -> String {
     loop {
         let value = match random.below(2) {
@@ -238,7 +240,7 @@ fn time(random: &mut Random, hours: u64, digits: u32, signed: bool) -> String {
     format!("'{sign}{}'", clock(random, hours, digits))
 }
 
-/// Version 4: MariaDB takes no others than those of the standard.
+/// Returns a version 4 UUID, because MariaDB accepts only standard UUIDs.
 fn uuid(random: &mut Random) -> String {
     let hex = format!("{:016x}{:016x}", random.next(), random.next());
     let (a, b, c, d, e) = (

@@ -1,6 +1,5 @@
-//! What README.md tells a new user to type is typed here as it stands there; only hosts, ports,
-//! folders and passwords are the test's own. `cli.rs` runs its demo, and its test command is what
-//! runs all this.
+//! Runs the commands in README.md as written, replacing only hosts, ports, directories and
+//! passwords. The CLI tests cover the README's demo, and its test command runs this suite.
 
 use crate::harness::lab::{Database, Kind, Lab};
 use crate::harness::oracle::values;
@@ -15,10 +14,10 @@ const SHOP: [&str; 4] = [
     "INSERT INTO orders VALUES (10, 1), (11, 1), (12, 2)",
 ];
 const PASSWORD: &str = crate::harness::postgres::ACCOUNT_PASSWORD;
-/// `sterna help exit-codes`: the databases differ.
+/// Exit status when the databases differ, as listed by `sterna help exit-codes`.
 const DIFFERENT: i32 = 10;
 
-/// The text of README.md, with some of its places replaced by ours.
+/// The text of README.md, in which addresses and paths can be replaced by the test's.
 struct Readme(String);
 
 impl Readme {
@@ -35,7 +34,7 @@ impl Readme {
         self.0 = self.0.replace(theirs, ours);
     }
 
-    /// Its code blocks of that language.
+    /// Returns the concatenated code blocks in `language`.
     fn blocks(&self, language: &str) -> String {
         let start = format!("```{language}\n");
         let blocks = self.0.split(start.as_str()).skip(1);
@@ -44,7 +43,7 @@ impl Readme {
             .collect()
     }
 
-    /// The arguments of its commands `sterna VERB …`.
+    /// Returns the arguments of each `sterna VERB …` command.
     fn commands(&self, verb: &str) -> Vec<Vec<String>> {
         let text = self.blocks("sh").replace("\\\n", " ");
         let words = |line: &str| -> Vec<String> {
@@ -66,7 +65,8 @@ impl Readme {
     }
 }
 
-/// Its hosts: db1 has the shop, db2 an empty database for each command.
+/// Stand-ins for the README's hosts: db1 has the shop database, and db2 an empty database for each
+/// command.
 struct Hosts {
     lab: Lab,
 }
@@ -79,7 +79,8 @@ impl Hosts {
         }
     }
 
-    /// The database that a URL of the README means. A file is one of the current folder.
+    /// Creates the test database for a README URL. A SQLite path is relative to the working
+    /// directory.
     async fn database(&self, url: &str) -> Database {
         let kind = match url.split(':').next() {
             Some("mysql" | "mariadb") => Kind::Mariadb,
@@ -97,7 +98,8 @@ impl Hosts {
         database
     }
 
-    /// The command with databases of ours in place of the README's.
+    /// Builds the command with test databases in place of the README's URLs, and returns those
+    /// databases too.
     async fn typed(&self, mut args: Vec<String>) -> (Sterna, Vec<Database>) {
         let mut databases = Vec::new();
         for arg in &mut args {
@@ -116,8 +118,8 @@ impl Hosts {
         Sterna::new(self.lab.dir.path(), &args).env("XDG_STATE_HOME", &state)
     }
 
-    /// Completes the following of a clone, which says where it is commanded: `sterna -C ADDRESS
-    /// status|pause|resume|complete -j JOB`.
+    /// Completes a running CDC clone, using the address and job from its `sterna -C ADDRESS
+    /// status|pause|resume|complete -j JOB` line.
     async fn complete(&self, clone: &Running) {
         let said = clone.err();
         let command = said.split("sterna -C ").nth(1);
@@ -162,7 +164,7 @@ async fn the_readme_looks_before_and_compares_after() {
     for args in readme.commands("check") {
         hosts.typed(args).await.0.ok().await;
     }
-    // Shown with its output, behind a prompt.
+    // The README shows this command after a prompt, with its output.
     let mut shown = Readme::new();
     shown.replace("```\n$ sterna plan", "```sh\nsterna plan");
     for args in shown.commands("plan") {
@@ -187,7 +189,7 @@ async fn the_readme_looks_before_and_compares_after() {
     }
 }
 
-/// Whoever types the commands takes longer than a coordinator that starts.
+/// Waits until a coordinator listens. A person typing the commands is slow enough not to need this.
 async fn listens(address: &str) {
     until("a coordinator to listen", secs(20), || async {
         tokio::net::TcpStream::connect(address).await.ok()
@@ -199,7 +201,7 @@ async fn listens(address: &str) {
 async fn the_readme_keeps_backups() {
     let hosts = Hosts::new().await;
     let mut readme = Readme::new();
-    // In a folder: `backup` has buckets.
+    // Use a local folder. The backup tests cover S3.
     let archive = format!("file://{}", hosts.lab.dir.file("archive"));
     readme.replace("s3://backups/shop", &archive);
     for args in readme.commands("backup create") {

@@ -1,6 +1,6 @@
-//! Views, triggers, routines, events and sequences of the target that have the name of one the job
-//! carries: refused by name before anything changes, replaced only under `recreate`; and a task
-//! that makes objects can be run again half way.
+//! Existing target views, triggers, routines, events and sequences whose names conflict with
+//! migrated objects. They are reported before anything changes, and are replaced only in `recreate`
+//! mode. An interrupted task that creates objects can be repeated.
 
 use mysql_async::Row;
 use mysql_async::prelude::Queryable;
@@ -12,7 +12,7 @@ use crate::harness::{dumps, leftovers, oracle};
 const TABLE: &str = "CREATE TABLE t (id INT PRIMARY KEY, v INT)";
 const ROW: &str = "INSERT INTO t VALUES (1, 10)";
 
-/// Kind, name, statement at the source, another one of the same name.
+/// For each object: its kind, its name, the source definition and a conflicting definition.
 const MYSQL: &[(&str, &str, &str, &str)] = &[
     (
         "view",
@@ -75,7 +75,7 @@ async fn clone(from: &Database, to: &Database, mode: &str, fault: &str) -> Finis
         .await
 }
 
-/// Everything of a MySQL database but for its name, and the rows of its views.
+/// Query that lists every object of a MySQL database and its definition, without the database name.
 const LOOK: &str = "SELECT * FROM (\
     SELECT 'table' AS kind, table_name AS name, table_type AS what \
     FROM information_schema.tables WHERE table_schema = DATABASE() UNION ALL \
@@ -105,7 +105,7 @@ async fn same(a: &Database, b: &Database) {
     assert_eq!(looks[0], looks[1]);
 }
 
-/// One object after the other stands in the way; nothing changes. Then the modes.
+/// Checks that each conflicting object stops the job without changes, then checks the target modes.
 async fn each(lab: &Lab, kind: Kind, objects: &[(&str, &str, &str, &str)]) {
     let source = lab.database(kind, "src").await;
     source.exec(&[TABLE, ROW]).await;
@@ -126,14 +126,14 @@ async fn each(lab: &Lab, kind: Kind, objects: &[(&str, &str, &str, &str)]) {
         same(&twin, &target).await;
         lab.no_leftovers(&target).await;
     }
-    // With its answer lost after each of the first objects the task is run again and again.
+    // Lost responses make the task that creates objects run several times.
     let target = lab.database(kind, "made").await;
     let lost = "objects-midway=lose-answer@1,objects-midway=lose-answer@3";
     clone(&source, &target, "require-empty", lost)
         .await
         .expect_ok();
     same(&source, &target).await;
-    // What is the same already is in nobody's way; a trigger would fire while rows are loaded.
+    // Identical objects do not conflict. Drop the trigger, because it would fire during the load.
     target.exec(&["DROP TRIGGER tr"]).await;
     clone(&source, &target, "truncate", "").await.expect_ok();
     same(&source, &target).await;
@@ -169,7 +169,7 @@ async fn sqlite_objects_of_others_are_refused_by_name() {
     each(&lab, Kind::Sqlite, SQLITE).await;
 }
 
-/// A table was renamed and left a view in its place, and a view has become a table.
+/// Checks `recreate` after a source table has become a view and a view has become a table.
 async fn kinds_change(kind: Kind) {
     let Some(lab) = Lab::new(&[kind]).await else {
         return;
@@ -223,7 +223,7 @@ async fn a_table_that_became_a_view_is_named_before_anything_is_dropped() {
     }
 }
 
-/// What hangs on `item` in every way that PostgreSQL has.
+/// A schema with every kind of PostgreSQL dependency on the table `item`.
 const ENTANGLED: [&str; 15] = [
     "CREATE TYPE state AS ENUM ('new')",
     "CREATE TABLE item (id serial PRIMARY KEY, state state)",

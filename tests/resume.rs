@@ -1,5 +1,5 @@
-//! The same command again goes on: after Ctrl-C, after kill -9 at any moment, after the server
-//! died, after an answer got lost.
+//! Running the same command again resumes a copy: after Ctrl-C, `kill -9` at any time, a server
+//! crash or a lost response.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use crate::harness::wait::{secs, until};
 use crate::harness::{dataset, leftovers, oracle, server};
 
 const ROWS: u64 = 60_000;
-/// Some fifteen partitions, two at a time.
+/// Options for about fifteen partitions, copied two at a time.
 const SMALL: [&str; 4] = ["--partition-size", "256KiB", "--slots", "2"];
 
-/// A `sterna clone` that takes its time, so that there is a middle to be stopped in.
+/// Builds a `sterna clone` with a delay in each partition, so that it can be interrupted midway.
 fn slow(dir: &Dir, source: &str, target: &str, pause_ms: u64) -> Sterna {
     let pauses = unhurried(Duration::from_millis(pause_ms));
     clone(dir, source, target).env("STERNA_FAULT", &pauses)
@@ -58,7 +58,7 @@ async fn ctrl_c_stops_cleanly_and_the_same_command_goes_on() {
     assert_eq!(finished.json()["rows_copied"], ROWS);
 }
 
-/// Ten kills, each somewhat later in the life of the process, then an undisturbed run.
+/// Kills the process ten times, each after a longer delay, and then lets it finish.
 #[tokio::test(flavor = "multi_thread")]
 async fn kill_9_at_any_moment_loses_nothing() {
     let server = server::lend().await;
@@ -68,13 +68,15 @@ async fn kill_9_at_any_moment_loses_nothing() {
     let (mut killed, mut told) = (0, false);
     for round in 1..=10 {
         let mut running = slow(&dir, &source, &target, 400).args(&SMALL).spawn();
-        // The moment differs by construction; where exactly it falls is luck, which is the point.
+        // Each round kills at a different time. The step that it interrupts is deliberately left to
+        // chance.
         let moment = Duration::from_millis(90 * round);
         if tokio::time::timeout(moment, ended(&mut running))
             .await
             .is_ok()
         {
-            // It ended by itself and said so: the same command again would be a new job.
+            // The job completed and reported it, so running the command again would start a new
+            // job.
             let finished = running.finish(secs(10)).await;
             assert_eq!(finished.code, 0, "{finished}");
             told = true;
@@ -114,7 +116,8 @@ async fn a_sqlite_copy_survives_kill_9() {
             .await
             .is_ok()
         {
-            // It ended by itself and said so: the same command again would be a new job.
+            // The job completed and reported it, so running the command again would start a new
+            // job.
             let finished = running.finish(secs(10)).await;
             assert_eq!(finished.code, 0, "{finished}");
             told = true;
@@ -141,7 +144,7 @@ async fn the_target_server_dies_and_comes_back() {
     target_server.kill();
     target_server.run().await;
     let finished = running.finish(secs(120)).await;
-    // It may have ridden it out, or ended with "unreachable": then the same command goes on.
+    // The job either survives the outage, or fails with a connection error and resumes on a rerun.
     if finished.code != 0 {
         assert_eq!(finished.code, 5, "{finished}");
         clone(&dir, &source, &target).args(&SMALL).ok().await;

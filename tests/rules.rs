@@ -1,5 +1,5 @@
-//! Rules of the job file, through the real binary: what each kind does to rows, that the result is
-//! proven like any other, and that bad rules are refused before anything is changed.
+//! Transformation rules in job files: each kind of rule has the expected effect, the result is
+//! verified like any other copy, and invalid rules are rejected before anything changes.
 
 use sqlx::{Connection, Row};
 
@@ -20,7 +20,7 @@ INSERT INTO people VALUES
   (4, 'Dan', 'ada@example.org', 'x', NULL, 100);
 INSERT INTO visits VALUES (10, 1), (11, 3);";
 
-/// printf MAIL | openssl dgst -sha256 -hmac pepper
+/// The expected hash of Ada's address: `printf MAIL | openssl dgst -sha256 -hmac pepper`.
 const ADA: &str = "eddcbc0c0fa8cbf6d4cfd93ecdb9462505368148b51d85cd49b960068295db40";
 
 const RULES: &str = r#"
@@ -53,7 +53,7 @@ type = "decimal(12,2)"
 expression = "price == null ? null : price * 2.0"
 "#;
 
-/// A job file in the test's directory.
+/// Writes a job file in the test's directory and returns its path.
 fn job(dir: &Dir, source: &str, target: &str, more: &str) -> String {
     let salt = dir.file("salt");
     std::fs::write(&salt, "pepper\n").expect("writable");
@@ -80,7 +80,7 @@ async fn people(dir: &Dir) -> String {
     format!("sqlite:{path}")
 }
 
-/// A query's rows, cells joined by `|`, NULL as `~`.
+/// Returns a query's rows, with cells joined by `|` and NULL shown as `~`.
 async fn sqlite_rows(path: &str, sql: &str) -> Vec<String> {
     let mut conn = oracle::sqlite(path).await;
     let found = sqlx::query(sqlx::AssertSqlSafe(sql.to_owned()));
@@ -136,7 +136,7 @@ async fn every_kind_of_rule_from_sqlite_to_sqlite_and_again_the_same() {
         verified(&finished, 3);
         leftovers::none_in_sqlite(&path).await;
         contents.push(sqlite_rows(&path, &query).await);
-        // Keys follow what was renamed; what nobody renamed is there as it was.
+        // Foreign keys use the new names, and objects that were not renamed are unchanged.
         let foreign = "SELECT \"table\", \"to\" FROM pragma_foreign_key_list('visits')";
         assert_eq!(sqlite_rows(&path, foreign).await, ["persons|person_id"]);
         let index = "SELECT name FROM pragma_index_info('by_mail')";
@@ -290,8 +290,8 @@ async fn a_salt_that_is_not_there_is_found_before_anything_is_changed() {
     assert!(!std::path::Path::new(&path).exists(), "the target was created");
 }
 
-/// Who has accepted a cast isn't refused at the end: what it makes of a value is known and proven, or said
-/// not to be compared.
+/// An accepted cast must not fail verification: its result is either predicted and verified, or
+/// reported as not compared.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_accepted_cast_is_carried_out() {
     let kinds = [Kind::Postgres, Kind::Mariadb];
@@ -329,7 +329,8 @@ async fn an_accepted_cast_is_carried_out() {
     }
 }
 
-/// One takes the name of another, which takes its own, or a third.
+/// One table is renamed to the name of another, which gets either the first table's name or a new
+/// one.
 #[tokio::test(flavor = "multi_thread")]
 async fn tables_take_the_names_of_others() {
     let dir = Dir::new();

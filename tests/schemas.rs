@@ -1,17 +1,17 @@
-//! What belongs to a table goes with it to another engine, and works there as it did: defaults, CHECKs,
-//! indexes over some rows, comments, keys. What doesn't is named.
+//! Defaults, CHECK constraints, partial indexes, comments and keys are migrated with their table
+//! and behave the same on the target engine. Anything omitted is reported.
 
 use crate::harness::lab::{Database, Kind, Lab};
 use crate::harness::process::{Sterna, clone};
 
-/// Each is true at the target.
+/// Asserts that each query returns true on the target.
 async fn all_true(target: &Database, questions: &[&str]) {
     for question in questions {
         assert_eq!(target.says(question).await, Ok(true), "{question}");
     }
 }
 
-/// Each breaks a rule that came with its table.
+/// Asserts that each statement fails, as a migrated constraint requires.
 async fn all_refused(target: &Database, statements: &[&str]) {
     for statement in statements {
         assert!(target.says(statement).await.is_err(), "{statement}");
@@ -93,7 +93,7 @@ async fn from_sqlite_to_postgres() {
     all_true(&target, &[later]).await;
 }
 
-/// The application's own migrations made the tables.
+/// The application's own migrations created the target tables.
 #[tokio::test(flavor = "multi_thread")]
 async fn onto_tables_with_types_of_their_own() {
     let lab = Lab::new(&[Kind::Postgres]).await.expect("always there");
@@ -106,13 +106,13 @@ async fn onto_tables_with_types_of_their_own() {
             "CREATE DOMAIN small AS smallint CHECK (VALUE > 0)",
             made,
             "CREATE INDEX own ON item (n)",
-            // Not the job's, and in nobody's way while it is empty.
+            // This table is not part of the job, and does not block TRUNCATE while it is empty.
             "CREATE TABLE tag (item integer REFERENCES item)",
         ])
         .await;
     source
         .exec(&[
-            // People on other engines write names with capitals.
+            // Mixed-case names are common on other engines.
             "CREATE TABLE Item (ID integer PRIMARY KEY, Live bool NOT NULL, n integer NOT NULL, At \
              datetime)",
             "CREATE INDEX by_n ON item (n)",
@@ -121,7 +121,7 @@ async fn onto_tables_with_types_of_their_own() {
         .await;
     let copied = lab.copy(&source, &target, &["--target-mode", "truncate"]);
     let copied = copied.await;
-    // The application's types are no change of the source.
+    // The target's different types must not be reported as a source schema change.
     assert!(!copied.stdout.contains("by now"), "{copied}");
     all_true(
         &target,
@@ -230,7 +230,7 @@ async fn from_postgres_to_its_like() {
             "CREATE TABLE memo (id int PRIMARY KEY, body text)",
             "CREATE INDEX ON memo USING gin (to_tsvector('plainly', body))",
             "INSERT INTO memo VALUES (1, 'hello')",
-            // Its body is found by the search path only.
+            // The body of `plain` finds `helper` only through the search path.
             "CREATE FUNCTION helper(text) RETURNS text LANGUAGE sql IMMUTABLE AS 'SELECT lower($1)'",
             "CREATE FUNCTION plain(text) RETURNS text LANGUAGE sql IMMUTABLE AS 'SELECT helper($1)'",
             "DO $$ BEGIN IF current_setting('server_version_num')::int >= 170000 THEN ALTER FUNCTION plain SET \
@@ -238,7 +238,7 @@ async fn from_postgres_to_its_like() {
             "CREATE INDEX ON memo (plain(body))",
             "CREATE TABLE cup (id int PRIMARY KEY, v text)",
             "INSERT INTO cup VALUES (1, NULL)",
-            // Since 18 a NOT NULL, too, may be about later rows only.
+            // Since PostgreSQL 18, a NOT NULL constraint can also be NOT VALID.
             "DO $$ BEGIN IF current_setting('server_version_num')::int < 180000 THEN ALTER TABLE cup ADD CONSTRAINT \
              has_v CHECK (v IS NOT NULL) NOT VALID; ELSE EXECUTE 'ALTER TABLE cup ADD CONSTRAINT has_v NOT NULL v \
              NOT VALID'; END IF; END $$",
@@ -259,7 +259,8 @@ async fn from_postgres_to_its_like() {
         .await;
 }
 
-/// A schema is called otherwise in the target, by all that names it; large objects keep their numbers.
+/// A mapped schema is renamed in every object that references it, and large objects keep their
+/// OIDs.
 #[tokio::test(flavor = "multi_thread")]
 async fn from_postgres_under_another_name() {
     let lab = Lab::new(&[Kind::Postgres]).await.expect("always there");
@@ -279,7 +280,7 @@ async fn from_postgres_under_another_name() {
         ])
         .await;
     let args = ["--map-schema", "sales=crm", "--large-objects"];
-    // Nothing else here has bytes enough to wait for their rate.
+    // Only the large object is big enough to reach the byte rate limit.
     let limits = [
         "--set",
         "throttle.max_rate.bytes=150kB/s",
@@ -303,7 +304,8 @@ async fn from_postgres_under_another_name() {
     all_refused(&target, &["INSERT INTO remark VALUES (2, 9)"]).await;
 }
 
-/// As Rails and Laravel write their enumerations. The copy's server has other words for each of these than the source's.
+/// Rails and Laravel define enumerations this way. The target server prints each of these
+/// expressions differently from the source.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_copy_is_equal_however_postgres_rewords_its_conditions() {
     let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
@@ -320,7 +322,7 @@ async fn a_copy_is_equal_however_postgres_rewords_its_conditions() {
         ])
         .await;
     lab.copy(&source, &target, &[]).await;
-    // What the first copy has made is no other one.
+    // Objects from the first copy must be recognized as identical.
     lab.copy(&source, &target, &["--target-mode", "truncate"])
         .await;
     let verify = || {

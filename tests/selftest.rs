@@ -1,4 +1,5 @@
-//! Tests of the harness: a judge that can't say no proves nothing.
+//! Self-tests of the test support code: the oracle detects differences, leftovers are found, and
+//! the proxy injects its faults.
 
 use mysql_async::prelude::Queryable;
 
@@ -10,7 +11,7 @@ use crate::harness::{
     dataset, leftovers, oracle, process::Dir, proxy, proxy::Proxy, proxy::Trap, server,
 };
 
-/// Copies a database in the plainest way there is: CREATE TABLE … LIKE, INSERT … SELECT.
+/// Copies tables without Sterna, using `CREATE TABLE … LIKE` and `INSERT … SELECT`.
 async fn plain_copy(server: &server::Server, from: &str, to: &str, tables: &[&str]) -> String {
     let url = server.create(to).await;
     for table in tables {
@@ -84,7 +85,8 @@ async fn the_judge_sees_foreign_keys_floats_and_decimals() {
     says_no(change, file, format!("sqlite:{}", dir.file("b.db"))).await;
 }
 
-/// What is equal by an engine's own sums isn't read any more.
+/// The oracle does not read tables whose server-side checksums are equal, so the checksums must be
+/// reliable.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_sums_of_an_engine_notice_every_difference() {
     let made = [
@@ -142,7 +144,7 @@ async fn leftovers_are_noticed() {
         )
         .await;
     assert_eq!(leftovers::prepared(&server).await, ["left"]);
-    // A prepared transaction survives the server's death, and so does our noticing.
+    // A prepared transaction survives a server crash and must still be detected.
     server.kill();
     server.run().await;
     assert_eq!(leftovers::prepared(&server).await, ["left"]);
@@ -177,7 +179,7 @@ async fn the_proxy_cuts_and_loses_answers() {
         .await
         .expect("through");
     proxy.cut();
-    // The proxy's tasks hear of it a moment later.
+    // The proxy closes the connections asynchronously.
     let cut = async { while conn.query_drop("SELECT 1").await.is_ok() {} };
     tokio::time::timeout(secs(120), cut)
         .await
@@ -205,7 +207,7 @@ async fn the_proxy_holds_back_refuses_and_loses_requests() {
     );
     let through = || async { mysql_async::Conn::from_url(url.as_str()).await };
     let rows = || async { server.count("d.t").await };
-    // A trap waits for its turn on one connection.
+    // The trap is armed only on the connection that sent the first pattern.
     proxy.trap_after(Some(b"SELECT 7"), b"VALUES (1)", Trap::LoseRequest);
     let (mut first, mut second) = (through().await.expect("up"), through().await.expect("up"));
     first.query_drop("SELECT 7").await.expect("not trapped");
@@ -213,11 +215,11 @@ async fn the_proxy_holds_back_refuses_and_loses_requests() {
     second.query_drop(insert).await.expect("the trap is not armed on this connection");
     assert!(first.query_drop(insert).await.is_err(), "the connection is cut");
     assert_eq!((rows().await, proxy.sprung()), (1, 1), "never asked");
-    // The work is done, the answer lost, and the client told.
+    // The statement takes effect, but the client gets an error instead of the response.
     proxy.trap(b"VALUES (2)", Trap::LoseAnswer);
     let lost = second.query_drop("INSERT INTO t VALUES (2)").await;
     assert!(lost.is_err() && rows().await == 2, "{lost:?}");
-    // What was held back arrives when it is released.
+    // A held request arrives once it is released.
     let mut third = through().await.expect("up");
     proxy.hold(proxy::Way::ToServer);
     let mut held = Box::pin(third.query_drop("INSERT INTO t VALUES (3)"));

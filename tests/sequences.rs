@@ -1,4 +1,4 @@
-//! Where PostgreSQL sequences continue after a copy and after a cutover.
+//! The next values of PostgreSQL sequences after a copy and after a cutover.
 
 use crate::cutover::pairs::Pair;
 use crate::cutover::scene::Scene;

@@ -14,7 +14,7 @@ use crate::harness::skip::skipped;
 /// The server versions whose variables are all classified.
 const CLASSIFIED_VERSIONS: [&str; 3] = ["10.11.", "9.7.", "15."];
 
-/// The assignments of `inventory` for the variables that the server has.
+/// Returns the assignments in `inventory` for the variables that the server has.
 fn unusual_values<'a>(inventory: &'a str, inherited: &[String], version: &str) -> Vec<&'a str> {
     let lines = inventory.lines().filter(|line| !line.starts_with('#'));
     let classified: Vec<&str> = lines.clone().flat_map(str::split_whitespace).collect();
@@ -178,7 +178,7 @@ async fn postgres_settings_do_not_change_results() {
                 '^(Reporting and Logging|Resource Usage|Query Tuning / (Planner|Genetic)|Statistics / Monitoring)'";
     let inherited = Vec::from_iter(server.sql("shop", list).lines().map(str::to_owned));
     let version = server.sql("shop", "SHOW server_version");
-    // A role's settings are inherited like the server's, and spare the test's own sessions.
+    // A role's settings are inherited like the server's, but do not affect the test's own sessions.
     let mut script = "CREATE USER mover SUPERUSER;".to_owned();
     for setting in unusual_values(
         include_str!("server_settings/postgres.txt"),

@@ -1,4 +1,5 @@
-//! Servers as people have set them up, and what of a database depends on it.
+//! Migrations with non-default server configurations: case-insensitive names, invisible primary
+//! keys, an extension schema, TLS-only access, connection poolers and Galera.
 
 use std::future::Future;
 use std::path::Path;
@@ -11,7 +12,7 @@ use crate::harness::process::{Sterna, soon};
 use crate::harness::server::Server;
 use crate::harness::skip::skipped;
 
-/// Follows the source at `url` while it is changed, then completes the job.
+/// Runs CDC from `url` while `changes` runs, then completes the job.
 async fn follow(lab: &Lab, url: &str, target: &Database, changes: impl Future<Output = ()>) {
     let state = lab.dir.file("followed");
     let command = || {
@@ -60,13 +61,13 @@ async fn a_mariadb_that_folds_names_and_changes_timestamps() {
     target.exec(&["UPDATE bill SET v = 2"]).await;
     let stayed = "SELECT paid = '2020-01-02 03:04:05' FROM bill";
     assert_eq!(target.says(stayed).await, Ok(true));
-    // The URL has the database's name as people say it, the server in its own letters.
+    // The URL spells the database name in mixed case, and the server stores it in lower case.
     target
         .exec(&[
             "CREATE DATABASE old",
             "CREATE TABLE old.bill (id INT PRIMARY KEY)",
             "CREATE VIEW bills AS SELECT id FROM bill UNION ALL SELECT id FROM old.bill",
-            // More than a session may read here that doesn't ask for it.
+            // The table exceeds `max_join_size`, so reading it requires `sql_big_selects`.
             "SET sql_big_selects = 1",
             "CREATE TABLE visit (id INT PRIMARY KEY)",
             "INSERT INTO visit SELECT seq FROM seq_1_to_5000",
@@ -89,8 +90,8 @@ async fn a_mariadb_that_folds_names_and_changes_timestamps() {
     assert_eq!(one, Ok(true));
 }
 
-/// Keys that the server demands, makes by itself and hides; a foreign key that it takes when asked; and a
-/// user who has to come over TLS.
+/// Covers required and generated invisible primary keys, a foreign key on a non-unique index
+/// (allowed only by a setting), and an account that requires TLS.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_mysql9_with_ideas_of_its_own_about_keys() {
     let Some(server) = Mysql9::start() else {
@@ -138,7 +139,8 @@ async fn a_mysql9_with_ideas_of_its_own_about_keys() {
     lab.clone(&file, &two, &["--target-mode", "truncate"])
         .ok()
         .await;
-    // The server gives this one a key of its own, which its log has and its catalogue hides.
+    // The server adds a primary key to this table, which appears in the binlog but not in the
+    // catalog.
     let three = at("three");
     three
         .exec(&[
@@ -154,7 +156,7 @@ async fn a_mysql9_with_ideas_of_its_own_about_keys() {
     assert_eq!(copy.says(both).await, Ok(true));
 }
 
-/// As hosted servers keep them.
+/// Managed services install extensions in a separate schema.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_postgres_with_a_schema_for_its_extensions() {
     let lab = Lab::new(&[Kind::Postgres]).await.expect("always there");
@@ -174,8 +176,8 @@ async fn a_postgres_with_a_schema_for_its_extensions() {
     assert_eq!(target.says(changed).await, Ok(true));
 }
 
-/// Nothing but TLS, of which the URL says nothing; a pool in front, for whose other clients a job's settings
-/// would stay, and one that gives each client a session.
+/// The server requires TLS, which the URL does not mention. A transaction-mode pooler is rejected,
+/// because the job's session settings would leak to other clients. A session-mode pooler works.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_postgres_that_takes_only_tls_behind_a_pooler() {
     let server = postgres::Server::start(&[]);
@@ -206,13 +208,13 @@ async fn a_postgres_that_takes_only_tls_behind_a_pooler() {
     let both = "SELECT count(*) = 2 FROM visit";
     assert_eq!(copy.says(both).await, Ok(true));
     let pooled = lab.database(Kind::Sqlite, "pooled").await;
-    // Whether its log is read too depends on the pooler's version.
+    // Whether the WAL is also replayed depends on the pooler's version.
     lab.clone(&own, &pooled, &[]).ok().await;
     assert_eq!(pooled.says(both).await, Ok(true));
     lab.clone(&file, &own, &[]).ok().await;
 }
 
-/// A cluster of one member; None = there is no Galera here.
+/// Starts a single-node Galera cluster. Returns `None` if Galera is not installed.
 async fn galera(extra: &[&str]) -> Option<Server> {
     let places = [
         "/usr/lib/galera",
@@ -241,7 +243,7 @@ async fn galera(extra: &[&str]) -> Option<Server> {
     Some(Server::start(&all).await)
 }
 
-/// Which know no XA, and send what a transaction did to each other as a whole.
+/// Galera does not support XA, and replicates each transaction as one write set.
 #[tokio::test(flavor = "multi_thread")]
 async fn members_of_galera_clusters() {
     let Some(server) = galera(&["--log-slave-updates"]).await else {
@@ -269,7 +271,7 @@ async fn members_of_galera_clusters() {
     let refused = lab.clone(&source, &target, &[]).run().await;
     assert_ne!(refused.code, 0, "{refused}");
     assert!(refused.stderr.contains("wsrep_mode is"), "{refused}");
-    // The table without a key is one transaction, and longer than that.
+    // The keyless table is loaded in one transaction, which exceeds this write-set limit.
     target
         .exec(&[
             "SET GLOBAL wsrep_mode = ''",
@@ -285,7 +287,7 @@ async fn members_of_galera_clusters() {
     let all = "SELECT count(*) = 5000 AND sum(at = 7) = 2 AND sum(at = 1) = 0 AND (SELECT v = 2 FROM bill) \
                FROM visit";
     assert_eq!(target.says(all).await, Ok(true));
-    // Its log has what applications write here alone.
+    // Without `log_slave_updates`, a node's binlog contains only its local writes.
     let copy = lab.database(Kind::Sqlite, "tgt").await;
     let refused = lab.clone(&target, &copy, &["--follow"]).run().await;
     assert_ne!(refused.code, 0, "{refused}");

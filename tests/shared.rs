@@ -1,11 +1,11 @@
-//! A database that several applications share, and a user with rights on one of them: what is the others' is in
-//! nobody's way, at either end.
+//! Databases shared by several applications, migrated by a user with privileges on only one. The
+//! other applications' objects must not block the job on either side.
 
 use crate::cutover::scene::Scene;
 use crate::harness::lab::{Database, Kind, Lab};
 use crate::harness::process::Dir;
 
-/// The same database for a user without a password.
+/// Returns the same database with a URL for `user`, without a password.
 fn seen_by(user: &str, database: &Database) -> Database {
     let (scheme, rest) = database.url.split_once("://").expect("a server");
     let (_, place) = rest.split_once('@').expect("a user");
@@ -15,7 +15,7 @@ fn seen_by(user: &str, database: &Database) -> Database {
     }
 }
 
-/// Another application's, in a schema that is closed and in one that is open.
+/// Objects of another application, in an inaccessible schema and in an accessible one.
 const OTHERS: &str = "CREATE SCHEMA auth; CREATE TABLE auth.login (id serial PRIMARY KEY); CREATE TABLE auth.token \
     (id int GENERATED ALWAYS AS IDENTITY); CREATE SEQUENCE auth.ticket; CREATE TABLE theirs (id serial PRIMARY KEY)";
 
@@ -38,7 +38,7 @@ async fn sequences_of_others_need_not_be_read() {
     target.exec(&[&others, &grant, open]).await;
     let (from, to) = (seen_by("tenant", &source), seen_by("tenant", &target));
     let only = ["-t", "mine", "--no-replay"];
-    // Its own it must.
+    // The sequence of the selected table must be readable.
     let refused = lab.clone(&from, &to, &only).run().await;
     let grant = r#"GRANT SELECT ON SEQUENCE mine_id_seq TO "tenant""#;
     assert!(refused.stderr.contains(grant), "{refused}");
@@ -120,7 +120,7 @@ async fn no_sequence_that_others_use_is_set_back() {
         );
         assert_eq!(target.says(&all).await, Ok(true), "{mine}");
     };
-    // Rows among others' can't be verified.
+    // Rows appended to an existing table cannot be verified.
     let appended = lab
         .clone(&source, &target, &["--target-mode", "append"])
         .run()

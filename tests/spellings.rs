@@ -1,4 +1,4 @@
-//! URLs and passwords as people have them already, for other programs.
+//! Connection URLs, option files and environment variables written for other clients and drivers.
 
 use crate::harness::lab::{Kind, Lab};
 use crate::harness::process::Sterna;
@@ -15,7 +15,7 @@ async fn databases_are_reached_as_their_own_clients_reach_them() {
             "INSERT INTO t VALUES (1)",
             "CREATE USER app@'%' IDENTIFIED BY 'p#ss'",
             "GRANT ALL ON *.* TO app@'%'",
-            // As root is in Debian's packages.
+            // Debian's packages configure root this way.
             "CREATE USER here@'%' IDENTIFIED VIA unix_socket",
         ])
         .await;

@@ -1,5 +1,5 @@
-//! The hooks of `deploy/switch` with the real PgBouncer and HAProxy: clients are led over, and never left
-//! standing.
+//! The cutover hooks in `deploy/switch`, with real PgBouncer and HAProxy: traffic is switched, and
+//! clients are never left paused.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -16,7 +16,7 @@ use crate::harness::pooler::{Pooler, script};
 use crate::harness::ports::free_port;
 use crate::harness::wait::{secs, until};
 
-/// A hook as a worker calls it: where clients are to go, and whether it worked.
+/// Runs a hook with the destination variables that a worker sets. Returns whether it succeeded.
 fn call(command: &mut Command, hook: &str, side: &str, port: u16, database: &str) -> bool {
     let called = command
         .env("STERNA_HOOK", hook)
@@ -27,7 +27,7 @@ fn call(command: &mut Command, hook: &str, side: &str, port: u16, database: &str
     called.status().expect("it runs").success()
 }
 
-/// One that writes without a pause, and must never see an error.
+/// A client that writes continuously and must never receive an error.
 struct Client {
     written: Arc<AtomicU64>,
     is_over: Arc<AtomicBool>,
@@ -56,7 +56,7 @@ impl Client {
         }
     }
 
-    /// Before the time is over after which clients that nobody lets go would go on anyway.
+    /// Asserts that the client writes again, before the hook's timeout would release it anyway.
     async fn goes_on(&self, what: &str) {
         let (before, began) = (self.written.load(SeqCst), Instant::now());
         until(what, secs(60), || async {
@@ -99,10 +99,10 @@ async fn pgbouncer_leads_clients_over_without_an_error_and_never_keeps_them() {
     assert!(hook("release", "switch_new", "60") && hook("release", "switch_new", "60"));
     client.goes_on("the client to write to the new database").await;
     assert_eq!(rows("switch_old"), held);
-    // Nobody comes back after this one.
+    // No release follows this hold, so it must expire.
     assert!(hook("hold", "switch_new", "1"));
     client.goes_on("the hold to expire").await;
-    // Nor after one that waits in vain for an open transaction.
+    // A hold that times out waiting for an open transaction must also release the clients.
     let mut open = PgConnection::connect(&pooler.url())
         .await
         .expect("connected");
@@ -127,14 +127,15 @@ async fn pgbouncer_leads_clients_over_without_an_error_and_never_keeps_them() {
     client.end().await;
 }
 
-/// A server that says its name to everybody and keeps the connection.
+/// Starts a server that sends `name` to each client and keeps the connection open. Returns its
+/// port.
 fn greeter(name: &'static str) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let port = listener.local_addr().expect("it").port();
     std::thread::spawn(move || {
         let mut kept = Vec::new();
         for mut stream in listener.incoming().flatten() {
-            // A look at whether it lives is no client.
+            // A health check may close its connection immediately.
             if stream.write_all(name.as_bytes()).is_ok() {
                 kept.push(stream);
             }
@@ -157,7 +158,7 @@ async fn haproxy_leads_new_connections_over_and_cuts_the_others() {
     let (source, target) = (greeter("source"), greeter("target"));
     let (port, folder) = (free_port(), tempfile::tempdir().expect("a folder"));
     let socket = folder.path().join("admin.sock").display().to_string();
-    // The file that is shipped, with this test's places.
+    // Use the shipped configuration with this test's paths and ports.
     let shipped = std::fs::read_to_string(script("haproxy.cfg")).expect("haproxy.cfg exists");
     let state = folder.path().join("servers").display().to_string();
     std::fs::write(&state, "").expect("written");

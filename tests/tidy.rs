@@ -1,5 +1,6 @@
-//! Reads the tree and fails what STYLE and the architecture forbid: sizes, layers, words, things
-//! that are declared and unused. Knows text only, no types; relies on rustfmt's layout.
+//! Source tree lints that enforce the style and architecture rules: size limits, layering,
+//! forbidden identifiers and unused declarations. The checks are textual and rely on rustfmt's
+//! layout.
 
 #[path = "tidy/circles.rs"]
 mod circles;
@@ -12,11 +13,11 @@ use std::path::{Path, PathBuf};
 use common::code::Code;
 use common::fault::Fault;
 
-/// Not counting the unit tests at the end of a file.
+/// Maximum length of a file, excluding the unit tests at its end.
 const FILE_LINES_MAX: usize = 800;
 const FUNCTION_LINES_MAX: usize = 70;
 
-/// What may not be named, where, and where it may after all.
+/// A layering rule: identifiers that are forbidden under certain paths, with exceptions.
 struct Layer {
     within: &'static [&'static str],
     except: &'static [&'static str],
@@ -150,7 +151,8 @@ fn files_and_functions_are_short_enough_to_read() {
     none(&found);
 }
 
-/// Every function with its number of lines; rustfmt puts its closing brace under its first word.
+/// Returns the name and line count of every function. Relies on rustfmt aligning the closing brace
+/// with the start of the signature.
 fn functions<'a>(lines: &[&'a str]) -> Vec<(&'a str, usize)> {
     let mut found = Vec::new();
     for (at, line) in lines.iter().enumerate() {
@@ -164,7 +166,7 @@ fn functions<'a>(lines: &[&'a str]) -> Vec<(&'a str, usize)> {
         }
         let close = format!("{}}}", " ".repeat(indent));
         let body = lines[at..].iter().position(|line| *line == close);
-        // A trait's declaration over several lines ends with `) -> X;` and has no body.
+        // A multi-line trait method declaration ends with `) -> X;` and has no body.
         let rest = lines[at + 1..].iter().take(body.unwrap_or(0));
         let declared = { rest }.any(|l| {
             let outer = l.len() - l.trim_start().len() == indent;
@@ -212,7 +214,7 @@ fn layers_know_only_what_they_may() {
     none(&found);
 }
 
-/// `cargo package --workspace` wants to know which version of a neighbour a crate needs.
+/// `cargo package --workspace` requires a version on every path dependency.
 #[test]
 fn neighbours_are_named_with_their_version() {
     let manifest = read(&root().join("Cargo.toml"));
@@ -291,7 +293,7 @@ fn what_is_declared_is_used() {
     none(&found);
 }
 
-/// Files that declare `Metric::ALL`, with the variants they list.
+/// Returns the variants of each `Metric` enum, keyed by file path.
 fn metrics() -> BTreeMap<String, Vec<String>> {
     let mut found = BTreeMap::new();
     for (path, text) in sources() {
@@ -322,7 +324,7 @@ fn every_error_has_its_page() {
     none(&found);
 }
 
-/// `path`, `path*`, or `path::name`: a file, and a function in it.
+/// A reference is a file (`path`), a pattern (`path*`) or a function in a file (`path::name`).
 #[test]
 fn guarantees_name_proofs_that_exist() {
     let text = read(&root().join("docs/guarantees.md"));
@@ -348,7 +350,8 @@ fn guarantees_name_proofs_that_exist() {
     none(&found);
 }
 
-/// A mutation whose text has gone from the code would prove nothing, and say so only late.
+/// A mutation whose text no longer occurs in the code tests nothing, which would otherwise be
+/// discovered only by a mutation run.
 #[test]
 fn every_mutation_finds_its_place_and_its_tests() {
     let all = texts();
@@ -420,7 +423,7 @@ fn the_reader_of_the_tree_can_see() {
     assert!(sources().len() > 30, "the source tree was not found");
 }
 
-/// Whether `word` stands in `line` as a word of its own.
+/// Returns true if `word` occurs in `line` and is not part of a longer identifier.
 fn names(line: &str, word: &str) -> bool {
     let part = |c: char| c.is_alphanumeric() || c == '_';
     line.match_indices(word).any(|(at, _)| {
@@ -432,7 +435,7 @@ fn names(line: &str, word: &str) -> bool {
     })
 }
 
-/// Lines without comments and string literals, numbered from 1.
+/// Returns the lines of `text` without comments and string contents, numbered from 1.
 fn code_lines(text: &str) -> impl Iterator<Item = (usize, String)> {
     text.lines().enumerate().map(|(at, line)| {
         let without_strings: String = line.split('"').step_by(2).collect::<Vec<_>>().join("\"\"");
@@ -458,14 +461,15 @@ fn read(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap_or_default()
 }
 
-/// Every Rust file of the project, by its path.
+/// Returns the content of every Rust file in the project, keyed by relative path.
 fn sources() -> BTreeMap<String, String> {
     let mut all = texts();
     all.retain(|path, _| path.ends_with(".rs"));
     all
 }
 
-/// Every text file of the project, by its path; what git doesn't track is left out by name.
+/// Returns the content of every text file in the project, keyed by relative path. Build output,
+/// state directories, `.git` and `Cargo.lock` are skipped.
 fn texts() -> BTreeMap<String, String> {
     let mut found = BTreeMap::new();
     let mut dirs = vec![root()];

@@ -1,6 +1,6 @@
-//! The three torture databases copied on their own engine by the real binary: every value the same
-//! to the last bit, and the schemas as the engines' own dump tools show them. `torture/*.sql` say
-//! table by table which trap each one is.
+//! Same-engine copies of the three torture databases. Values must be bit-identical, and schemas
+//! equal according to each engine's dump tool. Comments in the SQL fixtures explain the edge case
+//! that each table covers.
 
 use crate::harness::dumps::{self, Allowed};
 use crate::harness::lab::{Database, Kind, Lab, mysql_exec};
@@ -11,7 +11,7 @@ const MYSQL: &str = include_str!("torture/mysql_torture.sql");
 const POSTGRES: &str = include_str!("torture/pg_torture.sql");
 const SQLITE: &str = include_str!("torture/sqlite_torture.sql");
 
-/// Differences of schema dumps that are as they should be.
+/// Expected differences between the schema dumps of source and copy.
 const ALLOWED_SQLITE: &[Allowed] = &[];
 const ALLOWED_MYSQL: &[Allowed] = &[
     (
@@ -25,7 +25,7 @@ const ALLOWED_MYSQL: &[Allowed] = &[
 ];
 const ALLOWED_POSTGRES: &[Allowed] = &[];
 
-/// What a dump of a copy may have otherwise.
+/// Returns the schema dump differences that are expected for `kind`.
 pub fn allowed(kind: Kind) -> &'static [Allowed] {
     match kind {
         Kind::Sqlite => ALLOWED_SQLITE,
@@ -34,8 +34,8 @@ pub fn allowed(kind: Kind) -> &'static [Allowed] {
     }
 }
 
-/// A database of that kind with its engine's torture in it. MySQL's makes two databases of fixed
-/// names, so the server must be the test's own.
+/// Creates the torture database for `kind`. The MySQL script creates two databases with fixed
+/// names, so the test needs a server to itself.
 pub async fn source(lab: &Lab, kind: Kind) -> Database {
     match kind {
         Kind::Sqlite => {
@@ -93,7 +93,8 @@ async fn postgres() {
     same_engine(Kind::Postgres).await;
 }
 
-/// MySQL's second database: the URL says its name, which is an injection of its own.
+/// Copies from and to MySQL's second torture database, whose name in the URL is itself a SQL
+/// injection.
 async fn hostile_name(kind: Kind) {
     let Some(lab) = Lab::new(&[kind]).await else {
         return;
@@ -110,7 +111,7 @@ async fn hostile_name(kind: Kind) {
     ask::assert_equal(&lab, &hostile, &target, &[]).await;
     values::assert_same(&hostile, &target, &[]).await;
     dumps::assert_same(&hostile, &target, &[]).await;
-    // And as a target: into a new database of that name.
+    // Recreate the database with that name and use it as the target.
     mysql_exec(
         &target.url,
         &[format!(

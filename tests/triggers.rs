@@ -1,10 +1,10 @@
-//! Tables that are at the target already, with the application's triggers: these don't act on what is
-//! copied or repaired, or nothing is written.
+//! Triggers on existing target tables must not fire during a copy or repair. Where they cannot be
+//! disabled, the job writes nothing.
 
 use crate::harness::lab::{Database, Kind, Lab};
 use crate::harness::process::Sterna;
 
-/// One that writes a row for each that comes.
+/// Returns a schema with a trigger that logs every inserted row.
 fn schema(kind: Kind) -> Vec<&'static str> {
     let tables = [
         "CREATE TABLE item (id INT PRIMARY KEY, n INT)",
@@ -68,7 +68,7 @@ async fn not_fired(kind: Kind) {
         copy.ok().await;
     }
     verified(&lab, &source, &target, 0).await;
-    // The trigger is there again, or still; a repair doesn't wake it.
+    // The trigger has been recreated or was never dropped. A repair must not fire it.
     target.exec(&["DELETE FROM item WHERE id = 2"]).await;
     verified(&lab, &source, &target, 10).await;
     let plan = lab.dir.file("plan.json");

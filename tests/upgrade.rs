@@ -1,11 +1,12 @@
-//! From the tests' PostgreSQL to one of 18, which `scripts/test` installs where it can.
+//! Major version upgrade from the test suite's PostgreSQL to version 18, which `scripts/test`
+//! installs if possible.
 
 use crate::harness::accounts::use_superuser;
 use crate::harness::postgres::Server;
 use crate::harness::process::{Dir, Finished, Sterna};
 use crate::harness::skip::skipped;
 
-/// What 18 writes in other words than 14 and 15 do, or reads otherwise.
+/// Definitions that PostgreSQL 18 prints or parses differently from versions 14 and 15.
 const SHOP: &str = "CREATE TABLE system_user (id int PRIMARY KEY, system_user text CHECK (system_user <> 'a'));
     CREATE ROLE reader; CREATE POLICY own ON system_user TO reader USING (true);
     CREATE VIEW few AS SELECT id FROM system_user WHERE id < 5;

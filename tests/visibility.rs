@@ -1,4 +1,5 @@
-//! What an account cannot see is reported with its `GRANT`, and is never taken for absent.
+//! Objects and statistics that an account cannot see are reported with the required `GRANT`, and
+//! are never assumed to be absent.
 
 use common::check::{End, Grade};
 use common::code::Code;
@@ -25,7 +26,7 @@ async fn run(args: &[&str]) -> Finished {
     command.args(&["-o", "json"]).run().await
 }
 
-/// The ST2019 notes of a command that must succeed.
+/// Runs a command that must succeed and returns its ST2019 notes.
 async fn reported(args: &[&str]) -> String {
     let finished = run(args).await;
     finished.expect_ok();
@@ -38,7 +39,7 @@ async fn reported(args: &[&str]) -> String {
     notes.filter(|note| note.starts_with("ST2019")).collect()
 }
 
-/// The source's check of this name, or null.
+/// Returns the source's preflight check `name`, or null.
 async fn check(source: &str, target: &str, name: &str) -> Value {
     run(&["check", source, target, "--include-check", name])
         .await
@@ -46,7 +47,7 @@ async fn check(source: &str, target: &str, name: &str) -> Value {
         .clone()
 }
 
-/// The grade and code of one of the checks before a cutover.
+/// Returns the grade and error code of the cutover check `name`.
 async fn cutover_check(url: &str, place: Place, name: &str) -> (Grade, Option<Code>) {
     let spec = JobSpec::new("shop", Endpoint::new(url), Endpoint::new(url));
     let side = connector::open(&spec.source, &Secrets::default()).expect("a valid URL");

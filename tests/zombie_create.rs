@@ -1,6 +1,6 @@
-//! A worker stopped (SIGSTOP) just before its create task makes fence, ledger and tables, and woken
-//! after another one has finished the whole job under `recreate`: it must not touch the target, nor
-//! leave bookkeeping behind. Judged by the rows themselves.
+//! A worker is suspended with SIGSTOP just before it creates the fence, ledger and tables, and
+//! resumed after another worker has completed the job in `recreate` mode. The stale worker must not
+//! change the target's rows or leave metadata tables behind.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,8 @@ use crate::harness::process::Dir;
 use crate::harness::wait::{secs, until};
 use crate::harness::{dataset, leftovers, oracle, server};
 
-/// A cluster whose only worker has stopped right before it makes the books of job "z".
+/// Starts a cluster whose only worker is suspended just before it creates the metadata tables of
+/// job `z`.
 async fn stopped_before_books(source: &str, target: &str) -> Cluster {
     let mut cluster = Cluster::start(1, 0).await;
     let hold = Hold::new();
@@ -27,7 +28,7 @@ async fn stopped_before_books(source: &str, target: &str) -> Cluster {
         .expect_ok();
     let zombie = cluster.worker("zombie");
     zombie.says("create-before-books", secs(60)).await;
-    // Meanwhile it locks tables of the source for a moment: stopped in that it would keep them.
+    // Other tasks briefly lock source tables, and a suspended worker would keep those locks.
     until("all other tasks to finish", secs(60), || async {
         let events = cluster.events("z").await;
         let tasks = |name: &str| -> BTreeSet<u64> {
@@ -38,26 +39,26 @@ async fn stopped_before_books(source: &str, target: &str) -> Cluster {
         (given.difference(&done).count() == 1).then_some(())
     })
     .await;
-    // It finds nothing more to wait for when it wakes.
+    // Release the hold, so that the worker continues as soon as it is resumed.
     cluster.worker("zombie").signal("STOP");
     hold.let_go();
     cluster
 }
 
-/// Another worker does the job from its beginning to its end.
+/// Starts another worker and waits until it completes the job.
 async fn finished_by_another(cluster: &mut Cluster) {
     cluster.start_worker("other", &[]);
     cluster.wait_completed("z", secs(120)).await.expect_ok();
 }
 
-/// The stopped one goes on, finds its leader again, and ends in order.
+/// Resumes the suspended worker, waits until it rejoins, and shuts it down cleanly.
 async fn woken(cluster: &mut Cluster) {
     let zombie = cluster.worker("zombie");
     zombie.signal("CONT");
     cluster.until_workers(2).await;
     let position = cluster.workers.iter().position(|w| w.name == "zombie");
     let zombie = cluster.workers.remove(position.expect("the worker was started"));
-    // A worker that is told to end waits for what it has begun.
+    // After SIGTERM, a worker waits for its running tasks.
     zombie.signal("TERM");
     zombie.finish(secs(60)).await;
 }

@@ -1,7 +1,7 @@
-//! Archives: what a folder of backups holds, as everybody who writes, reads or prunes one sees it.
+//! The backup archive format: manifests, backup names, size limits and retention.
 //!
-//! An *archive* is what a URL names; a *backup* is a folder in it, and is whole when it has a
-//! [`Manifest`]. docs/archive.md describes both for people and other programs.
+//! An *archive* is the directory or bucket that a URL names. A *backup* is a folder in an archive,
+//! and is complete once it has a [`Manifest`]. docs/reference/archive-format.md specifies both.
 
 mod manifest;
 mod moment;
@@ -31,9 +31,9 @@ pub fn excerpt(text: &str) -> String {
     }
 }
 
-/// An unfinished backup to which nothing was written for so long isn't being made any more.
+/// Time without writes after which an unfinished backup is considered abandoned.
 pub const ABANDONED_MS: u64 = 86_400_000;
-/// The same, as people are told.
+/// [`ABANDONED_MS`] formatted for messages.
 pub const ABANDONED: &str = "24h";
 
 /// Lower-case hexadecimal digits of the SHA-256 of `data`, as `sha256sum` prints it.
@@ -43,7 +43,7 @@ pub fn sha256(data: &[u8]) -> String {
     use sha2::{Digest as _, Sha256};
     let mut text = String::with_capacity(64);
     for byte in Sha256::digest(data) {
-        // Writing to a string can't fail.
+        // Writing to a `String` cannot fail.
         let _ = write!(text, "{byte:02x}");
     }
     text

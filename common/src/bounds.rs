@@ -1,5 +1,5 @@
-//! Key bounds of a table's buckets, and the ranges between them. Bounds are packed: there may be a
-//! million of them, in every coordinator.
+//! Key bounds that divide a table into buckets, and the key ranges between them. Bounds are stored
+//! compactly because every coordinator may hold a million of them.
 
 use std::fmt;
 
@@ -7,36 +7,37 @@ use serde::de::{SeqAccess, Visitor};
 use serde::ser::SerializeSeq;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// One literal per key column (a prefix of the key is allowed), written by the source's connector
-/// and opaque to everyone else: only the source, with its collation, ever compares it.
+/// A boundary between two key ranges: one literal per column of the key or of a key prefix. The
+/// literals are opaque outside the source connector; only the source server compares them, with its
+/// own collation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct KeyBound(pub Vec<String>);
 
-/// Half-open range `[from, until)` of a table's key; None = unbounded on that side.
+/// The half-open range `[from, until)` of a table's key. `None` means unbounded on that side.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyRange {
     pub from: Option<KeyBound>,
     pub until: Option<KeyBound>,
 }
 
-/// How a table can be cut into buckets, as the inspecting worker found it.
+/// Key values sampled during schema inspection, at which a table can be split into buckets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeySample {
-    /// The key columns the bounds are about; empty = the table can't be cut by key.
+    /// The key columns that the bounds refer to; empty if the table cannot be split by key.
     pub columns: Vec<String>,
-    /// Strictly ascending in the source's own order; k bounds make k+1 buckets.
+    /// The bounds, strictly ascending in the source's sort order. k bounds define k+1 buckets.
     pub bounds: Bounds,
 }
 
-/// Ascending bounds, as [`KeyBound`]s one after another; written as a list of these.
+/// A compactly stored ascending sequence of [`KeyBound`]s, serialized as a list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Bounds {
-    /// Every value of every bound.
+    /// The values of all bounds, concatenated.
     text: String,
-    /// Where each value ends in `text`.
+    /// The end offset of each value in the concatenated text.
     values: Vec<u32>,
-    /// Where each bound ends in `values`.
+    /// The number of values up to the end of each bound.
     bounds: Vec<u32>,
 }
 
@@ -52,7 +53,7 @@ impl Bounds {
     pub fn push(&mut self, bound: &KeyBound) {
         for value in &bound.0 {
             self.text.push_str(value);
-            // A plan is one message, far below 4 GiB.
+            // The cast is safe: a plan fits in one message, which is far smaller than 4 GiB.
             self.values.push(self.text.len() as u32);
         }
         self.bounds.push(self.values.len() as u32);
@@ -68,8 +69,8 @@ impl Bounds {
         Some(KeyBound((begin..end).map(value).collect()))
     }
 
-    /// The half-open range below the bound `at`, from the one before it. The first has no beginning, and the one after
-    /// the last bound no end.
+    /// Returns the half-open range from bound `at - 1` to bound `at`. The first range has no lower
+    /// bound and the last has no upper bound.
     pub fn range(&self, at: usize) -> KeyRange {
         KeyRange {
             from: at.checked_sub(1).and_then(|before| self.get(before)),
@@ -77,12 +78,12 @@ impl Bounds {
         }
     }
 
-    /// About what they take in an entry of the log.
+    /// Estimates the size of the bounds in a Raft log entry.
     pub fn bytes(&self) -> usize {
         self.text.len() + 8 * self.len()
     }
 
-    /// Leaves out every second one, from the first on.
+    /// Removes every second bound, starting with the first.
     pub fn halve(&mut self) {
         let kept = (1..self.len()).step_by(2);
         *self = kept.filter_map(|at| self.get(at)).collect();
@@ -93,7 +94,7 @@ impl Bounds {
     }
 }
 
-/// Where the part at `at` begins: at the end of the one before.
+/// Returns the start offset of element `at`, given the end offsets of all elements.
 fn before(ends: &[u32], at: usize) -> usize {
     match at.checked_sub(1) {
         Some(before) => ends[before] as usize,

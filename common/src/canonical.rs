@@ -1,10 +1,10 @@
-//! What canonical texts say: the parts of a day, the digits of a number, the bounds of whole numbers.
-//! A text that isn't one of its type has none.
+//! Parsing and normalization of values in canonical text form: dates, decimals, network addresses
+//! and UUIDs. Parsers return `None` for text that is not of their type.
 
 use core::net::IpAddr;
 use std::borrow::Cow;
 
-/// Year, month and day of `YYYY-MM-DD…`, whatever their values.
+/// Parses the year, month and day of `YYYY-MM-DD…` without checking their ranges.
 pub fn date_parts(cell: &[u8]) -> Option<(u32, u32, u32)> {
     let number = |digits: &[u8]| -> Option<u32> {
         digits.iter().try_fold(0_u32, |number, digit| {
@@ -23,12 +23,13 @@ pub fn date_parts(cell: &[u8]) -> Option<(u32, u32, u32)> {
     Some((year, number(month)?, number(day)?))
 }
 
-/// Whether a text begins with a day that every engine knows.
+/// Returns whether `text` starts with a valid calendar date.
 pub fn is_date(text: &str) -> bool {
     date_parts(text.as_bytes()).is_some() && !is_zero_date(text.as_bytes())
 }
 
-/// Whether a text begins with a day that no calendar has.
+/// Returns whether `cell` starts with a well-formed but nonexistent date, such as `0000-00-00` or
+/// February 30.
 pub fn is_zero_date(cell: &[u8]) -> bool {
     let Some((year, month, day)) = date_parts(cell) else {
         return false;
@@ -43,13 +44,13 @@ pub fn is_zero_date(cell: &[u8]) -> bool {
     year == 0 || !(1..=12).contains(&month) || !(1..=days).contains(&day)
 }
 
-/// Digits before and after the point of a plain decimal number, without zeros that say nothing.
+/// Counts the digits before and after the decimal point, ignoring leading and trailing zeros.
 pub fn digits(cell: &[u8]) -> Option<(u32, u32)> {
     let (before, after) = parts(cell)?;
     Some((before.len() as u32, after.len() as u32))
 }
 
-/// These digits themselves.
+/// Returns the digits before and after the decimal point, without leading and trailing zeros.
 pub fn parts(cell: &[u8]) -> Option<(&[u8], &[u8])> {
     let unsigned = cell
         .strip_prefix(b"-")
@@ -72,7 +73,7 @@ pub fn parts(cell: &[u8]) -> Option<(&[u8], &[u8])> {
     Some((before, after))
 }
 
-/// A number with an exponent as plain digits, exactly as its shortest text says.
+/// Converts a number in scientific notation to plain decimal notation, without rounding.
 pub fn expanded(cell: &[u8]) -> Option<Vec<u8>> {
     let text = std::str::from_utf8(cell).ok()?;
     let (mantissa, exponent) = text.split_once(['e', 'E'])?;
@@ -93,7 +94,7 @@ pub fn expanded(cell: &[u8]) -> Option<Vec<u8>> {
     Some(format!("{sign}{before}.{after}").into_bytes())
 }
 
-/// Without zeros at the end of a fraction.
+/// Removes trailing zeros from the fractional part, and the decimal point if no fraction remains.
 pub fn strip_fraction(cell: &[u8]) -> &[u8] {
     if !cell.contains(&b'.') {
         return cell;
@@ -105,7 +106,7 @@ pub fn strip_fraction(cell: &[u8]) -> &[u8] {
     cell[..end].strip_suffix(b".").unwrap_or(&cell[..end])
 }
 
-/// A number's digits, and no more.
+/// Normalizes a decimal number by removing redundant zeros and a redundant sign.
 pub fn canonical_decimal(cell: &[u8]) -> Cow<'_, [u8]> {
     let stripped = strip_fraction(cell);
     let (negative, digits) = match stripped.strip_prefix(b"-") {
@@ -130,7 +131,7 @@ pub fn canonical_decimal(cell: &[u8]) -> Cow<'_, [u8]> {
     Cow::Owned(text)
 }
 
-/// An address, with the length of its network where that isn't all of it.
+/// Normalizes an IP address. The prefix length is omitted if it covers the whole address.
 pub fn canonical_inet(cell: &[u8]) -> Cow<'_, [u8]> {
     let parts = || -> Option<(IpAddr, Option<u8>)> {
         let text = std::str::from_utf8(cell).ok()?;
@@ -150,7 +151,7 @@ pub fn canonical_inet(cell: &[u8]) -> Cow<'_, [u8]> {
     }
 }
 
-/// The least and the greatest number of an integer type.
+/// Returns the minimum and maximum values of an integer type.
 pub fn int_range(bits: u8, unsigned: bool) -> (i128, i128) {
     let bits = u32::from(bits.clamp(1, 64));
     if unsigned {
@@ -160,7 +161,7 @@ pub fn int_range(bits: u8, unsigned: bool) -> (i128, i128) {
     }
 }
 
-/// The usual spelling of a UUID; None = it is none.
+/// Normalizes a UUID to lower case with hyphens. Returns `None` if `cell` is not a UUID.
 pub fn uuid(cell: &[u8]) -> Option<Cow<'_, [u8]>> {
     let hyphens = [8, 13, 18, 23];
     let exact = |(at, byte): (usize, &u8)| {

@@ -1,19 +1,19 @@
-//! What the bytes of a cell are where its engine's own form is more than the value.
+//! Encodings of native cells that contain escapes or a type tag in addition to the value.
 
 use std::borrow::Cow;
 
-/// What a cell's bytes are, beyond their form.
+/// The escaping or tagging that an engine applies to the bytes of a cell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Words {
     Plain,
-    /// PostgreSQL's COPY: backslashes escape.
+    /// PostgreSQL's COPY text format, with backslash escapes.
     CopyText,
-    /// Each begins with SQLite's storage class.
+    /// Each cell starts with a tag for its SQLite storage class.
     Classed,
 }
 
 impl Words {
-    /// The value itself.
+    /// Returns the cell with any COPY text escapes decoded.
     pub fn plain(self, cell: &[u8]) -> Cow<'_, [u8]> {
         match self {
             Words::CopyText if cell.contains(&b'\\') => Cow::Owned(unescaped(cell)),
@@ -22,7 +22,7 @@ impl Words {
     }
 }
 
-/// Of what COPY wrote.
+/// Decodes the backslash escapes of PostgreSQL's COPY text format.
 fn unescaped(cell: &[u8]) -> Vec<u8> {
     let mut plain = Vec::with_capacity(cell.len());
     let mut bytes = cell.iter();

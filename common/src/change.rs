@@ -1,5 +1,5 @@
-//! Changes of a source as they happen: where they are in its log, what they are, and what a set of
-//! them comes to. Nothing here waits or knows an engine.
+//! Engine-independent types for change data capture (CDC): change log positions, row changes,
+//! checkpoints and replication progress.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -16,16 +16,16 @@ use crate::value::RowBatch;
 pub mod cascade;
 pub mod net;
 
-/// The order of two points in **one** source's log: (file, offset) of a binary log, (0, LSN) of a
-/// write-ahead log, (0, number) in a change table.
+/// A sort key for positions within **one** source's change log: (file, offset) for a binlog, (0,
+/// LSN) for WAL, or (0, sequence number) for a change table.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct LogOrder(pub u64, pub u64);
 
-/// A point in a source's change log, between two of its transactions: everything up to `order` is
-/// applied. `text` is the connector's own word for it and all that it needs to go on from there
-/// (file and offset, GTID set, oldest open XA branch, …).
+/// A position between two transactions in a source's change log; everything up to `order` has been
+/// applied. `text` is connector-specific and holds all that is needed to resume there, such as file
+/// and offset, GTID set and oldest open XA branch.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Position {
     pub order: LogOrder,
@@ -33,7 +33,8 @@ pub struct Position {
 }
 
 impl Position {
-    /// As people see it: what stands behind a tab is for the connector only.
+    /// Returns the position for display, without the connector-internal data that follows the first
+    /// tab.
     pub fn shown(&self) -> &str {
         self.text.split('\t').next().unwrap_or_default()
     }
@@ -45,30 +46,31 @@ impl fmt::Display for Position {
     }
 }
 
-/// P0: from here on the source keeps what it logs for us, and every transaction that was open when
-/// it was taken has ended.
+/// The position at which CDC starts. The source retains its change log from here on, and every
+/// transaction that was open when the position was taken has ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Secured {
     pub position: Position,
-    /// Which server's log it is: system id and timeline, server uuid, …; compared at every connect.
+    /// The identity of the source server, such as its system identifier and timeline or its server
+    /// UUID. It is checked on every connection.
     pub identity: String,
 }
 
-/// What one row change is.
+/// The kind of a row change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Op {
-    /// One row in the batch: the new one.
+    /// An insert. The batch holds the new row.
     Insert,
-    /// Two rows in the batch: the old one, then the new one.
+    /// An update. The batch holds the old row, followed by the new row.
     Update,
-    /// One row in the batch: the old one.
+    /// A delete. The batch holds the old row.
     Delete,
-    /// No row in the batch. Everything of the table before it is gone.
+    /// A truncation, which removes all rows of the table. The batch holds no row for it.
     Truncate,
 }
 
 impl Op {
-    /// Rows it has in [`ChangeBatch::rows`].
+    /// Returns the number of rows that this operation occupies in [`ChangeBatch::rows`].
     pub fn rows(self) -> usize {
         match self {
             Op::Insert | Op::Delete => 1,
@@ -78,65 +80,71 @@ impl Op {
     }
 }
 
-/// Changes of one table in the order of the log. Rows have the plan's copied source columns in the
-/// plan's cell form, exactly as the source's reader yields them, so that everything that is done to
-/// copied rows can be done to these.
+/// Changes to one table, in change log order. Rows have the same columns and cell form as those
+/// from the source's bulk reader, so the same transformations apply to both.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChangeBatch {
     pub table: TableNo,
     pub ops: Vec<Op>,
     pub rows: RowBatch,
-    /// Old rows hold only their key columns, all other cells are NULL and mean nothing.
+    /// Whether old rows contain only their key columns. Their other cells are then NULL
+    /// placeholders.
     pub old_is_key: bool,
-    /// (row of `rows`, copied column) of new cells that the log doesn't hold because they didn't
-    /// change (PostgreSQL's TOAST); the cell itself is NULL. Ascending.
+    /// The (row index, copied column index) pairs, ascending, of new cells that the change log
+    /// omits because they did not change (unchanged TOAST values). These cells hold NULL
+    /// placeholders.
     pub unchanged: Vec<(u32, u32)>,
-    /// Those of `unchanged` that may have changed: made from a value that the log doesn't hold and others.
-    /// Ascending.
+    /// The entries of `unchanged`, ascending, that may have changed after all, because they are
+    /// computed from an omitted value together with other columns.
     pub unknown: Vec<(u32, u32)>,
-    /// Foreign keys were off for them: none has changed other rows. Told by logs that don't have such rows.
+    /// Whether foreign key checks were disabled for these changes, so that none cascaded. Set only
+    /// for change logs that omit cascaded changes.
     pub unchecked: bool,
 }
 
-/// What is noted in the target in the same transaction as the rows it is about.
+/// A CDC checkpoint. It is stored on the target in the same transaction as the changes that it
+/// covers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mark {
     pub position: Position,
-    /// When the last applied transaction was committed at the source, milliseconds of Unix time.
+    /// Source commit time of the last applied transaction, in Unix milliseconds.
     pub committed_at: Millis,
-    /// Tables with a change since their copy.
+    /// Tables that have received changes since the initial copy.
     pub touched: BTreeSet<TableNo>,
     pub counts: ChangeCounts,
-    /// Tables that were altered at the source since the plan was made: as they are from `position`
-    /// on, at both ends.
+    /// Updated plans of tables altered on the source after planning. They describe both source and
+    /// target from `position` on.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub altered: BTreeMap<TableNo, TablePlan>,
     #[serde(default, skip_serializing_if = "Apart::is_empty")]
     pub apart: Apart,
-    /// Tables that were copied again: what the log has of them up to here is in the copy.
+    /// For each reloaded table, the position up to which its new copy already contains the changes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub since: BTreeMap<TableNo, LogOrder>,
-    /// Tables that may have rows which a foreign key has changed at the source, unlogged, when their parent went.
+    /// Tables that may contain orphaned rows on the target, because the source did not log the
+    /// foreign key cascade when a parent row was removed.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub orphaned: BTreeSet<TableNo>,
-    /// A new copy is being put in the place of the old one.
+    /// The table swap in progress, which replaces tables with their reloaded copies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub joining: Option<Box<Joining>>,
-    /// In an archive: [`Secured::identity`], for whoever goes on from there.
+    /// Archives only: the source's [`Secured::identity`], for the job that continues from this
+    /// checkpoint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<String>,
-    /// In an archive: what the source's clock showed before the end of its log was asked for.
+    /// Archives only: the source's clock time just before the end position of its change log was
+    /// queried.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock: Option<Millis>,
 }
 
-/// What isn't followed of what the job's patterns choose.
+/// Tables that match the job's patterns but are not being replicated.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Apart {
-    /// Tables whose changes are left out until they are copied again.
+    /// Suspended tables, whose changes are skipped until they are reloaded.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub aside: BTreeMap<TableNo, Aside>,
-    /// Tables of the source that weren't there when the plan was made.
+    /// Tables created on the source after planning.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub newcomers: BTreeSet<String>,
 }
@@ -146,12 +154,12 @@ impl Apart {
         self.aside.is_empty() && self.newcomers.is_empty()
     }
 
-    /// Every table that the source has is followed: those that aren't were dropped there.
+    /// Returns whether every selected table that still exists on the source is being replicated.
     pub fn is_all_followed(&self) -> bool {
         self.newcomers.is_empty() && self.aside.values().all(|aside| aside.gone)
     }
 
-    /// Adds what another one has.
+    /// Adds the suspended and new tables of `other`.
     pub fn merge(&mut self, other: &Apart) {
         for (no, aside) in &other.aside {
             self.aside.entry(*no).or_insert_with(|| aside.clone());
@@ -160,7 +168,7 @@ impl Apart {
         self.newcomers.extend(other.newcomers.iter().cloned());
     }
 
-    /// Tables that the other one knows to be gone are.
+    /// Marks as dropped each suspended table that `other` records as dropped.
     pub fn recall_gone(&mut self, other: &Apart) {
         for (no, aside) in &mut self.aside {
             aside.gone |= other.aside.get(no).is_some_and(|known| known.gone);
@@ -168,30 +176,31 @@ impl Apart {
     }
 }
 
-/// Why a table isn't followed.
+/// The reason why replication of a table is suspended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Aside {
     pub why: String,
-    /// The source has no such table any more: the target's stays as it was.
+    /// Whether the table was dropped on the source. The target table is left unchanged.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub gone: bool,
 }
 
-/// Which tables a new copy brings: written before the target's tables are exchanged, so that whoever
-/// repeats that knows what is to come of it.
+/// The intent record of a table swap after a reload. It is written before the swap, so that a retry
+/// can complete it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Joining {
-    /// The job that copied them.
+    /// The reload job that copied the tables.
     pub job: JobUid,
-    /// Everything the log has up to here is in the copy.
+    /// The position up to which the new copies contain all changes.
     pub at: LogOrder,
     pub tables: BTreeMap<TableNo, TablePlan>,
-    /// Foreign keys from or to these tables that only the target has; after the exchange, those that are gone.
+    /// Foreign keys from or to these tables that exist only on the target. After the swap, only
+    /// those that were lost.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub foreign_keys: Vec<String>,
 }
 
-/// Row changes by kind, as the source made them.
+/// Counts of source transactions and of row changes by kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeCounts {
     pub transactions: u64,
@@ -206,25 +215,26 @@ impl ChangeCounts {
     }
 }
 
-/// How much of the source's log lies before us, and how much of it is left before it is removed.
+/// Replication lag in bytes and the remaining change log retention on the source.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogState {
-    /// Bytes between our position and the log's end.
+    /// Bytes between the job's position and the end of the change log.
     pub behind_bytes: u64,
-    /// Bytes that may still be written before the server removes what we need; None = no bound.
+    /// Bytes that can still be written before the server purges log data that the job needs; `None`
+    /// if unlimited.
     pub headroom_bytes: Option<u64>,
-    /// Time until the server removes what we need, as it stands; None = no bound.
+    /// Estimated time until the server purges log data that the job needs; `None` if unlimited.
     pub headroom_ms: Option<u64>,
-    /// Where the log ended when it was asked about.
+    /// The end of the change log at the time of the measurement.
     #[serde(default)]
     pub end: LogOrder,
 }
 
-/// Less than this is soon used up.
+/// Remaining log retention time below which a warning is shown.
 const HEADROOM_MS_MIN: u64 = 3_600_000;
 
 impl LogState {
-    /// What is in danger, if anything is.
+    /// Returns a warning if the source is about to purge log data that the job needs.
     pub fn warning(&self) -> Option<String> {
         let least = self.behind_bytes / 3;
         let bytes = self.headroom_bytes.filter(|room| *room < least);
@@ -237,33 +247,37 @@ impl LogState {
     }
 }
 
-/// How far a follow task is: shown to people, never part of the state.
+/// The progress of a CDC task. It is shown in the status but never stored in the replicated state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FollowProgress {
     pub position: String,
-    /// Age of the oldest change that isn't applied, at the time of the report; 0 = everything the
-    /// source logged is.
+    /// Age of the oldest unapplied change at the time of the report; 0 if all logged changes have
+    /// been applied.
     pub lag_ms: u64,
-    /// It can't be told yet: the task has just begun, or hears nothing of the source.
+    /// Whether the lag is unknown because the task has just started or receives nothing from the
+    /// source.
     #[serde(default)]
     pub lag_unknown: bool,
     pub log: LogState,
-    /// Read from the log and applied at the target since the task began.
+    /// Changes read from the change log since the task started. The next field counts those applied
+    /// to the target.
     pub read: ChangeCounts,
     pub applied: ChangeCounts,
-    /// The target shows whole source transactions, and did at every moment since.
+    /// Whether the target has become transactionally consistent, and has shown only whole source
+    /// transactions since.
     pub caught_up: bool,
-    /// Why it doesn't move, or what will soon be in the way.
+    /// The reason why replication is stalled or is about to fail.
     pub warning: Option<String>,
 }
 
 impl FollowProgress {
-    /// How far the target is behind, if that is known.
+    /// Returns the replication lag in milliseconds, if known.
     pub fn lag(&self) -> Option<u64> {
         (!self.lag_unknown).then_some(self.lag_ms)
     }
 
-    /// The target is where the source is: whole transactions, and the newest ones.
+    /// Returns whether the target is transactionally consistent and its lag is at most
+    /// `FOLLOW_IN_SYNC_MS`.
     pub fn is_in_sync(&self) -> bool {
         self.caught_up && self.lag().is_some_and(|ms| ms <= FOLLOW_IN_SYNC_MS)
     }

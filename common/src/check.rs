@@ -1,33 +1,33 @@
-//! What `sterna check` says: named checks of both ends, each with what it means and the statement
-//! that mends it. The connectors make them, see `Connector::check` in the worker.
+//! Results of the preflight checks that `sterna check` prints. Each has a name, a finding, its
+//! consequence and the statements that fix it. The connectors run the checks.
 
 use serde::{Deserialize, Serialize};
 
 use crate::code::Code;
 
-/// What came of a check; the worst is the greatest.
+/// The outcome of a check, ordered from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Grade {
     Passed,
-    /// The job can run; the user should know.
+    /// The job can run, but the user should review the finding.
     Warning,
-    /// The job can't run, or its result would be wrong.
+    /// The job cannot run, or would produce a wrong result.
     Failed,
 }
 
-/// Which end a check is about.
+/// The database that a check applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum End {
     Source,
     Target,
-    /// The two ends together, such as the difference of their clocks.
+    /// Source and target together, as in the check of their clock difference.
     Both,
 }
 
 impl End {
-    /// For people.
+    /// Returns the lower-case name for display.
     pub fn word(self) -> &'static str {
         match self {
             End::Source => "source",
@@ -37,25 +37,26 @@ impl End {
     }
 }
 
-/// One check and what came of it.
+/// The result of one preflight check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Check {
-    /// Stable, lower case with hyphens (`binlog-row-image`): what `--include-check` and `--exclude-check` match.
+    /// The stable, hyphenated name (such as `binlog-row-image`) that `--include-check` and
+    /// `--exclude-check` match.
     pub name: String,
     pub end: End,
-    /// Programs know it as `verdict`.
+    /// The outcome, called `verdict` in JSON output.
     #[serde(rename = "verdict")]
     pub grade: Grade,
-    /// What was found, with names and values: `binlog_row_image is MINIMAL`.
+    /// The finding, with names and values, such as `binlog_row_image is MINIMAL`.
     pub found: String,
-    /// What that means for the job; empty when it passed.
+    /// The consequence of the finding for the job; empty if the check passed.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub means: String,
-    /// Statements (or, where none can do it, words) that make it pass, in order; each can be run as
-    /// it stands, by a user who may.
+    /// Statements that fix the problem, in order, ready to be run by a sufficiently privileged
+    /// user. Instructions are given where no statement applies.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub fixes: Vec<String>,
-    /// The error that a job would stop with; None when it passed.
+    /// The error code with which a job would fail; `None` if the check passed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub code: Option<Code>,
 }

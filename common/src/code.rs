@@ -1,5 +1,5 @@
-//! What can go wrong, as a user meets it: every code with its title, exit status, what it means
-//! for the data and what to do. One table; the CLI, the log, the API and docs/errors read it.
+//! User-facing errors. One table defines each error code with its title, exit status, effect on the
+//! data and remedy. The CLI, logs, API and docs/errors all use it.
 
 use std::fmt;
 
@@ -8,15 +8,16 @@ use serde::{Deserialize, Serialize};
 use crate::legacy;
 use crate::remedy::{Action, Remedy, RunMode, StepKind, action_text};
 
-/// How a failed step is treated. Classified once, in the connector's `error.rs`.
+/// The way a failed operation is handled. The connector classifies each error once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ErrorClass {
-    /// May succeed if tried again: [`crate::retry`] picks the wait.
+    /// A retry may succeed, after a backoff delay.
     Transient,
-    /// Will fail again: the job stops.
+    /// A retry would fail again, so the job stops.
     Permanent,
-    /// Somebody else owns the unit by now: drop the work, report nothing, touch nothing.
+    /// The work unit has been reassigned. The worker must abandon it without reporting or changing
+    /// anything.
     Fenced,
 }
 
@@ -30,23 +31,23 @@ macro_rules! codes {
             /// Every code, for docs and tests.
             pub const ALL: &'static [Code] = &[$(Code::$name),*];
 
-            /// `ST1001`.
+            /// Returns the code as text, such as `ST1001`.
             pub fn as_str(self) -> &'static str {
                 match self { $(Code::$name => $code),* }
             }
-            /// The process's exit status when this error ends it.
+            /// Returns the exit status of a process that ends with this error.
             pub fn exit(self) -> u8 {
                 match self { $(Code::$name => $exit),* }
             }
-            /// One line, lower case.
+            /// Returns a one-line, lower-case summary of the error.
             pub fn title(self) -> &'static str {
                 match self { $(Code::$name => $title),* }
             }
-            /// What it means for the data.
+            /// Returns the effect of the error on the data.
             pub fn effect(self) -> &'static str {
                 match self { $(Code::$name => $effect),* }
             }
-            /// What to do.
+            /// Returns the default remedy for the error.
             pub fn fix(self) -> &'static str {
                 match self { $(Code::$name => concat!($fix $(, ", then ", action_text!($action))?)),* }
             }
@@ -292,16 +293,17 @@ impl fmt::Display for Code {
     }
 }
 
-/// An error as the user sees it, wherever it is shown. Holds no secret: the connector redacts.
+/// A user-facing error. It contains no secrets, because the connector redacts them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failure {
     pub code: Code,
-    /// What happened, with the names of the objects and the server's own words.
+    /// The error description, including object names and the server's error message.
     pub what: String,
-    /// Statements or commands that mend it, if better ones than the code's own are known.
+    /// Statements or commands that fix the error, if any are more specific than the code's default
+    /// remedy.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub fixes: Vec<String>,
-    /// The one table that following stopped at: a new copy of it is a way on.
+    /// The table at which CDC stopped, if reloading that table would resolve the error.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub table: Option<String>,
     /// Boxed to keep `Result<_, Failure>` small.
@@ -364,12 +366,13 @@ impl Failure {
         }
     }
 
-    /// It names a value. A source's log holds that for ever: whoever follows it doesn't get past by trying again.
+    /// Returns whether the error is caused by a specific value. That value stays in the change log,
+    /// so retrying CDC cannot succeed.
     pub fn names_a_value(&self) -> bool {
         matches!(self.code, Code::NotRepresentable | Code::ValueChanged)
     }
 
-    /// Adds a statement or command that mends it.
+    /// Adds a statement or command that fixes the error.
     pub fn fix(mut self, fix: impl Into<String>) -> Failure {
         self.fixes.push(fix.into());
         self

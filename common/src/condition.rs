@@ -1,6 +1,6 @@
-//! Conditions that rows must meet (CHECK constraints, indexes over some rows): from one engine's
-//! dialect into another's, as far as both mean the same by it. What isn't certain isn't translated:
-//! the caller names it instead.
+//! Translates the conditions of CHECK constraints and partial indexes between SQL dialects. A
+//! condition is translated only if it certainly has the same meaning on both engines; the caller
+//! reports all others.
 
 mod clauses;
 mod parts;
@@ -11,8 +11,8 @@ mod words;
 pub use self::clauses::{checks, deferred, generated, index_on, is_of_check, reads, where_clause};
 pub use self::parts::Between;
 
-/// The condition in the target's words, and the target's columns that it is about. None = it can't
-/// be said there, or might mean something else.
+/// Returns the condition in the target's dialect and the target columns that it references. Returns
+/// `None` if the target cannot express it or might evaluate it differently.
 pub fn translate(sql: &str, between: &Between<'_>) -> Option<(String, Vec<String>)> {
     let condition = read::read(sql, between.from)?;
     print::print(&condition, between)

@@ -1,5 +1,5 @@
-//! How a table is cut into partitions, in words: for plans, the status and reports. What the cut
-//! is was decided in [`crate::plan`].
+//! Summarizes a table's plan for plan output, status and reports: how the table is split into
+//! partitions, and which data losses were accepted.
 
 use std::fmt;
 
@@ -11,17 +11,17 @@ use crate::partition::Split;
 use crate::plan::TablePlan;
 use crate::schema::TableSchema;
 
-/// How a table is read, and why so.
+/// The way a table is split into partitions, or the reason why it is not.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "kind")]
 pub enum Cut {
-    /// In ranges of these columns.
+    /// Split into ranges of these key columns.
     ByKey { columns: Vec<String> },
-    /// As one partition: it is too small to be worth cutting.
+    /// Copied as one partition because the table is small.
     Small,
-    /// As one partition, under one snapshot of the source: no key gives its rows an order.
+    /// Copied as one partition, in one source snapshot, because the table has no usable key.
     NoKey,
-    /// Not by this job: it was made later, and copied by one of its own.
+    /// Copied later by a separate reload job.
     Elsewhere,
 }
 
@@ -39,7 +39,7 @@ impl Cut {
     }
 }
 
-/// Whether some key tells all rows apart; one that allows NULL doesn't.
+/// Returns whether the table has a primary key or a unique index on NOT NULL columns.
 fn has_key(table: &TableSchema) -> bool {
     let is_set = |name: &str| table.column(name).is_some_and(|column| !column.nullable);
     let mut unique = table.indexes.iter().filter(|index| index.names_rows());
@@ -58,14 +58,14 @@ impl fmt::Display for Cut {
     }
 }
 
-/// A loss that the user accepted for a column of the target.
+/// A kind of data loss that the user accepted for a target column.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AcceptedLoss {
     pub column: String,
     pub code: Loss,
 }
 
-/// What was accepted for a table's columns.
+/// Returns the data losses that the user accepted for a table's columns.
 pub fn accepted(columns: &[ColumnVerdict]) -> Vec<AcceptedLoss> {
     let losses = columns
         .iter()

@@ -1,5 +1,8 @@
-//! Moving the authority over a job's data from one end to the other, and back: who has it, what the user
-//! sets, what each step asks of a worker. The order of the steps is in `state/cutover.rs`.
+//! Cutover and failback: the active side, the user's options and hooks, and the actions that
+//! workers perform. The replicated state machine defines the order of the steps.
+//!
+//! The *active side* is the database that applications write to. A cutover attempt moves it from
+//! the *old side* to the *new side*.
 
 pub mod back;
 mod decide;
@@ -18,7 +21,8 @@ use crate::id::{JobId, TableNo};
 pub use self::decide::{decide, estimated_stop_ms, is_near, lag};
 pub use self::stop::Stop;
 
-/// One end of a job, by the job's own words. Applications write at the one that has the **authority**.
+/// The source or target of the original job, regardless of the current replication direction.
+/// Applications write to the **active side**.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -41,7 +45,7 @@ impl Side {
         *self == Side::Source
     }
 
-    /// As checks name it.
+    /// Converts the side to the scope used in check results.
     pub fn end(self) -> End {
         match self {
             Side::Source => End::Source,
@@ -65,28 +69,30 @@ impl std::str::FromStr for Side {
     }
 }
 
-/// `[cutover]` of a job file.
+/// The `[cutover]` section of a job file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CutoverOptions {
-    /// Writes are stopped only while the other side is no further behind.
+    /// Maximum replication lag at which a cutover may start blocking writes.
     pub max_lag_ms: u64,
-    /// From the first client that is held to the commit point; after it everything is as it was.
+    /// Maximum write downtime, from pausing the first client to the commit point. If it is
+    /// exceeded, the cutover is rolled back.
     pub max_write_stop_ms: u64,
-    /// How old the last comparison of both ends may be; None = none is asked for.
+    /// Maximum age of the last verification; `None` if no verification is required.
     pub max_proof_age_ms: Option<u64>,
-    /// Changes of the new side are applied at the old one, so that there is a way back.
+    /// Whether to replicate from the new side to the old side after the cutover, which allows
+    /// failback.
     pub reverse: bool,
-    /// Those who write at the source.
+    /// The method used to block writes on the source.
     #[serde(skip_serializing_if = "Stop::is_triggers")]
     pub stop: Stop,
-    /// Holds the clients, where something in front of the database can.
+    /// The hook that pauses client traffic, for example in a proxy or connection pooler.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hold: Option<Hook>,
-    /// Leads the clients to the new side.
+    /// The hook that switches client traffic to the new side.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub switch: Option<Hook>,
-    /// Lets held clients go on; also after an abort.
+    /// The hook that resumes paused clients. It also runs after an abort.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub release: Option<Hook>,
 }
@@ -124,39 +130,41 @@ impl CutoverOptions {
     }
 }
 
-/// What is run or asked outside.
+/// An external program or HTTP endpoint that is called during a cutover.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hook {
     pub run: HookRun,
-    /// Until then it must have worked.
+    /// Time within which the hook must succeed.
     pub timeout_ms: u64,
 }
 
-/// See [`Hook`].
+/// The way a [`Hook`] is invoked.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum HookRun {
-    /// A program with its arguments, where the worker runs; no shell.
+    /// A program and its arguments, run on the worker's host without a shell.
     Exec(Vec<String>),
-    /// POST with a [`HookCall`] as JSON; 2xx = done.
+    /// A URL that receives a POST request with a [`HookCall`] as JSON. Any 2xx status means
+    /// success.
     Http(String),
 }
 
-/// Which of the hooks.
+/// The purpose of a hook call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum HookKind {
     Hold,
     Switch,
     Release,
-    /// Nobody but Sterna may write at the source any more. It and `Open` are the hook `stop`.
+    /// Block writes on the source for all clients except Sterna. The `stop` hook handles this call
+    /// and `Open`.
     Close,
-    /// Applications may write there again.
+    /// Allow applications to write to the source again.
     Open,
 }
 
 impl HookKind {
-    /// One lower-case word, by which a hook is told what it is called for.
+    /// Returns the lower-case name that tells a hook why it is called.
     pub fn name(self) -> &'static str {
         match self {
             HookKind::Hold => "hold",
@@ -168,105 +176,110 @@ impl HookKind {
     }
 }
 
-/// What a hook is told. URLs hold no password.
+/// The arguments passed to a hook. The URLs contain no passwords.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HookCall {
     pub job: String,
     pub hook: HookKind,
-    /// Grows with every cutover and every way back of the job.
+    /// The attempt number, which increases with each cutover or failback of the job.
     pub round: u32,
-    /// Where applications shall write from now on, or, with `hold` and after an abort, where they do. With
-    /// `close` and `open` the source, which these are about.
+    /// The side that applications must write to from now on. For `hold` and after an abort, the
+    /// currently active side. For `close` and `open`, always the source.
     pub authority: Side,
     pub source_url: String,
     pub target_url: String,
 }
 
-/// What a column that counts by itself, or a sequence, would give next.
+/// The next value of a sequence or AUTO_INCREMENT column.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Number {
-    /// None = a sequence of no table.
+    /// The owning table; `None` for a standalone sequence.
     pub table: Option<TableNo>,
     /// The column's or the sequence's name.
     pub name: String,
     pub next: u64,
 }
 
-/// A step of a cutover that a worker takes. Repeatable, as every task.
+/// A cutover step that a worker performs. Like every task, it is idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Move {
     pub round: u32,
-    /// The new side: who is to have the authority, or has got it.
+    /// The side that this attempt makes, or has made, the active side.
     pub to: Side,
     pub act: Act,
-    /// Nothing follows from it: whoever asks wants to know at once.
+    /// Whether the step belongs to a dry run, which changes nothing and reports its result
+    /// immediately.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
-    /// Clients are held, and the guards were counted before: that isn't done while they wait.
+    /// Whether clients are paused. The write-blocking triggers were counted earlier and are not
+    /// counted again while clients wait.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub held: bool,
-    /// Of [`Act::Look`], as it is when that is given out: what others wrote at the new side matters only where
-    /// nobody will see it.
+    /// For [`Act::Look`], the verification status when the task is assigned. Writes by other
+    /// sessions to the new side matter only if no verification covers them.
     #[serde(default)]
     pub proven: Proven,
-    /// No round has come to its commit point yet: the job itself feeds the target.
+    /// Whether no attempt has reached its commit point yet, so that the original job still
+    /// replicates to the target.
     #[serde(default)]
     pub is_first: bool,
-    /// Tables of the plan that the source has dropped: they have no guards and no counters.
+    /// Planned tables that were dropped on the source. They have no write-blocking triggers or
+    /// sequences.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub dropped: BTreeSet<TableNo>,
 }
 
-/// Whether the rows of both ends are known to be equal.
+/// The extent to which source and target have been verified to be equal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Proven {
     #[default]
     Never,
-    /// They were in every table, by a comparison that was asked for so many milliseconds before. No moment: whoever
-    /// looks has another clock.
+    /// All tables were equal in a verification requested this many milliseconds ago. An age is used
+    /// because the worker's clock may differ from the leader's.
     Before(u64),
-    /// Every table is compared while writes stand.
+    /// All tables will be verified while writes are blocked.
     Meanwhile,
 }
 
-/// See [`Move`].
+/// The action that a [`Move`] performs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Act {
-    /// Find everything that could be in the way, at both ends; change nothing.
+    /// Run the cutover's preflight checks on both sides, without changing anything.
     Look,
-    /// Make the gates: that of the new side closed, that of the old side open.
+    /// Install the write blocks: enabled on the new side, disabled on the old side.
     Arm,
     Hook {
         hook: HookKind,
-        /// Who has the authority when it is called.
+        /// The active side at the time of the call.
         authority: Side,
     },
-    /// Close the old side's gate. Behind the commit point: of a side that was gone before it took a write,
-    /// should it come back.
+    /// Block writes on the old side. After the commit point, this blocks a side that became
+    /// unreachable before accepting any write, in case it returns.
     Close,
-    /// With both sides closed: bring the counters of the new side beyond the old one's, then read where
-    /// its log stands: what comes later there is the applications' own.
+    /// With writes blocked on both sides, advance the new side's sequences past the old side's,
+    /// then read its change log position. All later changes there are application writes.
     Settle,
     Open {
         side: Side,
     },
-    /// Remove the gate.
+    /// Remove the write block from a side.
     Disarm {
         side: Side,
     },
-    /// The same at a side whose rows came from the other one: its counters are brought beyond them first.
+    /// Remove the write block from a side that received replicated rows, after advancing its
+    /// sequences past those rows.
     Lift {
         side: Side,
     },
-    /// Of a first round that is given up: remove the source's triggers and events that were made at the target.
-    /// They would act on what is applied there from now on.
+    /// When the first cutover is aborted, drop the source's triggers and events that were created
+    /// on the target. They would otherwise act on replicated changes.
     TakeBack,
 }
 
 impl Act {
-    /// One lower-case word for logs, events and metrics.
+    /// Returns the action's name for logs, events and metrics.
     pub fn name(&self) -> &'static str {
         match self {
             Act::Look => "look",
@@ -281,7 +294,8 @@ impl Act {
         }
     }
 
-    /// It lets applications go on, and so needs no server but the one that it is about: the other may be gone.
+    /// Returns whether the action is needed for applications to resume writing. Such an action
+    /// contacts only its own server, because the other one may be down.
     pub fn lets_go(&self) -> bool {
         match self {
             Act::Hook { hook, .. } => *hook != HookKind::Hold,
@@ -291,16 +305,18 @@ impl Act {
     }
 }
 
-/// What makes a job the stream that feeds the side without the authority, see [`crate::state`]'s cutover.
+/// The settings of a reverse replication job, which replicates from the active side to the inactive
+/// side after a cutover.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reverse {
-    /// The job whose ends these are.
+    /// The original job that was cut over.
     pub of: JobId,
-    /// The round after whose commit point it begins.
+    /// The cutover attempt after whose commit point replication starts.
     pub round: u32,
-    /// The side that it applies changes to, by that job's words.
+    /// The side of the original job to which changes are applied.
     pub feeds: Side,
-    /// Tables and columns of its source whose values the first copy made others of, with the user's leave.
+    /// The (table, column) pairs in this job's source whose values the initial copy changed through
+    /// an accepted loss.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unlike: Vec<(String, String)>,
 }

@@ -1,6 +1,6 @@
-//! Partitions and heirs that the source has dropped or renamed while it was followed. The target keeps their rows as it keeps any
-//! table's, but not as a part of the table that they were in: whoever reads that must find the source's rows, and
-//! another partition may come for their bounds.
+//! Finds table partitions and child tables that were dropped or renamed on the source during CDC.
+//! The target keeps their rows but detaches them from the parent table, so that the parent matches
+//! the source and a new partition can reuse the bounds.
 
 use crate::change::Apart;
 use crate::family::Family;
@@ -9,8 +9,9 @@ use crate::job::JobSpec;
 use crate::plan::TablePlan;
 use crate::schema::Engine;
 
-/// Those among the `tables` of a job whose target is of that engine. None where a partition may hold rows of others,
-/// nor on a way back, which alters no table.
+/// Returns the tables to detach from their parents on the target. Returns none for archives, for
+/// target tables that may hold rows from other sources, and for reverse replication, which never
+/// alters tables.
 pub fn partitions(
     spec: &JobSpec,
     target: Engine,
@@ -29,7 +30,8 @@ pub fn partitions(
         return Vec::new();
     }
     let family = Family::new(target, tables.iter().map(|table| &table.target));
-    // One that was excluded is still a part at the source, and a table that went as a whole is kept as a whole.
+    // An excluded partition is still attached on the source, and a hierarchy that was dropped
+    // entirely is kept intact.
     gone.retain(|at| {
         let is_left = family.above(*at).any(|parent| !is_gone(&parent));
         is_left && !spec.excludes(&tables[*at].source.full_name())

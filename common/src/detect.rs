@@ -1,22 +1,22 @@
-//! The failure detector: heartbeat times in, health out. It decides when work is given away, never
-//! whether that is safe (the fence does).
+//! Derives worker health from heartbeat times. The detector only decides when work is reassigned;
+//! the fence makes reassignment safe.
 
 use std::collections::BTreeMap;
 
 use crate::id::{Millis, WorkerId};
 use crate::limits::Limits;
 
-/// What the leader thinks of a worker.
+/// A worker's health as seen by the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Health {
     Live,
-    /// Not heard for half a lease, or its connection broke a moment ago: gets no new work.
+    /// Silent for half a lease, or recently disconnected. The worker gets no new work.
     Suspect,
-    /// Loses its leases.
+    /// Considered dead. The worker loses its leases.
     Lost,
 }
 
-/// Last signs of life, by this leader's clock.
+/// The last heartbeat of each worker, by the current leader's clock.
 #[derive(Clone, Debug, Default)]
 pub struct FailureDetector {
     heard: BTreeMap<WorkerId, Sign>,
@@ -29,7 +29,7 @@ struct Sign {
 }
 
 impl FailureDetector {
-    /// A report came in.
+    /// Records that a report arrived from `worker`.
     pub fn heard(&mut self, worker: WorkerId, now: Millis) {
         self.heard.insert(
             worker,
@@ -40,7 +40,7 @@ impl FailureDetector {
         );
     }
 
-    /// Its connection ended without a goodbye.
+    /// Records that the worker's connection closed unexpectedly.
     pub fn disconnected(&mut self, worker: WorkerId, now: Millis) {
         if let Some(sign) = self.heard.get_mut(&worker) {
             sign.disconnected_at.get_or_insert(now);
@@ -51,7 +51,8 @@ impl FailureDetector {
         self.heard.remove(&worker);
     }
 
-    /// A worker this leader never heard gets a whole lease from now on: the leader is new.
+    /// Returns the worker's health. After a leader change, a worker that has not reported yet gets
+    /// a full lease period from now.
     pub fn health(&mut self, worker: WorkerId, now: Millis, limits: &Limits) -> Health {
         let sign = self.heard.entry(worker).or_insert(Sign {
             at: now,

@@ -1,10 +1,10 @@
-//! Order-independent fingerprint of a set of rows.
+//! An order-independent checksum of a set of rows.
 //!
-//! `Digest = (count, sum over rows of xxh3_128(row) mod 2^128)`, the row being its cells in column
-//! order, each `0x00` for NULL or `tag, length (u64, little-endian), bytes`. A sum, never xor: two
-//! equal rows would cancel out under xor, and `CONCAT`-style encodings without lengths make
-//! different rows equal (both measured on real data). Digests of disjoint sets add up, so the
-//! digest of a table is the sum over its partitions.
+//! `Digest = (count, sum over rows of xxh3_128(row) mod 2^128)`. A row is encoded as its cells in
+//! column order: `0x00` for NULL, otherwise `tag, length (u64, little-endian), bytes`. Hashes are
+//! added because equal rows would cancel out under XOR, and lengths are included because plain
+//! concatenation makes different rows equal; both occur in real data. Digests of disjoint sets add
+//! up, so a table's digest is the sum of its partitions' digests.
 
 use std::fmt;
 use std::ops::{Add, AddAssign, Sub};
@@ -21,7 +21,7 @@ pub struct Digest {
 }
 
 impl Digest {
-    /// Adds one row, given its encoded cells (see [`RowHasher`]).
+    /// Adds one row, given its hash from [`RowHasher`].
     pub fn add_hash(&mut self, hash: u128) {
         self.rows += 1;
         self.sum = self.sum.wrapping_add(hash);
@@ -60,18 +60,19 @@ impl fmt::Display for Digest {
     }
 }
 
-/// What is gathered of a row before it is hashed; longer cells are hashed where they lie.
+/// Size of the buffer that collects a row before hashing. Cells that do not fit are hashed in
+/// place.
 const GATHERED_BYTES: usize = 4 << 10;
-/// A cell's tag and length.
+/// Size of a cell header: a one-byte tag and an eight-byte length.
 const HEAD_BYTES: usize = 9;
-/// See [`RowHasher::first_of`].
+/// Largest cell that takes the fixed-size copy in [`RowHasher::first_of`].
 const SHORT_BYTES: usize = 32;
 
 /// Hashes one row at a time, reusing one buffer.
 pub struct RowHasher {
     gathered: Box<[u8; GATHERED_BYTES]>,
     used: usize,
-    /// Of a long row: what came before the gathered bytes.
+    /// For a row that overflows the buffer, the hash state of the bytes already flushed.
     streaming: Option<Box<Xxh3>>,
 }
 
@@ -107,8 +108,9 @@ impl RowHasher {
         self.write(bytes);
     }
 
-    /// Appends the cell that is the first `length` of `bytes`. A short one is copied with what follows it: a copy of
-    /// fixed size is a few instructions, and takes narrow rows a third less time (measured).
+    /// Appends the first `length` bytes of `bytes` as a cell. A short cell is copied together with
+    /// the bytes after it, because a fixed-size copy takes only a few instructions. This saves a
+    /// third of the time on narrow rows.
     #[inline(always)]
     pub(crate) fn first_of(&mut self, tag: u8, bytes: &[u8], length: usize) {
         let room = self.gathered[self.used..].first_chunk_mut::<{ HEAD_BYTES + SHORT_BYTES }>();

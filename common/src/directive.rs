@@ -1,5 +1,6 @@
-//! What a worker should be doing, derived from the state; and what it must start and stop to get
-//! there. Level-triggered on both sides: a lost message costs one tick.
+//! The messages between leader and workers. The leader derives each worker's desired work units
+//! from the replicated state, and the worker starts and stops units to match. Both sides send their
+//! complete state, so a lost message only costs one tick.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,43 +16,45 @@ use crate::plan::{Loaded, PartitionSpec};
 use crate::state::{Stage, State, WorkerHello};
 use crate::task::{TaskKind, TaskResult};
 
-/// One unit of a worker's wanted set.
+/// One work unit that a worker should be running.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Directive {
     pub lease: Lease,
-    /// Name of the job in the target; with `lease.job` it keys the cached [`JobContext`].
+    /// The job's unique id, as recorded on the target. Together with `lease.job` it identifies the
+    /// cached [`JobContext`].
     pub uid: JobUid,
-    /// A context of an older one is out of date.
+    /// The job's revision. A cached context with a lower revision is stale.
     pub revision: u32,
     pub order: Order,
 }
 
-/// What to do with the unit.
+/// The action that a worker must perform for a work unit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Order {
-    /// `Prepare(T, V, x)`: recover older transactions of the partition (`decided` is the only
-    /// older epoch whose decision is Commit, every other one is Abort), load x, prepare T.
+    /// Resolve the partition's older transactions, load its rows and prepare the transaction.
+    /// `decided` is the only older epoch to commit; all others are aborted.
     Prepare {
         spec: PartitionSpec,
         decided: Option<Epoch>,
     },
-    /// `Commit(T, V, x)`: the decision is in the log.
+    /// Commit the prepared transaction. The decision is already in the Raft log.
     Commit,
     /// Run a task.
     Run { task: TaskKind },
 }
 
-/// What a worker needs to know of a job, fetched once and cached by (job uid, revision).
+/// The job data that a worker needs. It is fetched once and cached by job UID and revision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobContext {
     pub uid: JobUid,
     #[serde(default)]
     pub revision: u32,
     pub spec: crate::job::JobSpec,
-    /// None before planning has ended. Without bounds: orders carry what is needed of them.
+    /// The plan, or `None` until planning ends. Key bounds are omitted, because each work order
+    /// includes the ones it needs.
     pub plan: Option<crate::plan::Plan>,
-    /// How many partitions each table was planned with, in order. What was cut off them later has
-    /// higher numbers.
+    /// The number of planned partitions of each table, in table order. Partitions split off later
+    /// are numbered after all of these.
     pub partitions: Vec<u32>,
     /// The servers that every connection must reach. None before inspection and for jobs of older versions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -62,7 +65,7 @@ pub struct JobContext {
 }
 
 impl JobContext {
-    /// With what the plan knows of archives in their URLs: every worker means the same backup.
+    /// Adds the planned backup to archive URLs, so that all workers open the same backup.
     pub fn as_planned(mut self) -> JobContext {
         if let Some(plan) = &self.plan {
             let (source, target) = (&mut self.spec.source.url, &mut self.spec.target.url);
@@ -72,12 +75,14 @@ impl JobContext {
         self
     }
 
-    /// The job under whose name the source keeps its log.
+    /// Returns the job in whose name the source retains its change log, for example in a
+    /// replication slot.
     pub fn keeper(&self) -> &JobUid {
         self.spec.since().map_or(&self.uid, |since| &since.keeper)
     }
 
-    /// The table a planned partition belongs to; None for one that was cut off another.
+    /// Returns the table of a planned partition, or `None` for a partition that was split off
+    /// later.
     pub fn table_of(&self, partition: PartitionNo) -> Option<TableNo> {
         let mut until = 0;
         let table = self.partitions.iter().position(|count| {
@@ -88,85 +93,90 @@ impl JobContext {
     }
 }
 
-/// A worker's word about a unit, repeated in every report until the directives move on.
+/// A worker's acknowledgment of a work unit's outcome. It is repeated in every report until the
+/// directives change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ack {
     pub lease: Lease,
     pub outcome: Outcome,
 }
 
-/// What came of a unit.
+/// The outcome of a work unit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// `PrepareAck(T, V, x)`.
+    /// The partition is loaded and its transaction is prepared.
     Prepared(Loaded),
-    /// `CommitAck(T, V, x)`: the ledger has the row of this epoch.
+    /// The partition is committed; its ledger row has this epoch.
     Committed(Epoch),
     Task(TaskResult),
     Failed {
         class: ErrorClass,
         failure: Failure,
     },
-    /// Given back unharmed: the worker drains or stops.
+    /// The worker returned the unit without an error, because it is draining or stopping.
     Released,
 }
 
-/// How far a running unit is: shown to people, never part of the state.
+/// The progress of a running work unit. It is shown in the status but never stored in the
+/// replicated state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
     pub lease: Lease,
     pub rows: u64,
     pub bytes: u64,
-    /// What the unit waits for most, see [`Busy`].
+    /// The time that the unit has spent waiting, by cause.
     pub busy: Busy,
-    /// Of a follow task.
+    /// Replication progress, if the unit is a CDC task.
     pub follow: Option<Box<FollowProgress>>,
-    /// Who is in its way, as people know them: a session that holds a lock.
+    /// A description of the session that holds a lock for which the unit is waiting.
     #[serde(default)]
     pub waits_for: Option<String>,
 }
 
-/// Where a unit's time goes.
+/// The time that a work unit has spent waiting, by cause.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Busy {
-    /// Milliseconds spent waiting for the source, for the target, and for a decision.
+    /// Milliseconds spent waiting for the source. The other fields cover the target and the commit
+    /// decision.
     pub source_ms: u64,
     pub target_ms: u64,
     pub decision_ms: u64,
 }
 
-/// Everything a worker says at once.
+/// A worker's periodic report to the leader: its running work units, their progress and their
+/// outcomes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     pub hello: WorkerHello,
-    /// It asks for no new work: it is about to stop.
+    /// Whether the worker is shutting down and accepts no new work.
     pub draining: bool,
     pub running: Vec<Lease>,
     pub acks: Vec<Ack>,
     pub progress: Vec<Progress>,
-    /// Resident memory, bytes.
+    /// Resident memory of the worker process.
     pub memory_bytes: u64,
-    /// Grows with every report of one incarnation, from 1.
+    /// The report's sequence number, starting at 1 in each worker process.
     pub seq: u64,
 }
 
-/// Everything the leader wants of a worker at once: the whole set, not a difference.
+/// The leader's message to a worker. It always contains the complete set of desired work units.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Directives {
-    /// Raft term of the leader: an older one is ignored.
+    /// The leader's Raft term. Workers ignore directives from an older term.
     pub term: u64,
     pub worker: WorkerId,
     pub wanted: Vec<Directive>,
-    /// How long the worker may go on without hearing a leader.
+    /// Time without contact to a leader after which the worker stops its work.
     pub self_stop_ms: u64,
-    /// [`Report::seq`] of the newest report of this worker that the leader has taken in; 0 = none
-    /// yet. With `keep_ms` it says until when the leader can't have given its work away.
+    /// The [`Report::seq`] of the last report that the leader processed from this worker; 0 if
+    /// none. The worker's leases are valid for `keep_ms` after it sent that report.
     pub heard: u64,
-    /// See [`crate::limits::Limits::keep_ms`].
+    /// Minimum time after a report during which the leader does not reassign the worker's units;
+    /// see `Limits::keep_ms`.
     pub keep_ms: u64,
 }
 
-/// The wanted set of one worker.
+/// Returns the work units that `worker` should be running.
 pub fn directives(state: &State, worker: WorkerId) -> Vec<Directive> {
     let mut wanted = Vec::new();
     for (job_id, job) in state.active_jobs() {
@@ -184,7 +194,7 @@ pub fn directives(state: &State, worker: WorkerId) -> Vec<Directive> {
                         .expect("a leased partition has a plan"),
                     decided: decided.map(|decided| decided.txn),
                 },
-                // Prepared: nothing to do but to hold on until the decision is logged.
+                // The worker keeps the prepared transaction until the decision is in the Raft log.
                 Stage::Prepared { .. } => Order::Prepare {
                     spec: job
                         .partition_spec(no)
@@ -236,8 +246,8 @@ pub fn directives(state: &State, worker: WorkerId) -> Vec<Directive> {
     wanted
 }
 
-/// What the wanted set of a worker is about, without building it: equal outlines mean equal
-/// directives (but for what a worker ignores in a unit that runs). The flag is "commit".
+/// Returns a cheap summary of a worker's directives: each lease, and whether it is to be committed.
+/// Equal summaries imply equal directives, apart from fields that a running unit ignores.
 pub fn outline(state: &State, worker: WorkerId) -> Vec<(Lease, bool)> {
     let mut outline = Vec::new();
     for (job_id, job) in state.active_jobs() {
@@ -262,17 +272,17 @@ pub fn outline(state: &State, worker: WorkerId) -> Vec<(Lease, bool)> {
     outline
 }
 
-/// The difference between what runs and what should.
+/// The difference between a worker's running and desired work units.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Reconciliation {
     pub start: Vec<Directive>,
-    /// Units whose transaction was decided: tell the running task.
+    /// Running units that must now commit their transaction.
     pub commit: Vec<Lease>,
-    /// Units that are no longer ours.
+    /// Running units that are no longer assigned to this worker.
     pub stop: Vec<Lease>,
 }
 
-/// Compares what runs with what is wanted.
+/// Computes which work units to start, commit and stop so that `running` matches `wanted`.
 pub fn reconcile(running: &BTreeMap<Lease, ()>, wanted: &[Directive]) -> Reconciliation {
     let mut steps = Reconciliation::default();
     for directive in wanted {

@@ -1,4 +1,4 @@
-//! One end of a job, as its URL has it.
+//! The source or target of a job, identified by its URL.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,7 +6,7 @@ use crate::archive::is_archive;
 use crate::rules::SecretRef;
 use crate::schema::Engine;
 
-/// One end of a job. `url` never holds a password.
+/// The source or target of a job. `url` never contains a password.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Endpoint {
     pub url: String,
@@ -15,7 +15,7 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    /// Without a password.
+    /// Creates an endpoint without a password.
     pub fn new(url: &str) -> Endpoint {
         Endpoint {
             url: url.to_owned(),
@@ -23,8 +23,8 @@ impl Endpoint {
         }
     }
 
-    /// The engine by the URL's scheme. An archive has the one whose tables it keeps, which is known
-    /// once both ends were looked at.
+    /// Returns the engine that the URL scheme selects. An archive has the engine of its tables,
+    /// which is known only after inspection.
     pub fn engine(&self) -> Option<Engine> {
         Engine::of_url(&self.url)
     }

@@ -1,12 +1,11 @@
-//! Who owns a unit of work, and the fencing rule.
+//! Leases, epochs and transaction ids, which establish the ownership of work units.
 //!
-//! **The rule.** `apply(Assign)` mints epoch e+1 for a unit and, in the same log entry, fixes
-//! Abort for every undecided transaction of an older epoch. From then on a report that carries an
-//! older epoch is [`crate::state::Rejected::StaleEpoch`]. In the target, the new owner's `begin`
-//! raises the fence row to e+1 before it writes; the old owner's last statement before its prepare
-//! updates the fence row `WHERE epoch = e` and must affect one row. Whichever comes first, only one
-//! of the two can ever commit. Leases (time) decide when a unit is given away, never whether that
-//! is safe.
+//! **Fencing rule.** Assigning a unit creates epoch e+1 and, in the same Raft log entry, aborts
+//! every undecided transaction of an older epoch. Reports with an older epoch are then rejected
+//! with `Rejected::StaleEpoch`. On the target, the new owner raises the fence row to e+1 before it
+//! writes. The old owner updates that row `WHERE epoch = e` just before it prepares, and the update
+//! must affect one row. Whichever runs first, only one owner can commit. Lease timeouts only decide
+//! when a unit is reassigned; safety never depends on them.
 
 use std::fmt;
 
@@ -14,7 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{JobId, JobUid, PartitionNo, TaskNo};
 
-/// Fencing token of one unit: grows by one at every assignment, never reused. 0 = never assigned.
+/// The fencing token of a work unit. It increases by one with each assignment; 0 means never
+/// assigned.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -38,13 +38,13 @@ impl fmt::Display for Epoch {
     }
 }
 
-/// What a lease is about.
+/// A work unit, which the leader leases to one worker at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Unit {
-    /// A partition: rows, moved under two-phase commit.
+    /// A partition of a table's rows, copied with two-phase commit.
     Partition(PartitionNo),
-    /// A task: inspect, create, index, …
+    /// A task, such as inspecting the schema, creating tables or building indexes.
     Task(TaskNo),
 }
 
@@ -57,8 +57,8 @@ impl fmt::Display for Unit {
     }
 }
 
-/// The right to work on a unit. The worker it was given to is in the state, not in the lease:
-/// the epoch alone tells two owners apart.
+/// The right to process a work unit. The epoch distinguishes successive owners; the replicated
+/// state records which worker holds the lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Lease {
     pub job: JobId,
@@ -72,7 +72,8 @@ impl fmt::Display for Lease {
     }
 }
 
-/// T: one transaction in the target, named in the log before anything is written.
+/// The id of the target transaction that loads a partition. It is recorded in the Raft log before
+/// any row is written.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct TxnId {
     pub job: JobUid,
@@ -91,7 +92,7 @@ impl fmt::Display for TxnId {
 }
 
 impl TxnId {
-    /// Reads what `Display` wrote; `None` for a transaction that isn't ours.
+    /// Parses the `Display` form. Returns `None` for a transaction that Sterna did not create.
     pub fn parse(text: &str) -> Option<TxnId> {
         let mut parts = text.split('/');
         if parts.next()? != "sterna" {

@@ -1,6 +1,6 @@
-//! Filters and computed columns: CEL expressions over the source's columns. What can be known
-//! before a row is read is an error of the plan: syntax, unknown columns and functions, types that
-//! don't go together. No message names a value: a column may be masked.
+//! CEL expressions over source columns, used for row filters and computed columns. Syntax errors,
+//! unknown columns and functions, and type mismatches are reported during planning. Error messages
+//! never include values, because a column may be masked.
 
 mod budget;
 pub mod computed;
@@ -15,16 +15,16 @@ use cel::{Context, Env, ExecutionError, Value, extensions};
 use crate::nearest::nearest;
 use crate::schema::{CanonicalType, TableSchema};
 
-/// Bounds the parser's work.
+/// Maximum length of an expression, which bounds the parser's work.
 const EXPRESSION_BYTES_MAX: usize = 8 << 10;
-/// Words and signs of an expression, and how deep its brackets and choices are nested. Parser and
-/// evaluator recurse, some ten KiB of stack for a bracket in the profile with the largest frames,
-/// and a thread has 2 MiB: `tests/expressions.rs` tries the limits with three quarters of it.
+/// Maximum number of tokens in an expression; the next constant limits nesting. The parser and
+/// evaluator recurse, using tens of KiB of stack per bracket in the worst build profile. A test
+/// checks both limits with three quarters of a 2 MiB thread stack.
 const TOKENS_MAX: usize = 80;
 const DEPTH_MAX: usize = 12;
-/// All columns by name, for names that CEL can't say: `row["order no"]`.
+/// The variable for accessing columns whose names are not CEL identifiers, as in `row["order no"]`.
 const ROW: &str = "row";
-/// Names that are no columns: CEL's types.
+/// CEL's type names, which are valid identifiers without being columns.
 const TYPES: [&str; 11] = [
     "bool",
     "int",
@@ -38,7 +38,8 @@ const TYPES: [&str; 11] = [
     "type",
     "dyn",
 ];
-/// Functions and macros that may be called; operators aside, which hold no letters first.
+/// The functions and macros that an expression may call. Operators, whose internal names do not
+/// start with a letter, are always allowed.
 const FUNCTIONS: [&str; 31] = [
     "size",
     "contains",
@@ -73,13 +74,13 @@ const FUNCTIONS: [&str; 31] = [
     "reverse",
 ];
 
-/// An expression that is known to go with a table.
+/// A CEL expression that has been compiled and validated against a table.
 #[derive(Debug)]
 pub struct Expression {
     program: IdedExpr,
-    /// The columns it names, by place.
+    /// The columns referenced by identifier.
     named: Vec<Bound>,
-    /// The columns it names through `row`.
+    /// The columns referenced as `row["name"]` or `row.name`.
     in_row: Vec<Bound>,
     tried: Option<Value>,
 }
@@ -92,7 +93,7 @@ struct Bound {
 }
 
 impl Expression {
-    /// Reads `text`; the error says everything that is wrong with it.
+    /// Parses `text` and validates it against the table. The error lists all problems found.
     pub fn compile(text: &str, source: &TableSchema) -> Result<Expression, String> {
         let mut program = parse(text).map_err(|error| match error {
             ParseError::TooLarge(what) | ParseError::Syntax(what) => what,
@@ -137,7 +138,7 @@ impl Expression {
         Ok(expression)
     }
 
-    /// What it makes of values of its columns' types, as far as that can be known.
+    /// Returns the result of evaluating the expression on sample values, if that was possible.
     pub fn tried(&self) -> Option<&Value> {
         self.tried.as_ref()
     }
@@ -146,12 +147,12 @@ impl Expression {
         self.named.iter().chain(&self.in_row)
     }
 
-    /// Places of the columns it depends on.
+    /// Returns the indexes of the columns that the expression reads.
     pub fn uses(&self) -> impl Iterator<Item = usize> {
         self.bound().map(|bound| bound.place)
     }
 
-    /// Its value for a row of the source.
+    /// Evaluates the expression for one source row.
     pub fn eval(&self, cells: &[Option<&[u8]>]) -> Result<Value, String> {
         let used = self
             .uses()
@@ -247,7 +248,7 @@ fn parse(text: &str) -> Result<IdedExpr, ParseError> {
 }
 
 enum Failed {
-    /// Whatever the values, it can't be computed.
+    /// A type error, which occurs for any values of these types.
     Types(String),
     OverBudget(String),
     Other(String),
@@ -280,7 +281,7 @@ fn failed(error: &ExecutionError) -> Failed {
         ExecutionError::InvalidArgumentCount { expected, actual } => {
             format!("expected {expected} arguments, found {actual}")
         }
-        // Its message may hold the value.
+        // The function's own message is omitted because it may contain the value.
         ExecutionError::FunctionError { function, .. } => {
             format!("invalid argument value for {function}()")
         }
@@ -300,7 +301,7 @@ fn env() -> &'static Arc<Env> {
     })
 }
 
-/// A column's cell as CEL's value; None = it isn't what its type says.
+/// Converts a canonical cell to a CEL value. Returns `None` if the cell is not valid for its type.
 pub fn bind(canonical: &CanonicalType, cell: &[u8]) -> Option<Value> {
     let text = || std::str::from_utf8(cell).ok();
     let string = || text().map(|text| Value::String(Arc::new(text.to_owned())));
@@ -350,7 +351,7 @@ pub fn bind(canonical: &CanonicalType, cell: &[u8]) -> Option<Value> {
     }
 }
 
-/// A value of the type, to see whether the types of an expression go together.
+/// Returns a sample value of the type, for type-checking an expression.
 fn sample(canonical: &CanonicalType) -> Value {
     match canonical {
         CanonicalType::Bool => Value::Bool(true),
@@ -369,7 +370,7 @@ fn sample(canonical: &CanonicalType) -> Value {
     }
 }
 
-/// The names in an expression.
+/// Collects the column references of an expression and the errors for unknown names.
 #[derive(Default)]
 struct Names {
     columns: Vec<String>,
@@ -378,7 +379,7 @@ struct Names {
 }
 
 impl Names {
-    /// `local` holds the variables of macros around `node`.
+    /// Resolves all names in `node`. `local` holds the variables bound by enclosing macros.
     fn walk(&mut self, node: &IdedExpr, local: &mut Vec<String>, source: &TableSchema) {
         match &node.expr {
             Expr::Ident(name) => self.ident(name, local, source),
@@ -476,7 +477,7 @@ impl Names {
     }
 }
 
-/// Says that a column isn't there, and which one was probably meant.
+/// Builds the message for an unknown column, suggesting the most similar name.
 pub fn no_column(name: &str, source: &TableSchema) -> String {
     let names: Vec<&str> = source.copied_columns().map(|c| c.name.as_str()).collect();
     match nearest(name, &names) {

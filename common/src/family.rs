@@ -1,11 +1,12 @@
-//! Tables whose rows are read in others too: which is a partition of which, and which inherits from which. Tables are
-//! told by their places.
+//! Table hierarchies formed by declarative partitioning and by inheritance. Tables are identified
+//! by their index in the input list.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::schema::{Engine, TableSchema};
 
-/// Each partition among `tables` with the table that it is a part of, if that is among them too; by their full names.
+/// Maps the full name of each table partition in `tables` to that of its partitioned table, if that
+/// is also in `tables`.
 pub fn wholes<'a>(
     engine: Engine,
     tables: impl IntoIterator<Item = &'a TableSchema>,
@@ -18,7 +19,8 @@ pub fn wholes<'a>(
     tables.iter().zip(parents).filter_map(named).collect()
 }
 
-/// Each partition and heir among `tables` with those of them that are right above it; by their full names.
+/// Maps the full name of each table partition and child table to those of its direct parents in
+/// `tables`.
 pub fn above<'a>(
     engine: Engine,
     tables: impl IntoIterator<Item = &'a TableSchema>,
@@ -32,7 +34,7 @@ pub fn above<'a>(
     tables.iter().enumerate().filter_map(named).collect()
 }
 
-/// See the module.
+/// The partition and inheritance relationships among a list of tables.
 #[derive(Debug)]
 pub struct Family {
     parents: Vec<Option<usize>>,
@@ -40,7 +42,7 @@ pub struct Family {
 }
 
 impl Family {
-    /// Of tables as `engine`'s catalogue has them.
+    /// Builds the hierarchy from the tables' native definitions in `engine`.
     pub fn new<'a>(engine: Engine, tables: impl IntoIterator<Item = &'a TableSchema>) -> Family {
         let tables: Vec<&TableSchema> = tables.into_iter().collect();
         let parents = engine.dialect().parents(&tables);
@@ -60,13 +62,14 @@ impl Family {
         }
     }
 
-    /// The table that it is a partition of, or those that it inherits from.
+    /// Returns a table's direct parents: its partitioned table, or the tables that it inherits
+    /// from.
     pub fn above(&self, table: usize) -> impl Iterator<Item = usize> {
         let inherited = self.inherited.get(table).into_iter().flatten().copied();
         self.parent(table).into_iter().chain(inherited)
     }
 
-    /// All that it inherits from, through others too.
+    /// Returns all tables from which `table` inherits, directly or indirectly.
     pub fn ancestors(&self, table: usize) -> BTreeSet<usize> {
         let (mut found, mut next) = (BTreeSet::new(), vec![table]);
         while let Some(heir) = next.pop() {
@@ -76,19 +79,19 @@ impl Family {
         found
     }
 
-    /// The table that it is a partition of; None = there is none, or not among these.
+    /// Returns the partitioned table that `table` belongs to, if it is in this hierarchy.
     pub fn parent(&self, table: usize) -> Option<usize> {
         self.parents.get(table).copied().flatten()
     }
 
-    /// The table itself, then all that it is a part of.
+    /// Returns `table`, followed by its partitioned ancestors up to the root.
     pub fn line(&self, table: usize) -> impl Iterator<Item = usize> {
         let line = std::iter::successors(Some(table), |table| self.parent(*table));
-        // Definitions in an archive are whatever its files say: a circle must end.
+        // Definitions read from an archive are untrusted and may form a cycle.
         line.take(self.parents.len())
     }
 
-    /// Its partitions, and theirs.
+    /// Returns all table partitions of `table`, including subpartitions.
     pub fn partitions(&self, table: usize) -> Vec<usize> {
         let is_below = |other: &usize| self.line(*other).skip(1).any(|above| above == table);
         (0..self.parents.len()).filter(is_below).collect()

@@ -1,13 +1,14 @@
-//! Fault points: every place where a test (or a user's drill) may stop, delay or lie. Armed by the
-//! environment variable `STERNA_FAULT=name=action[,name=action]`; a point that isn't armed costs
-//! one atomic load. The shell does the acting; this file only names and parses.
+//! Fault injection points, at which a test or a failure drill can crash the process, delay it or
+//! simulate a lost response. They are enabled with `STERNA_FAULT=name=action[,name=action]`; a
+//! disabled point costs one atomic load. This module only defines and parses the points; callers
+//! perform the actions.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 macro_rules! faults {
     ($( $name:ident = $text:literal: $doc:literal; )*) => {
-        /// A named point in the code.
+        /// A named point in the code at which a fault can be injected.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum Fault { $( #[doc = $doc] $name, )* }
 
@@ -22,11 +23,11 @@ macro_rules! faults {
 }
 
 faults! {
-    // A worker and its leader.
+    // Communication between a worker and the leader.
     WorkerBeforeReport = "worker-before-report": "A worker's report is ready but not yet sent.";
     WorkerAfterDirectives = "worker-after-directives": "A worker has received directives but not yet acted on them.";
     WorkerAfterContext = "worker-after-context": "A worker has fetched the job and its plan for a work unit.";
-    // A partition, seen by its worker.
+    // Copying a partition, in the worker.
     WorkerBeforeBegin = "worker-before-begin": "A partition has been assigned but not yet started.";
     WorkerAfterBegin = "worker-after-begin": "The fence is raised and the partition's transaction is open.";
     WorkerMidRead = "worker-mid-read": "Some rows of a partition have been read from the source.";
@@ -38,7 +39,7 @@ faults! {
     WorkerAfterCommit = "worker-after-commit": "The transaction is committed, but this is not yet reported.";
     WorkerBeforeRollback = "worker-before-rollback": "The transaction is abandoned but not yet rolled back.";
     WorkerAfterRollback = "worker-after-rollback": "The transaction is rolled back, but this is not yet reported.";
-    // A partition, seen by its target.
+    // Copying a partition, in the target connector.
     TargetBeforeKill = "target-before-kill": "The session of an older epoch has been found but not yet killed (not reached on \
          SQLite).";
     TargetAfterKill = "target-after-kill": "The session of an older epoch has been killed (not reached on SQLite).";
@@ -51,7 +52,7 @@ faults! {
     TargetBeforeBooks = "target-before-books": "The loaded rows are counted, but the fence and ledger rows are not yet written.";
     TargetAfterBooks = "target-after-books": "The fence and ledger rows are written, but the transaction is not yet prepared.";
     TargetInDoubt = "target-in-doubt": "The outcome of COMMIT is unknown, and the ledger has not yet been read.";
-    // The other units of work.
+    // Tasks.
     WorkerBeforeTask = "worker-before-task": "A task has been assigned but not yet started.";
     WorkerAfterTask = "worker-after-task": "A task has finished, but this is not yet reported.";
     InspectMidway = "inspect-midway": "The source has been inspected, but possibly not the target.";
@@ -95,7 +96,7 @@ faults! {
     RaftBeforeInstall = "raft-before-install": "A leader's snapshot is about to be installed.";
     RaftAfterInstall = "raft-after-install": "A leader's snapshot is installed but not yet acknowledged.";
     RaftBeforePurge = "raft-before-purge": "Log entries covered by a snapshot are about to be purged.";
-    // A cutover, step by step. Where a step is done, nobody knows it yet.
+    // Cutover steps. At each point, the completed step has not yet been reported.
     CutoverLooked = "cutover-looked": "The cutover's preflight checks have run on both sides.";
     CutoverArmMidway = "cutover-arm-midway": "The write block is installed on the new side but not on the old side.";
     CutoverArmed = "cutover-armed": "The write block is installed on both sides.";
@@ -134,14 +135,14 @@ impl std::str::FromStr for Fault {
     }
 }
 
-/// What happens at an armed point.
+/// The fault to inject at an enabled point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// The process ends at once, as by kill -9.
+    /// The process exits immediately, as with `kill -9`.
     Exit,
     /// The caller waits that many milliseconds.
     Stall(u64),
-    /// The caller waits for as long as this file is there.
+    /// The caller waits as long as this file exists.
     Hold(&'static str),
     /// The caller gets an error although the work was done.
     LoseAnswer,
@@ -157,7 +158,7 @@ impl std::str::FromStr for Action {
                 .parse()
                 .map(Action::Stall)
                 .map_err(|_| format!("{ms:?} is not a number of milliseconds")),
-            // Read once, when a process starts.
+            // Leaking is acceptable, because this is parsed once at startup.
             Some(("hold", file)) if !file.is_empty() => Ok(Action::Hold(file.to_owned().leak())),
             _ => Err(format!(
                 "unknown fault action {text:?}: expected exit, stall:MS, hold:FILE or \
@@ -167,7 +168,8 @@ impl std::str::FromStr for Action {
     }
 }
 
-/// An armed point: it acts the `after`-th time (1 = the first), once.
+/// An enabled fault point. It fires once, when it is reached for the `after`-th time (counting from
+/// 1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Armed {
     pub fault: Fault,
@@ -175,15 +177,15 @@ pub struct Armed {
     pub after: u32,
 }
 
-/// What is armed in this process, with a count per point. The shell asks and acts; nothing here
-/// does. A process that has nothing armed pays one look at an empty list.
+/// The fault points enabled in this process, each with a hit counter. The caller performs the
+/// returned actions.
 #[derive(Debug, Default)]
 pub struct Armory {
     points: Vec<(Armed, AtomicU32)>,
 }
 
 impl Armory {
-    /// Reads the text of `STERNA_FAULT`, see [`parse`].
+    /// Builds the registry from the value of `STERNA_FAULT`.
     pub fn from_text(text: &str) -> Result<Armory, String> {
         let armed = parse(text)?.into_iter();
         Ok(Armory {
@@ -191,7 +193,7 @@ impl Armory {
         })
     }
 
-    /// Counts one pass through `fault`; the action to take now, if its turn has come.
+    /// Counts a hit of `fault` and returns the action to perform, if the point fires now.
     pub fn hit(&self, fault: Fault) -> Option<Action> {
         let mut action = None;
         for (armed, hits) in self.points.iter().filter(|(armed, _)| armed.fault == fault) {
@@ -203,8 +205,8 @@ impl Armory {
     }
 }
 
-/// Reads `name=action[@N]`, comma-separated, as in `worker-after-prepare=exit@3`. A file's path can't have a
-/// comma or `@` in it.
+/// Parses a comma-separated list of `name=action[@N]`, such as `worker-after-prepare=exit@3`. File
+/// paths must not contain a comma or `@`.
 pub fn parse(text: &str) -> Result<Vec<Armed>, String> {
     let mut armed = Vec::new();
     for item in text.split(',').filter(|item| !item.is_empty()) {

@@ -1,5 +1,5 @@
-//! The fidelity contract: for every column a verdict, for every value the target can't hold a name
-//! by which the user may accept what happens to it. Nothing is changed without one.
+//! Data fidelity. Each column gets a verdict on whether its values fit the target type, and each
+//! kind of data loss has a code. Sterna changes a value only if the user has accepted that loss.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,39 +9,39 @@ use serde::{Deserialize, Serialize};
 use crate::nearest::nearest;
 use crate::pattern::Pattern;
 
-/// What becomes of a column's values in the target's type.
+/// The degree to which the target type preserves a column's values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
-    /// Every value fits, and the type says the same.
+    /// Every value fits, and the two types are equivalent.
     Exact,
-    /// Every value fits; the target's type allows more or says less (numbers as text, …).
+    /// Every value fits, but the target type is wider or less specific, such as text for numbers.
     Widened,
-    /// Exact for every value the target's type can hold. Any other stops the job and is named,
-    /// unless the loss is accepted.
+    /// Some values may not fit, so each is checked. A value that does not fit stops the job unless
+    /// the loss is accepted.
     Guarded,
-    /// The type itself changes values: refused unless the loss is accepted.
+    /// The conversion itself changes values. The job is rejected unless the loss is accepted.
     Lossy,
 }
 
 macro_rules! losses {
     ($( $name:ident = $code:literal, $title:literal, $accepted:literal; )*) => {
-        /// A known way in which a value may not survive. Codes are never reused.
+        /// A kind of data loss that can occur when a value is converted. Codes are never reused.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         pub enum Loss { $( #[doc = $title] #[serde(rename = $code)] $name, )* }
 
         impl Loss {
             pub const ALL: &'static [Loss] = &[$(Loss::$name),*];
 
-            /// As in `--accept CODE:table.column`.
+            /// Returns the code used in `--accept CODE:table.column`.
             pub fn code(self) -> &'static str {
                 match self { $(Loss::$name => $code),* }
             }
-            /// Which values are concerned, one line.
+            /// Returns a one-line description of the affected values.
             pub fn title(self) -> &'static str {
                 match self { $(Loss::$name => $title),* }
             }
-            /// What is done to them once it is accepted.
+            /// Describes what happens to an affected value if the loss is accepted.
             pub fn accepted(self) -> &'static str {
                 match self { $(Loss::$name => $accepted),* }
             }
@@ -66,7 +66,7 @@ losses! {
 }
 
 impl Loss {
-    /// Whether an accepted value becomes NULL.
+    /// Returns whether accepting this loss replaces the affected values with NULL.
     pub fn leaves_null(self) -> bool {
         self.accepted() == "becomes NULL"
     }
@@ -78,42 +78,45 @@ impl fmt::Display for Loss {
     }
 }
 
-/// What the plan says about one column of the target that rows are written to.
+/// The planned type conversion of one copied column, with its possible losses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ColumnVerdict {
     /// The column's name in the target.
     pub column: String,
-    /// The source's own spelling; the expression of a computed column.
+    /// The native source type, or the expression of a computed column.
     pub from: String,
     pub to: String,
     pub verdict: Verdict,
-    /// What may be lost; each is accepted or not by itself.
+    /// The losses that can occur. Each is accepted separately.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub losses: Vec<PossibleLoss>,
-    /// Empty when there is nothing to say.
+    /// An explanation of the conversion; empty if none is needed.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub why: String,
-    /// The source's server makes the values by itself; at the target they are copied ones.
+    /// Whether the column is generated on the source but an ordinary, copied column on the target.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub generated: bool,
-    /// Of a way back: values came over as others, so the two ends differ and aren't compared.
+    /// In reverse replication, whether the initial copy changed the column's values, so that it is
+    /// excluded from verification.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unlike: bool,
 }
 
-/// A loss of a column and whether the user accepted it. The worker looks for such values before
-/// they are written: an accepted one is changed as [`Loss::accepted`] says, another stops the job.
+/// A loss that can occur in a column, and whether the user accepted it. The worker checks each
+/// value before writing it: an affected value is converted if the loss is accepted, and otherwise
+/// stops the job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PossibleLoss {
     pub loss: Loss,
     pub accepted: bool,
 }
 
-/// `CODE:table.column` of `--accept` and of the job file's `accept`.
+/// The user's acceptance of a loss for some columns, written as `CODE:table.column` in `--accept`
+/// or in the job file's `accept` list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Acceptance {
     pub loss: Loss,
-    /// Glob over `table.column` (or `schema.table.column`) of the source; `*` = every column.
+    /// A glob over the source's `table.column` or `schema.table.column`. `*` matches every column.
     pub column: String,
 }
 
@@ -135,7 +138,7 @@ impl FromStr for Loss {
 }
 
 impl Acceptance {
-    /// Whether it accepts `loss` for a column of the source's table of this full name.
+    /// Returns whether `loss` is accepted for the column. `table` is the full source table name.
     pub fn covers(&self, loss: Loss, table: &str, column: &str) -> bool {
         let name = format!("{table}.{column}");
         self.loss == loss && (self.column == "*" || Pattern::stored(&self.column).is_match(&name))
@@ -145,7 +148,7 @@ impl Acceptance {
 impl FromStr for Acceptance {
     type Err = String;
 
-    /// `CODE:table.column`.
+    /// Parses `CODE:table.column`.
     fn from_str(text: &str) -> Result<Acceptance, String> {
         let (code, column) = text.split_once(':').unwrap_or((text, ""));
         let loss: Loss = code.parse()?;

@@ -1,10 +1,12 @@
-//! Names of things. Newtypes, so that a partition can't be passed where a worker is meant.
+//! Newtypes for identifiers and timestamps, so that one kind of id cannot be passed in place of
+//! another.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// Milliseconds since the Unix epoch, always handed in; the core reads no clock.
+/// Milliseconds since the Unix epoch. Times are always passed in, because this crate never reads a
+/// clock.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -12,12 +14,12 @@ use serde::{Deserialize, Serialize};
 pub struct Millis(pub u64);
 
 impl Millis {
-    /// Milliseconds from `earlier` to `self`, 0 if the clock went backwards.
+    /// Returns the milliseconds from `earlier` to `self`, or 0 if the clock went backward.
     pub fn since(self, earlier: Millis) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
 
-    /// The moment `ms` milliseconds later.
+    /// Returns the time `ms` milliseconds later.
     pub fn plus(self, ms: u64) -> Millis {
         Millis(self.0.saturating_add(ms))
     }
@@ -41,34 +43,37 @@ macro_rules! number_id {
 }
 
 number_id!(
-    /// A job of this cluster, numbered by the log in order of submission.
+    /// The id of a job within a cluster, assigned in order of submission.
     JobId, u64, "job"
 );
 number_id!(
-    /// A partition of a job: its place in `Job::partitions`.
+    /// The index of a partition within its job.
     PartitionNo, u32, "p"
 );
 number_id!(
-    /// A task of a job: its place in `Job::tasks`.
+    /// The index of a task within its job.
     TaskNo, u32, "t"
 );
 number_id!(
-    /// One life of one worker process, minted by the log when it registers, never reused.
+    /// The id of a worker process. It is assigned at registration and never reused, even after a
+    /// restart.
     WorkerId, u32, "w"
 );
 number_id!(
-    /// A table of a job's plan: its place in `Plan::tables`.
+    /// The index of a table in `Plan::tables`.
     TableNo, u32, "table"
 );
 
-/// A job's name in the target's ledger, fence and transaction ids: 32 hex digits, random,
-/// so that two clusters (or a state directory that was wiped) never share one.
+/// A job's globally unique id, used in the target's ledger, fence and transaction ids. It has 32
+/// hex digits and includes random bits, so it is not repeated by another cluster or after the state
+/// directory is deleted.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct JobUid(pub String);
 
 impl JobUid {
-    /// Accepts 32 lower-case hex digits and nothing else: the text goes into SQL and XA ids.
+    /// Parses exactly 32 lower-case hex digits. The check is strict because the id is embedded in
+    /// SQL and XA ids.
     pub fn parse(text: &str) -> Option<JobUid> {
         let hex = |b: u8| b.is_ascii_digit() || (b'a'..=b'f').contains(&b);
         (text.len() == 32 && text.bytes().all(hex)).then(|| JobUid(text.to_owned()))

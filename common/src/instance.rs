@@ -5,16 +5,16 @@
 
 use serde::{Deserialize, Serialize};
 
-/// A running server, as an account without privileges sees it.
+/// The identity of a running server, as far as an unprivileged account can read it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServerInstance {
-    /// Survives a restart. Replicas may share it.
+    /// An identifier that survives a restart. Replicas may share it.
     pub persistent_id: String,
-    /// Differs between servers that run at the same time. A restart may change it.
+    /// An identifier that differs between concurrently running servers. A restart may change it.
     pub runtime_id: String,
-    /// Unix time on the server's clock.
+    /// The server's start time, in Unix milliseconds on its own clock.
     pub started_at_ms: u64,
-    /// When the server answered, on the same clock.
+    /// The time at which the server was queried, in Unix milliseconds on its own clock.
     pub seen_at_ms: u64,
 }
 
@@ -28,7 +28,8 @@ impl ServerInstance {
     }
 }
 
-/// The servers that a job inspected. None for a file or an archive, and where the job accepts a new server.
+/// The source and target servers that a job inspected. An entry is `None` for a file or an archive,
+/// or if the job accepts a new server.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Servers {
     pub source: Option<ServerInstance>,

@@ -1,4 +1,5 @@
-//! What the user asks for: one migration.
+//! The job specification: the source, target and options that the user submits, and their
+//! validation.
 
 mod advice;
 pub mod archive;
@@ -44,34 +45,34 @@ impl SnapshotOptions {
     }
 }
 
-/// What to do with tables that are already at the target.
+/// The handling of tables that already exist on the target.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum TargetMode {
-    /// Refuse if any of the job's tables is there.
+    /// Reject the job if any of its tables already exists on the target.
     #[default]
     RequireEmpty,
-    /// Add the rows to what is there; a key that exists already is an error.
+    /// Add rows to the existing tables. A duplicate key is an error.
     Append,
-    /// Empty the tables that are there.
+    /// Truncate the existing tables before copying.
     Truncate,
-    /// Drop and create the tables that are there.
+    /// Drop and recreate the existing tables.
     Recreate,
 }
 
-/// How a job deals with changes made while it runs.
+/// The handling of writes to the source while the job runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum FollowMode {
-    /// As the user left it: [`FollowMode::PointInTime`] where the log is usable, else
-    /// snapshot mode.
+    /// The default: [`FollowMode::PointInTime`] if the change log is usable, otherwise snapshot
+    /// mode.
     #[default]
     Auto,
-    /// Copy only; the source must stand still, or the job fails.
+    /// Copy only. The job fails if the source is written to during the copy.
     Off,
-    /// Copy, replay what changed meanwhile up to the position at the end of copying, stop there.
+    /// Copy, replay the changes made during the copy, and then stop.
     PointInTime,
-    /// Go on until the user completes or cancels the job.
+    /// Copy, then replicate continuously until the user completes or cancels the job.
     Live,
 }
 
@@ -84,14 +85,14 @@ impl FollowMode {
     ];
 }
 
-/// What to do with DDL seen in the source's log.
+/// The handling of schema changes on the source during CDC.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum DriftMode {
-    /// Stop by name, position kept.
+    /// Stop with an error that names the table, and keep the replication position.
     #[default]
     Stop,
-    /// Go on by itself: a table that isn't as it was is copied again, alone.
+    /// Continue automatically, by applying the schema change or reloading the altered table.
     Apply,
 }
 
@@ -100,14 +101,14 @@ impl DriftMode {
         [("stop", DriftMode::Stop), ("apply", DriftMode::Apply)];
 }
 
-/// What becomes of a table of the target that the source has dropped while it was followed.
+/// The handling of a target table whose source table is dropped during CDC.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Dropped {
-    /// It stays as it was, and the report names it.
+    /// Keep the target table unchanged and list it in the report.
     #[default]
     Keep,
-    /// It goes when the job is completed, after every other table is proven.
+    /// Drop the target table when the job completes, after all other tables are verified.
     Drop,
 }
 
@@ -129,24 +130,25 @@ impl TargetMode {
     ];
 }
 
-/// How the result is proven.
+/// The verification performed at the end of a job.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum VerifyMode {
     /// Read every row of the target back and compare its digest with what was read at the source.
     #[default]
     Full,
-    /// Don't; the report says so.
+    /// Skip verification. The report states that it was skipped.
     None,
 }
 
-/// How much of a job is worked on at once; None = as much as there are slots for.
+/// Limits on a job's concurrent connections. With `None`, only the available worker slots limit
+/// them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Parallel {
-    /// Partitions and tasks at the source, which hold a connection each.
+    /// Maximum number of concurrent work units that use the source. Each holds one connection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_source_connections: Option<u32>,
-    /// Partitions and tasks at the target, which hold a connection each.
+    /// Maximum number of concurrent work units that use the target. Each holds one connection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_target_connections: Option<u32>,
 }
@@ -156,13 +158,15 @@ impl Parallel {
         *self == Parallel::default()
     }
 
-    /// How many partitions may be in flight, which need a connection at either end.
+    /// Returns the maximum number of concurrent partitions, each of which needs a source and a
+    /// target connection.
     pub fn partitions_max(&self) -> Option<u32> {
         let both = [self.max_source_connections, self.max_target_connections];
         both.into_iter().flatten().min()
     }
 
-    /// What is bounded so that a job that follows couldn't do anything besides.
+    /// Returns the job file keys of the limits below 2, which would leave no connection besides the
+    /// one for CDC.
     fn too_few(&self) -> impl Iterator<Item = &'static str> + use<> {
         let both = [
             (
@@ -181,16 +185,17 @@ impl Parallel {
     }
 }
 
-/// What a job is there for.
+/// The kind of a job: migration, verification or repair.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Purpose {
-    /// Copy, and follow where that is asked for.
+    /// Copy the data, and replicate changes if requested.
     #[default]
     Migrate,
-    /// Compare the two ends row by row; changes nothing anywhere.
+    /// Compare source and target row by row, without changing either.
     Verify(VerifyOptions),
-    /// Make the target's rows in some ranges equal to the source's; changes the target alone.
+    /// Make the target's rows in selected key ranges equal to the source's. Only the target is
+    /// changed.
     Repair(RepairOptions),
 }
 
@@ -200,28 +205,28 @@ impl Purpose {
     }
 }
 
-/// What makes a job the new copy of some tables of another one that follows them.
+/// The settings of a reload job, which copies some tables of a running CDC job again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reload {
     pub of: JobId,
-    /// The same job's name at the source and the target.
+    /// The UID of the parent CDC job.
     pub uid: JobUid,
-    /// Until they are whole, its tables are at the target in schemas (SQLite: under names) that begin
-    /// with this.
+    /// The name prefix of the staging schemas (in SQLite, staging tables) that hold the new copies
+    /// until the table swap.
     pub place: String,
-    /// The other job's own choice of tables, as [`JobSpec::include`].
+    /// The [`JobSpec::include`] patterns of the parent job.
     #[serde(default)]
     pub within: Vec<String>,
-    /// Tables of the other job that the source had no more when this one began.
+    /// Tables of the parent job that had been dropped on the source when the reload started.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub gone: BTreeSet<String>,
-    /// The other job's partitions, each with the table that it is a part of at the target.
+    /// Maps each table partition of the parent job to its partitioned table on the target.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub wholes: BTreeMap<String, String>,
 }
 
 impl Reload {
-    /// Where a table of `schema` lies until it is whole; None = the default one.
+    /// Returns the staging schema for tables of `schema`, where `None` is the default schema.
     pub fn schema(&self, schema: Option<&str>) -> String {
         match schema {
             None => self.place.clone(),
@@ -233,16 +238,16 @@ impl Reload {
     }
 }
 
-/// One migration, as submitted.
+/// The specification of a job, as submitted by the user.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobSpec {
-    /// Letters, digits, `-`, `_` and `.`, at most 64.
+    /// The job name: up to 64 letters, digits, `-`, `_` and `.`.
     pub name: String,
     #[serde(default, skip_serializing_if = "Purpose::is_migration")]
     pub purpose: Purpose,
     pub source: Endpoint,
     pub target: Endpoint,
-    /// Globs over table names; empty = all.
+    /// Glob patterns for the tables to include. An empty list includes all tables.
     #[serde(default)]
     pub include: Vec<String>,
     #[serde(default)]
@@ -258,7 +263,8 @@ pub struct JobSpec {
     pub allow_changing_source: bool,
     #[serde(default, skip_serializing_if = "SnapshotOptions::is_default")]
     pub snapshot: SnapshotOptions,
-    /// Size of a partition and of a bucket, in bytes of the source's estimate.
+    /// The desired size of a partition, based on the source's size estimates. The next field sets
+    /// the bucket size.
     #[serde(default = "partition_bytes")]
     pub partition_bytes: u64,
     #[serde(default = "bucket_bytes")]
@@ -268,49 +274,51 @@ pub struct JobSpec {
     pub split_bytes_min: u64,
     #[serde(default, skip_serializing_if = "Parallel::is_default")]
     pub parallel: Parallel,
-    /// How its databases are spared.
+    /// Throttling settings, which limit the load on source and target.
     #[serde(default, skip_serializing_if = "is_default")]
     pub throttle: Box<Throttle>,
-    /// Losses the user accepts, by name.
+    /// The data losses that the user accepts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub accept: Vec<Acceptance>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub casts: Vec<TypeCast>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rules: Vec<TableRule>,
-    /// Schemas (MySQL: databases) of the source and what they are called in the target.
+    /// Pairs of source and target schema names (in MySQL, database names).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub schema_map: Vec<(String, String)>,
     /// Copy PostgreSQL's large objects too.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub large_objects: bool,
-    /// Make the accounts that have rights in the source's database at the target too.
+    /// Also migrate the accounts that have privileges on the source database.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub grants: bool,
-    /// What is done about changes made while the job runs.
+    /// The handling of writes to the source while the job runs.
     #[serde(default)]
     pub follow: FollowMode,
     #[serde(default)]
     pub drift: DriftMode,
     #[serde(default, skip_serializing_if = "Dropped::is_keep")]
     pub dropped: Dropped,
-    /// Tables of PostgreSQL whose old rows the log doesn't tell apart log whole ones while the job needs it.
+    /// Set REPLICA IDENTITY FULL, while the job needs it, on PostgreSQL tables that have no usable
+    /// replica identity.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub set_replica_identity: bool,
-    /// The target holds the source's rows as of this position: nothing is copied, changes are
-    /// followed from there. The connector's own text, see [`crate::change::Position`].
+    /// Skip the copy and start CDC at this position, as of which the target must already hold the
+    /// source's rows. The format is that of `Position::text`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<String>,
-    /// Of a backup that others go on from, or that goes on from another.
+    /// The job's role in a chain of incremental backups, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub chain: Option<Chain>,
-    /// How the authority moves to the target, and back.
+    /// Cutover and failback settings.
     #[serde(default, skip_serializing_if = "CutoverOptions::is_default")]
     pub cutover: CutoverOptions,
-    /// Never submitted: see [`crate::state`]'s reloads.
+    /// Set on the internal jobs that reload tables. Users cannot submit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reload: Option<Reload>,
-    /// Never submitted: what follows the side that a job was cut over to.
+    /// Set on the internal jobs that replicate from the active side after a cutover. Users cannot
+    /// submit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reverse: Option<Reverse>,
 }
@@ -329,7 +337,7 @@ fn split_bytes_min() -> u64 {
 }
 
 impl JobSpec {
-    /// A job with every default.
+    /// Creates a specification with default options.
     pub fn new(name: impl Into<String>, source: Endpoint, target: Endpoint) -> JobSpec {
         JobSpec {
             name: name.into(),
@@ -366,12 +374,13 @@ impl JobSpec {
         }
     }
 
-    /// The target holds the rows already: nothing is copied or made.
+    /// Returns whether the target already holds the rows, so that the job creates and copies no
+    /// tables.
     pub fn has_rows(&self) -> bool {
         self.from.is_some() || self.reverse.is_some()
     }
 
-    /// Whether the target's tables are of the job's own making.
+    /// Returns whether the job creates the target tables itself.
     pub fn makes_tables(&self) -> bool {
         [TargetMode::RequireEmpty, TargetMode::Recreate].contains(&self.target_mode)
             && !self.has_rows()
@@ -386,25 +395,25 @@ impl JobSpec {
             )
     }
 
-    /// Whether the target's tables may hold rows of others beside the job's.
+    /// Returns whether the target tables may also contain rows that this job did not write.
     pub fn shares_tables(&self) -> bool {
         self.target_mode == TargetMode::Append && !self.has_rows()
     }
 
-    /// The rule for a table of the source.
+    /// Returns the rule for a source table, if any.
     pub fn rule_of(&self, source: &TableSchema) -> Option<&TableRule> {
         let name = source.full_name();
         self.rules.iter().find(|rule| rule.table == name)
     }
 
-    /// The same for whoever asks for many tables.
+    /// Returns the rules indexed by source table name, for repeated lookups.
     pub fn rules_by_table(&self) -> BTreeMap<&str, &TableRule> {
-        // The first that is for a table counts.
+        // Iterate in reverse, so that the first rule for a table wins.
         let rules = self.rules.iter().rev();
         rules.map(|rule| (rule.table.as_str(), rule)).collect()
     }
 
-    /// Everything that is wrong with it, all at once; empty = valid.
+    /// Returns all validation errors. An empty list means that the specification is valid.
     pub fn problems(&self) -> Vec<Problem> {
         let mut problems = Vec::new();
         let mut add = |path: &str, message: String| {
@@ -453,7 +462,7 @@ impl JobSpec {
         problems
     }
 
-    /// The same job if every loss were accepted: what else is in its way shows then.
+    /// Returns a copy that accepts every loss, so that planning reveals any other errors.
     pub fn accepting_all(&self) -> JobSpec {
         let everywhere = |loss: &Loss| Acceptance {
             loss: *loss,
@@ -465,7 +474,8 @@ impl JobSpec {
         }
     }
 
-    /// The patterns that leave nothing out: with a slip in one, what was to stay behind is copied.
+    /// Returns the exclude patterns that match none of `names`. A typo in one would copy a table
+    /// that was meant to be excluded.
     pub fn idle_excludes(&self, names: &[&str]) -> Vec<String> {
         let idle = |glob: &&String| {
             let pattern = Pattern::stored(glob);
@@ -475,7 +485,7 @@ impl JobSpec {
     }
 }
 
-/// The pattern that a table's name alone matches.
+/// Returns a pattern that matches only this table name.
 pub fn only(name: &str) -> String {
     pattern::escape(name)
 }
@@ -487,7 +497,7 @@ fn is_name(name: &str) -> bool {
             .all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b))
 }
 
-/// One thing wrong with a job, by the path of its key in the job file.
+/// A validation error in a job specification, with the path of the job file key that caused it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Problem {
     pub path: String,

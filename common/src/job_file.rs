@@ -1,5 +1,6 @@
-//! A job file: from a tree of values with line numbers to a [`JobSpec`], or to every problem in it
-//! at once. Which syntax the tree came from (TOML, YAML, JSON) isn't known here; nothing is opened.
+//! Converts a parsed job file into a [`JobSpec`], or reports all its errors at once with line
+//! numbers. The input is a generic value tree, so this module is independent of the syntax (TOML,
+//! YAML or JSON).
 
 mod cutover;
 mod rules;
@@ -21,17 +22,17 @@ use crate::pattern::Pattern;
 use crate::rules::SecretRef;
 use crate::size::parse_bytes;
 
-/// The version of the format described here.
+/// The supported version of the job file format.
 pub const VERSION: i64 = 1;
 
-/// A value and the line it stands in, from 1.
+/// A job file value with its 1-based line number.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Node {
     pub line: u32,
     pub value: Value,
 }
 
-/// What the three syntaxes have in common.
+/// A value in the data model that TOML, YAML and JSON share.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {
     Null,
@@ -56,7 +57,7 @@ impl Value {
     }
 }
 
-/// One key of a table of keys.
+/// A key-value pair in a job file.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Entry {
     pub key: String,
@@ -64,7 +65,7 @@ pub struct Entry {
     pub node: Node,
 }
 
-/// One thing wrong with a job file.
+/// An error in a job file, with its line and key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FileProblem {
     pub line: u32,
@@ -73,14 +74,14 @@ pub struct FileProblem {
     pub message: String,
 }
 
-/// Reads the tree: the job, or everything that is wrong with it, in order of lines.
+/// Converts a job file's value tree into a specification, or returns all errors in line order.
 pub fn read(root: &Node) -> Result<JobSpec, Vec<FileProblem>> {
     let mut check = Check::default();
     check.lines.insert(String::new(), root.line);
     let spec = check.job(root);
     let known = check.problem_paths.clone();
     for problem in spec.problems() {
-        // A key that is missing or unreadable was replaced: that has been said already.
+        // Skip keys already reported as missing or invalid, which now hold placeholder values.
         if !enclosing_paths(&problem.path).any(|path| known.contains(path)) {
             check.add_at(&problem.path, problem.message);
         }
@@ -93,7 +94,7 @@ pub fn read(root: &Node) -> Result<JobSpec, Vec<FileProblem>> {
     }
 }
 
-/// `source` and `source.url` for `source.url`.
+/// Returns each prefix of a key path, such as `source` and `source.url` for `source.url`.
 fn enclosing_paths(path: &str) -> impl Iterator<Item = &str> {
     path.match_indices('.')
         .map(|(end, _)| &path[..end])
@@ -105,14 +106,14 @@ type Fields<'a> = BTreeMap<&'a str, &'a Node>;
 #[derive(Default)]
 struct Check {
     problems: Vec<FileProblem>,
-    /// Index over `problems`.
+    /// The key paths for which an error has been reported.
     problem_paths: BTreeSet<String>,
     /// The paths in `problems` that are not valid keys.
     unknown_paths: BTreeSet<String>,
     lines: BTreeMap<String, u32>,
 }
 
-/// What a job file may have at its top.
+/// The top-level keys of a job file.
 const JOB_KEYS: [&str; 20] = [
     "version",
     "name",
@@ -156,7 +157,8 @@ impl Check {
         self.problem_paths.contains(path) || below.next().is_some()
     }
 
-    /// At the line of `path`, or of the nearest table around it that is there.
+    /// Reports an error at the line of `path`, or of its closest enclosing table if the key is
+    /// absent.
     fn add_at(&mut self, path: &str, message: impl Into<String>) {
         let mut around = path;
         let line = loop {
@@ -173,7 +175,7 @@ impl Check {
         self.add(node.line, path, message);
     }
 
-    /// The entries of a table, its unknown keys reported.
+    /// Returns the entries of a table and reports unknown and duplicate keys.
     fn fields<'a>(&mut self, node: &'a Node, path: &str, known: &[&str]) -> Fields<'a> {
         let Value::Map(entries) = &node.value else {
             self.wrong_type(node, path, "a table of key-value pairs");
@@ -215,7 +217,7 @@ impl Check {
         }
     }
 
-    /// False where it isn't there.
+    /// Reads a Boolean key, which defaults to false.
     fn flag(&mut self, fields: &Fields<'_>, path: &str) -> bool {
         let key = path.rsplit('.').next().unwrap_or(path);
         match fields.get(key) {
@@ -337,7 +339,8 @@ impl Check {
             &mut spec.partition_bytes,
         );
         let bucket = self.size(&chunk, "chunk.bucket_bytes");
-        // A partition holds whole buckets: a smaller partition alone asks for smaller buckets.
+        // A partition consists of whole buckets, so the default bucket size shrinks with the
+        // partition size.
         spec.bucket_bytes = bucket.unwrap_or(spec.bucket_bytes.min(spec.partition_bytes));
         let split = self.size(&chunk, "chunk.split_bytes_min");
         spec.split_bytes_min = split.unwrap_or(spec.split_bytes_min.min(spec.partition_bytes));
@@ -388,7 +391,8 @@ impl Check {
             .ok()
     }
 
-    /// An endpoint and its fields.
+    /// Reads a source, target or replica section. Returns the endpoint and all fields of the
+    /// section.
     fn endpoint<'a>(
         &mut self,
         root: &Fields<'a>,
@@ -430,7 +434,7 @@ impl Check {
 
     fn secret(&mut self, node: &Node, path: &str) -> Option<SecretRef> {
         if !matches!(node.value, Value::Map(_)) {
-            // The value may be the password itself: never repeat it.
+            // The value may be the password itself, so the message must not include it.
             let message = "must be a reference that the worker resolves: { file = \"/path\" } or \
                            { env = \"NAME\" }";
             self.add(node.line, path, message);
@@ -459,7 +463,7 @@ fn join(path: &str, key: &str) -> String {
     }
 }
 
-/// Whether a URL has something in the place of a password, even where the URL is not well formed.
+/// Returns whether a URL appears to contain a password, even if it is malformed.
 pub fn has_password(url: &str) -> bool {
     let Some((_, rest)) = url.split_once("://") else {
         return false;
@@ -468,7 +472,8 @@ pub fn has_password(url: &str) -> bool {
     in_user_info || has_secret_option(url)
 }
 
-/// Whether an option of a URL gives a password away, or leads to one: drivers read `%70` as `p`.
+/// Returns whether a URL has an option whose name suggests a secret. Names are percent-decoded
+/// first, as drivers do.
 pub fn has_secret_option(url: &str) -> bool {
     const WORDS: [&str; 5] = ["pass", "pwd", "secret", "token", "credential"];
     let query = url.split_once('?').map_or("", |(_, query)| query);
@@ -479,11 +484,11 @@ pub fn has_secret_option(url: &str) -> bool {
     keys.any(|key| WORDS.iter().any(|word| key.contains(word)))
 }
 
-/// Puts a user into a URL that names none.
+/// Inserts a user name into a URL that has none.
 fn with_user(url: &str, user: &str) -> Result<String, String> {
     let Some((scheme, rest)) = url.split_once("://") else {
         return if url.is_empty() {
-            // The URL's problem was reported.
+            // The missing or invalid URL has already been reported.
             Ok(String::new())
         } else {
             Err("cannot be set for a URL without a server".to_owned())

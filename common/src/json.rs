@@ -1,21 +1,20 @@
-//! The canonical form of a JSON document, for digests only: what is stored stays as it was written.
+//! Canonicalizes JSON documents for digests. Stored values are never changed.
 //!
-//! Two texts have one canonical form when every engine that parses JSON would call them one
-//! document: white space between tokens, the order of an object's keys, the spelling of a number
-//! (`1.0`, `1e0`) and of a string's characters (`\u0041`) make no difference. Digits are never
-//! rounded. An object's repeated keys are all kept, in their order: engines disagree on which of
-//! them counts (first, last, or the text as it is), so a target that drops one differs. What isn't
-//! JSON (RFC 8259), or is nested deeper than [`DEPTH_MAX`], stands for itself, byte by byte.
+//! Two documents have the same canonical form if every engine would consider them equal. White
+//! space, key order, number notation (`1.0`, `1e0`) and string escapes (`\u0041`) are ignored, and
+//! numbers are never rounded. Duplicate keys are kept in order, because engines disagree on which
+//! one wins; a target that drops one therefore differs. Text that is not RFC 8259 JSON, or is
+//! nested deeper than `DEPTH_MAX`, is compared bytewise.
 
 use std::borrow::Cow;
 use std::ops::Range;
 
-/// Deeper documents aren't looked into; MySQL stops at 100, SQLite at 1,000.
+/// Maximum nesting depth that is canonicalized. MySQL's limit is 100 and SQLite's is 1,000.
 const DEPTH_MAX: usize = 1_000;
-/// Digits of a number's exponent that are calculated with.
+/// Maximum number of exponent digits in a number that is normalized.
 const EXPONENT_DIGITS_MAX: usize = 30;
 
-/// The canonical bytes of `document`.
+/// Returns the canonical form of `document`, or the input unchanged if it is not valid JSON.
 pub fn canonical(document: &[u8]) -> Cow<'_, [u8]> {
     if std::str::from_utf8(document).is_err() {
         return Cow::Borrowed(document);
@@ -31,12 +30,13 @@ pub fn canonical(document: &[u8]) -> Cow<'_, [u8]> {
     }
 }
 
-/// Whether `text` is JSON, as [`canonical`] understands it.
+/// Returns whether `text` is valid JSON within the nesting limit.
 pub fn is_document(text: &[u8]) -> bool {
     matches!(canonical(text), Cow::Owned(_))
 }
 
-/// Reads `text` once and writes the canonical form as it goes; None = this isn't JSON.
+/// A single-pass JSON parser that writes the canonical form. Its methods return `None` for invalid
+/// JSON.
 struct Parser<'a> {
     text: &'a [u8],
     at: usize,
@@ -60,7 +60,7 @@ impl Parser<'_> {
         }
     }
 
-    /// Skips white space and takes `byte`, if it is there.
+    /// Skips white space and consumes `byte` if it comes next.
     fn take(&mut self, byte: u8) -> bool {
         self.blank();
         let there = self.peek() == Some(byte);
@@ -110,7 +110,8 @@ impl Parser<'_> {
         Some(())
     }
 
-    /// Members are written as they come; only if they weren't in order they are put in order.
+    /// Parses an object. Members are written in input order and sorted afterwards only if
+    /// necessary.
     fn object(&mut self, depth: usize) -> Option<()> {
         self.at += 1;
         self.out.push(b'{');
@@ -151,7 +152,7 @@ impl Parser<'_> {
         }
         let written = self.out.split_off(start);
         let part = |range: &Range<usize>| &written[range.start - start..range.end - start];
-        // Stable: repeated keys keep their order.
+        // The sort is stable, so duplicate keys keep their order.
         members.sort_by(|(a, _), (b, _)| part(a).cmp(part(b)));
         for (no, (_, member)) in members.iter().enumerate() {
             if no > 0 {
@@ -161,7 +162,8 @@ impl Parser<'_> {
         }
     }
 
-    /// Characters as they are; escapes only where JSON wants them, all in one spelling.
+    /// Parses a string. The output escapes only the characters that JSON requires, always in the
+    /// same way.
     fn string(&mut self) -> Option<()> {
         self.at += 1;
         self.out.push(b'"');
@@ -182,7 +184,7 @@ impl Parser<'_> {
         Some(())
     }
 
-    /// What follows a backslash.
+    /// Parses the escape sequence after a backslash.
     fn escape(&mut self) -> Option<()> {
         let letter = self.peek()?;
         self.at += 1;
@@ -202,7 +204,7 @@ impl Parser<'_> {
             self.at += 2;
             match self.hex4()? {
                 low @ 0xdc00..0xe000 => code = 0x10000 + ((unit - 0xd800) << 10) + (low - 0xdc00),
-                // Not the other half of a pair: it is looked at again by itself.
+                // Not a low surrogate, so rewind and parse it as a separate escape.
                 _ => self.at = before,
             }
         }
@@ -267,7 +269,7 @@ impl Parser<'_> {
         Some(())
     }
 
-    /// The inner None = more digits than anyone calculates with.
+    /// Parses a number's exponent. Returns `Some(None)` if it has too many digits to normalize.
     fn exponent(&mut self) -> Option<Option<i128>> {
         let minus = self.peek() == Some(b'-');
         if let Some(b'-' | b'+') = self.peek() {
@@ -289,8 +291,8 @@ impl Parser<'_> {
     }
 }
 
-/// The digits that count as a whole number, then `e` and the exponent unless that is 0; `0` for any
-/// zero.
+/// Writes the significant digits as an integer, followed by `e` and the exponent unless that is 0.
+/// Any zero is written as `0`.
 fn write_number(
     negative: bool,
     whole: Vec<u8>,

@@ -1,26 +1,29 @@
-//! The core of Sterna: everything that decides, nothing that waits.
+//! The core of Sterna: the data model, planning, the replicated state machine and all scheduling
+//! decisions.
 //!
-//! Pure and deterministic: no runtime, no driver, no clock, no randomness, no unordered maps. Time,
-//! ids and seeds are arguments. `observe (shell) -> decide (here) -> record (log) -> act (shell)`.
+//! This crate is pure and deterministic. It uses no async runtime, database driver, clock,
+//! randomness or unordered map; time, ids and seeds are arguments. The coordinator and workers
+//! observe, this crate decides, the Raft log records the decision, and the workers act on it.
 //!
-//! | word | module |
+//! | Module | Contents |
 //! |---|---|
-//! | job, endpoint | [`job`], [`endpoint`], [`job_file`] |
-//! | catalog, columns, types | [`schema`], [`mapping`] |
-//! | what an engine is | [`engine`] |
-//! | what may change on the way | [`fidelity`], [`rules`], [`expression`], [`transform`] |
-//! | CHECKs and the like in another dialect | [`condition`] |
-//! | bucket, partition, plan | [`plan`], [`partition`], [`bounds`] |
-//! | lease, epoch, transaction T | [`epoch`] |
-//! | replicated state, commands | [`state`] |
-//! | who works on what | [`schedule`], [`two_phase`], [`turn`], [`directive`] |
-//! | changes, positions in a log | [`change`], [`revision`] |
-//! | backups and what they are made of | [`archive`] |
-//! | limits that spare the databases | [`throttle`] |
-//! | who has the authority, and how it moves | [`cutover`] |
-//! | what is checked before, compared after | [`check`], [`verify`] |
-//! | rows, canonical cells, digest | [`value`], [`cell`], [`canonical`], [`json`], [`digest`] |
-//! | bounds, waits, failures | [`limits`], [`retry`], [`detect`], [`code`], [`fault`] |
+//! | base | ids, error codes, limits, retries, fault injection |
+//! | row | row batches, canonical values, digests, key ranges |
+//! | schema | tables, columns, types and other schema objects |
+//! | sql | SQL lexer, translation of conditions |
+//! | engine | capabilities and type rules of each database engine |
+//! | spec | job specifications and job files |
+//! | plan | type mapping, naming, partitioning |
+//! | transform | rules, expressions and value checks applied to rows |
+//! | cdc | change log positions, row changes, checkpoints |
+//! | verify | comparison of rows and schemas |
+//! | cutover | cutover and failback |
+//! | throttle | rate limits and load control |
+//! | archive | backup format and retention |
+//! | protocol | leases, tasks, messages between leader and workers |
+//! | state | the replicated state and its commands |
+//! | control | the leader's scheduling and commit decisions |
+//! | status | status reports for users and scripts |
 
 pub mod archive;
 pub mod bounds;

@@ -1,235 +1,265 @@
-//! Every bound of Sterna, in one file, with the arithmetic beside it.
+//! Sterna's size limits, queue capacities and timeouts, each with its rationale.
 
 use serde::{Deserialize, Serialize};
 
-/// One row batch is closed when its cells reach this many bytes (a single row may be larger).
+/// Size at which a row batch is full. A single row may be larger.
 pub const BATCH_BYTES: usize = 1 << 20;
-/// Row batches between the reader and the writer of one slot. Worker memory for ordinary rows is
-/// slots x (queue + one being filled + one being written) x 1 MiB.
+/// Number of row batches queued between the reader and writer of one worker slot. Memory for
+/// ordinary rows is slots x (queue + one being filled + one being written) x 1 MiB.
 pub const BATCH_QUEUE: usize = 2;
-/// The largest cell Sterna moves. MySQL's and MariaDB's max_allowed_packet ends at 1 GiB.
+/// Maximum size of a value. It equals the upper limit of max_allowed_packet in MySQL and MariaDB.
 pub const CELL_BYTES_MAX: usize = 1 << 30;
 
-/// Rows of a partition are one target transaction; rolling it back costs about as long as loading
-/// it (measured), so it is kept to some seconds of load.
+/// Default partition size. A partition is one target transaction, whose rollback takes about as
+/// long as its load, so it is kept to a few seconds of work.
 pub const PARTITION_BYTES: u64 = 64 << 20;
-/// Load of one partition, at the pace that is measured: larger ones are cut before they begin. A
-/// bucket is not cut.
+/// Maximum expected load time of a partition at the measured throughput. A larger partition is
+/// split, at bucket boundaries, before it starts.
 pub const LOAD_MS_MAX: u64 = 30_000;
-/// A bucket is one index range scan.
+/// Default bucket size. A bucket is read with one index range scan.
 pub const BUCKET_BYTES: u64 = 16 << 20;
-/// Below this a table is one partition: splitting costs more than it brings.
+/// Default table size below which a table is copied as one partition, because splitting would not
+/// pay off.
 pub const SPLIT_BYTES_MIN: u64 = 8 << 20;
-/// Buckets of one table: bounds the plan in the log (about 20 bytes a bound).
+/// Maximum number of buckets per table. This limits the size of the plan in the Raft log, at about
+/// 20 bytes per bound.
 pub const BUCKETS_PER_TABLE_MAX: u32 = 1 << 20;
-/// Tasks that read one table back.
+/// Maximum number of tasks that verify one table.
 pub const VERIFY_PARTS_MAX: u32 = 1_024;
-/// Of all bounds between them, where the target names these.
+/// Maximum total size of the key bounds sampled from the target to split the verification of one
+/// table.
 pub const VERIFY_BOUNDS_BYTES_MAX: usize = 128 << 10;
-/// Partitions of one job.
+/// Maximum number of partitions in a job.
 pub const PARTITIONS_MAX: u32 = 4 << 20;
 
-/// Bytes of all key bounds of a job: they are in one entry of the log.
+/// Maximum total size of a job's key bounds, which must fit in one Raft log entry.
 pub const BOUND_BYTES_MAX: usize = 24 << 20;
 
-/// Reports waiting at the leader. A worker sends at most one every `REPORT_INTERVAL_MS` unasked,
-/// so this is four reports from each of 1,000 workers.
+/// Capacity of the leader's report queue: four reports from each of 1,000 workers. A worker sends
+/// one periodic report per `REPORT_INTERVAL_MS`.
 pub const REPORT_INBOX_MAX: usize = 4_096;
-/// Commands in one log entry: about 100 KiB, some 10 ms of work.
+/// Maximum number of commands in a Raft log entry: about 100 KiB, or 10 ms of work.
 pub const COMMANDS_PER_ENTRY_MAX: usize = 1_000;
-/// Events kept per coordinator, oldest dropped first (about 80 bytes each).
+/// Number of events that a coordinator retains, at about 80 bytes each. The oldest are dropped
+/// first.
 pub const EVENTS_MAX: usize = 20_000;
-/// Ended jobs kept for `sterna jobs`.
+/// Number of finished jobs retained for `sterna jobs`.
 pub const ENDED_JOBS_MAX: usize = 100;
-/// One gRPC message: a catalog of some ten thousand tables.
+/// Maximum size of a gRPC message, enough for a catalog with tens of thousands of tables.
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
-/// A snapshot travels in pieces of this size.
+/// Size of the chunks in which a Raft snapshot is transferred.
 pub const SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;
 
-/// Ranges that one statement counts to check that they cover a table; adjacent ones are merged beyond this.
+/// Maximum number of key ranges that one statement counts to check that they cover a table. Beyond
+/// this, adjacent ranges are merged.
 pub const COVERAGE_RANGES_MAX: usize = 128;
 
-/// Deadline of one statement that should be quick (fence, ledger, catalogue).
+/// Timeout for a statement that should be fast, such as a fence, ledger or catalog access.
 pub const STATEMENT_DEADLINE_MS: u64 = 30_000;
-/// One query of a source's catalogue: tens of thousands of tables on a busy server.
+/// Timeout for a query of the source catalog, allowing for tens of thousands of tables on a busy
+/// server.
 pub const CATALOG_DEADLINE_MS: u64 = 180_000;
-/// Lock wait in the target while the fence is taken; then recover, then retry.
+/// Lock timeout on the target while raising the fence. After it, the worker runs recovery and
+/// retries.
 pub const LOCK_WAIT_MS: u64 = 3_000;
-/// How long `begin` goes on resolving older transactions before it gives the unit back.
+/// Time that a writer spends resolving a partition's older transactions before it returns the work
+/// unit.
 pub const BEGIN_DEADLINE_MS: u64 = 60_000;
-/// Deadline of a connection attempt.
+/// Timeout for a connection attempt.
 pub const CONNECT_DEADLINE_MS: u64 = 10_000;
-/// One batch read or loaded: a single row of 1 GiB on a slow disk. Longer means the server hangs
-/// (a full disk makes MariaDB wait without a word, measured).
+/// Timeout for reading or loading one batch, allowing for a 1 GiB row on a slow disk. A longer wait
+/// means that the server hangs, as MariaDB does when its disk is full.
 pub const TRANSFER_DEADLINE_MS: u64 = 180_000;
-/// One statement of DDL: all indexes of a table are built in one.
+/// Timeout for one DDL statement, which may build all indexes of a table.
 pub const DEFINE_DEADLINE_MS: u64 = 24 * 3_600_000;
-/// Looking through the source's log for changes beyond a position: it may stand still so long.
+/// Time without progress after which verification stops scanning the change log for recent changes.
 pub const COMPARE_LOG_DEADLINE_MS: u64 = 60_000;
-/// Keys of rows written to since that are kept for all who ask: some 32 bytes each.
+/// Maximum number of recently changed keys cached for verification tasks, at about 32 bytes each.
 pub const COMPARE_KEYS_MAX: usize = 1 << 20;
-/// How long stopping writers waits for those that had begun: less than writes may stand still for.
+/// Time that the write block waits for open write transactions. It is shorter than the default
+/// write downtime limit.
 pub const GATE_WAIT_MS: u64 = 20_000;
-/// Making or removing guards gives up when no table could be locked for this long.
+/// Installing or removing write-blocking triggers fails if no table could be locked for this long.
 pub const GUARDS_PATIENCE_MS: u64 = 60_000;
-/// How long setting up to follow a source waits for the transactions that were open there.
+/// Time that CDC setup waits for transactions that are open on the source.
 pub const OPEN_TRANSACTIONS_WAIT_MS: u64 = 600_000;
-/// Events of a stream between its reader and the follow task, and the bytes of their cells: what a
-/// follow task gathers while the target writes. A small transaction has about five.
+/// Capacity of the event queue between the change log reader and the CDC task, which fills while
+/// the target is written. A small transaction has about five events. The next constant limits the
+/// queue in bytes.
 pub const FOLLOW_EVENTS_QUEUE: usize = 16_384;
 pub const FOLLOW_AHEAD_BYTES: usize = 32 << 20;
-/// A follow task that is behind waits this long for more before it commits what it has.
+/// Time that a lagging CDC task waits for more changes before it commits.
 pub const FOLLOW_LINGER_MS: u64 = 20;
-/// A change older than this isn't committed alone: others wait behind it.
+/// Age above which a change indicates a backlog, so that it is batched with later changes instead
+/// of committed alone.
 pub const FOLLOW_BEHIND_MS: u64 = 300;
-/// Changes are gathered up to this many rows, or this many bytes of cells, for one set.
+/// Maximum number of rows in the CDC apply buffer. The next constant limits it in bytes.
 pub const FOLLOW_SET_ROWS: u64 = 20_000;
 pub const FOLLOW_SET_BYTES: usize = 16 << 20;
-/// While nothing of the job changes, the position is noted this often.
+/// Checkpoint interval while none of the job's tables change.
 pub const FOLLOW_IDLE_MARK_MS: u64 = 10_000;
-/// A follow task that could commit nothing for this long gives its lease back.
+/// A CDC task that cannot commit for this long returns its lease.
 pub const FOLLOW_PATIENCE_MS: u64 = 60_000;
-/// A follow task asks for the log's state this often.
+/// Interval at which a CDC task queries the end position and retention of the change log.
 pub const FOLLOW_LOG_STATE_MS: u64 = 5_000;
-/// A target that lacks nothing older than this is in sync.
+/// Maximum replication lag at which the target is reported as in sync.
 pub const FOLLOW_IN_SYNC_MS: u64 = 3_000;
-/// What the source has logged for this long and nobody has read makes the target late.
+/// Time after which change log data that is still unread counts as replication lag.
 pub const FOLLOW_UNREAD_MS: u64 = 2_000;
-/// A source whose log couldn't be asked about for this long may have logged anything.
+/// Time without a successful query of the change log's state after which the lag is unknown.
 pub const FOLLOW_UNHEARD_MS: u64 = 3 * FOLLOW_LOG_STATE_MS;
-/// Attempts of one unit that fail in a row before the job stops.
+/// Default number of consecutive failures of a work unit after which the job stops.
 pub const ATTEMPTS_MAX: u16 = 8;
-/// A job may keep as many snapshot sessions as its target takes writers, and at least this many.
+/// Lower bound of a job's snapshot session limit, which otherwise equals the target's writer limit.
 pub const SNAPSHOT_SESSIONS_MIN: u32 = 16;
-/// How often an idle snapshot session is used, to notice its loss and to keep idle timeouts from ending it.
+/// Keepalive interval of an idle snapshot session, which detects its loss and prevents idle
+/// timeouts.
 pub const SNAPSHOT_KEEPALIVE_MS: u64 = 5_000;
 /// A source counts as idle after a snapshot copy if nothing is committed for this fraction of the copy's duration,
 /// within the bounds below: the longer the copy, the more a needless second pass costs.
 pub const SNAPSHOT_WATCH_DIVISOR: u64 = 20;
 pub const SNAPSHOT_WATCH_MS_MIN: u64 = 100;
 pub const SNAPSHOT_WATCH_MS_MAX: u64 = 300_000;
-/// Of a follow task: a server that is away for five minutes is a night's maintenance, no reason to
-/// stop (the wait between two attempts is at most some ten seconds).
+/// Number of consecutive failures of a CDC task after which the job stops. At about ten seconds per
+/// retry, this outlasts five minutes of server maintenance.
 pub const FOLLOW_ATTEMPTS_MAX: u16 = 35;
-/// A follow task that ran this long before it failed got somewhere: no single wait of one that is
-/// stuck is as long (see [`TRANSFER_DEADLINE_MS`]).
+/// Run time after which a CDC task's failure count is reset. It exceeds every single timeout (see
+/// [`TRANSFER_DEADLINE_MS`]), so the task must have made progress.
 pub const FOLLOW_STEADY_MS: u64 = 200_000;
 
-/// A reload is taken in when its last replay took no longer than this: about as long the others wait
-/// for it. On a source that is written to faster than that it is taken in after so many replays.
+/// A reloaded table is swapped in once a catch-up pass takes at most this long, which is roughly
+/// how long the other tables then pause. On a busier source, the swap happens after
+/// `RELOAD_ROUNDS_MAX` passes.
 pub const RELOAD_NEAR_MS: u64 = 1_500;
 pub const RELOAD_ROUNDS_MAX: usize = 8;
-/// Reloads of one job that may fail in a row because a table was altered again meanwhile.
+/// Maximum number of consecutive reloads that may fail because a table was altered again.
 pub const RELOADS_IN_A_ROW_MAX: u32 = 5;
-/// Times that the proof of a job may find the source's tables changed before `--drift apply` stops too.
+/// Number of times that the final verification may find new schema changes before the job stops
+/// despite `--drift apply`.
 pub const LAST_LOOKS_MAX: usize = 3;
 
-/// Bytes of tables, and tables, that are compared while writes stand for a cutover: about a second.
+/// Maximum amount of data verified while writes are blocked during a cutover: about one second of
+/// work. The next constant limits the number of tables.
 pub const CUTOVER_PROVE_BYTES: u64 = 64 << 20;
 pub const CUTOVER_PROVE_TABLES: usize = 8;
-/// So long the new side must have been in sync before writes are stopped.
+/// Time for which the new side must have been caught up before writes are blocked.
 pub const CUTOVER_STEADY_MS: u64 = 1_000;
-/// One that is so much further behind than `max_lag` is refused; up to here it is waited for.
+/// A cutover is rejected if the lag exceeds `max_lag` by more than this. Otherwise it waits for
+/// replication to catch up.
 pub const CUTOVER_BEHIND_MS: u64 = 30_000;
-/// A new side that doesn't get near in this time won't soon.
+/// Time that a cutover waits for the new side to catch up before it aborts.
 pub const CUTOVER_NEAR_MS: u64 = 600_000;
-/// So long it holds that nobody got past what stops writers; a new leader may come much later.
+/// Time for which the check for late writes stays valid. It is repeated if the commit point is
+/// delayed, for example by a leader change.
 pub const CUTOVER_LOOKED_MS: u64 = 1_000;
-/// Guards on ten thousand tables of a busy server.
+/// Timeout for each preparatory cutover step, allowing for triggers on ten thousand tables of a
+/// busy server.
 pub const CUTOVER_PREPARE_MS: u64 = 7_200_000;
 
-/// How often a source is asked for tables that came or are defined otherwise, by jobs that carry that by themselves.
+/// Interval at which jobs that apply schema changes poll the source for new and altered tables.
 pub const LOOK_FOR_TABLES_MS: u64 = 60_000;
 
-/// A binary log that has nothing new says so this often: how long an idle end stays unnoticed.
-/// The writers of a cutover stand meanwhile.
+/// Binlog heartbeat interval. It determines how soon the end of an idle binlog is detected, and so
+/// adds to a cutover's write downtime.
 pub const LOG_HEARTBEAT_MS: u64 = 100;
-/// A log stream that is silent for this long, heartbeats included, is cut and opened again. A
-/// server's fsync may well take some seconds.
+/// A change log stream is reopened if it delivers nothing, not even a heartbeat, for this long. A
+/// server's fsync can take several seconds.
 pub const LOG_SILENCE_MS: u64 = 20_000;
-/// Row events of source transactions whose end wasn't read yet, in memory; more goes to a file.
+/// Memory for the row events of source transactions whose commit has not been read yet. The excess
+/// is spilled to a file.
 pub const GROUP_BYTES: usize = 64 << 20;
-/// One source transaction in that file.
+/// Maximum size of one source transaction in the spill file.
 pub const SPOOL_BYTES_MAX: u64 = 64 << 30;
 
-/// A worker reports at least this often.
+/// Maximum interval between two reports of a worker.
 pub const REPORT_INTERVAL_MS: u64 = 250;
-/// The leader's tick when nothing happens.
+/// Interval between leader ticks when the leader is idle.
 pub const TICK_MS: u64 = 100;
 
-/// Deadline of one attempt to attend at a coordinator, connection included. Short: the others are
-/// asked meanwhile, and a leader change must cost a worker less than a second.
+/// Timeout for one attempt by a worker to open a session with a coordinator. It is short so that a
+/// leader change delays a worker by less than a second.
 pub const ATTEND_DEADLINE_MS: u64 = 1_000;
-/// Longest wait between two rounds over all coordinators, before the jitter of a quarter.
+/// Maximum delay between two rounds of connection attempts to all coordinators, before 25% jitter.
 pub const ATTEND_BACKOFF_CAP_MS: u64 = 500;
-/// Coordinator addresses a worker remembers: the given ones and those it was pointed to.
+/// Maximum number of coordinator addresses that a worker keeps, whether configured or learned from
+/// redirects.
 pub const COORDINATORS_KNOWN_MAX: usize = 16;
-/// A leader whose stream is open but silent for this long is left for another: 8 reports.
+/// A worker tries another coordinator if the leader's stream is silent for this long, which is
+/// eight report intervals.
 pub const LEADER_SILENCE_MS: u64 = 2_000;
-/// Leases a worker remembers to have been taken away: late directives must not begin them again.
-/// About 200 bytes each.
+/// Number of revoked leases that a worker remembers, so that delayed directives cannot restart
+/// them. Each takes about 200 bytes.
 pub const LEASES_REMEMBERED_MAX: usize = 16_384;
-/// How long a unit that is about to change a target waits for a leader's word that it may: a leader
-/// change.
+/// Time that a work unit waits for the leader to confirm its lease before it modifies the target.
+/// It covers a leader change.
 pub const FRESH_WAIT_MS: u64 = 5_000;
-/// Sending times of reports a worker remembers, one per 20 ms at most: 5 s, a lease.
+/// Number of report send times that a worker remembers. At one report per 20 ms, this covers a 5 s
+/// lease.
 pub const REPORTS_REMEMBERED_MAX: usize = 256;
-/// How long a unit waits for its job's context before it is given back as a transient failure.
+/// Time that a work unit waits for its job context before it fails with a transient error.
 pub const CONTEXT_DEADLINE_MS: u64 = 30_000;
-/// Words "it is prepared" on their way from units to the runner, which always drains them.
+/// Capacity of the queue through which work units notify the runner of prepared transactions. The
+/// runner always drains it.
 pub const PREPARED_QUEUE: usize = 64;
-/// Row batches of one unit in memory: one being read, the queue, one being written. A batch of n
-/// MiB counts as n, and one of this many or more is in flight alone.
+/// Maximum number of row batches that a work unit holds: one being read, the queue, and one being
+/// written. A batch of n MiB counts as n, and one at or above the limit is processed alone.
 pub const BATCHES_IN_FLIGHT: usize = BATCH_QUEUE + 2;
-/// A longer row needs room beside the batches.
+/// Size above which a row must reserve memory from the worker's budget for long rows.
 pub const LONG_ROW_BYTES: usize = BATCHES_IN_FLIGHT * BATCH_BYTES;
-/// The room for such rows, of all slots of a worker. Each is held three times: 192 of the worker's 256 MiB.
+/// Memory budget for long rows, shared by all slots of a worker. Each row exists in three copies,
+/// which makes 192 of the worker's 256 MiB.
 pub const LONG_ROWS_BYTES: usize = 64 << 20;
-/// So long a row waits for room; then it is read without. MySQL waits 600 s for a reader of ours.
+/// Time that a long row waits for memory budget before it is read anyway. MySQL waits 600 s for
+/// Sterna's reader.
 pub const LONG_ROW_WAIT_MS: u64 = 120_000;
-/// How long an owner goes on trying to commit what was decided before it gives the unit back.
+/// Time for which a worker retries a decided commit before it returns the work unit.
 pub const COMMIT_DEADLINE_MS: u64 = 60_000;
-/// A unit that was told to stop has this long to roll back; then its connections are cut.
+/// Time that a stopped work unit has to roll back before its connections are closed.
 pub const UNIT_STOP_MS: u64 = 10_000;
-/// How long a prepared unit of a stopping worker waits for its decision, usually some ms away.
+/// Time that a stopping worker waits for the commit decision on a prepared transaction, which
+/// usually takes milliseconds.
 pub const STOP_DECISION_MS: u64 = 1_000;
-/// How long a worker that ends waits for the leader to take its last acknowledgements, and then
-/// for the end of the stream, which says that its goodbye was heard.
+/// Time that an exiting worker waits for the leader to process its last acknowledgments, and again
+/// for the leader to close the stream.
 pub const GOODBYE_MS: u64 = 2_000;
-/// How long a draining worker lets its units go on: a partition is some seconds of load.
+/// Time that a draining worker lets its work units finish. A partition normally takes a few
+/// seconds.
 pub const DRAIN_MS: u64 = 60_000;
-/// Tables sampled at the same time while a source is inspected.
+/// Number of tables whose keys are sampled concurrently during inspection.
 pub const SAMPLES_AT_ONCE: usize = 4;
 
-/// Rows that differ, told in full: of one range, and of a whole job. All are counted.
+/// Maximum number of differing rows reported in detail per key range; the next constant applies per
+/// job. All differences are counted.
 pub const DIFFERENCES_PER_RANGE: usize = 200;
 pub const DIFFERENCES_PER_JOB: usize = 2_000;
-/// Rows of differing buckets whose hashes are held at a time, of both ends together: some 200 bytes
-/// each until they are settled.
+/// Maximum number of row hashes from mismatching buckets held in memory, for source and target
+/// together. Each takes about 200 bytes.
 pub const PAIRED_ROWS_MAX: u64 = 128 << 10;
-/// Bytes of rows that a repair holds, and rows of one of its transactions.
+/// Maximum size of the rows that a repair buffers. The next constant limits the rows per
+/// transaction.
 pub const REPAIR_BYTES: usize = 32 << 20;
 pub const REPAIR_ROWS: u64 = 500_000;
-/// How often rows that differ are looked at again before they count as in flight, and the pause
-/// between two looks.
+/// Number of times that differing rows are rechecked before they are reported as still changing.
+/// The next constant is the delay between rechecks.
 pub const LOOK_AGAIN_ROUNDS: u32 = 8;
 pub const LOOK_AGAIN_MS: u64 = 250;
-/// How long a look waits for a target that follows to get to the end of the source's log.
+/// Time that a recheck waits for replication to reach the end of the source's change log.
 pub const POSITION_WAIT_MS: u64 = 60_000;
-/// A value of a row that differs is shown up to here.
+/// Length at which the values of a differing row are truncated for display.
 pub const VALUE_SHOWN_BYTES: usize = 200;
 
-/// What an operator or a test may set; everything else in this file is fixed.
+/// The limits that an operator or a test can configure. All others are constants.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Limits {
-    /// A worker that was not heard for this long loses its leases.
+    /// A worker that has not reported for this long loses its leases.
     pub lease_ms: u64,
-    /// A worker whose connection broke has this long to come back before it loses its leases.
+    /// Time that a disconnected worker has to reconnect before it loses its leases.
     pub reconnect_ms: u64,
-    /// Partitions one job may have in flight, beyond what slots and the target allow.
+    /// Maximum number of concurrent partitions per job, in addition to the limits set by worker
+    /// slots and the target.
     pub partitions_in_flight_max: u32,
-    /// Attempts of one unit that fail in a row before the job stops.
+    /// Number of consecutive failures of a work unit after which the job stops.
     pub attempts_max: u16,
 }
 
@@ -245,15 +275,15 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// A worker that heard no leader for this long stops its work by itself. Longer than a
-    /// failover plus a lease, so a leader change costs no copied row; safety is the fence's job.
+    /// Returns the time without a leader after which a worker stops its work. It exceeds a failover
+    /// plus a lease, so a leader change wastes no copied rows. Safety depends only on the fence.
     pub fn self_stop_ms(&self) -> u64 {
         self.lease_ms * 3
     }
 
-    /// From the moment a report was sent that the leader has taken in, its worker keeps its leases
-    /// at least this long: it is lost for silence after a lease, or some time after its connection
-    /// broke. A new leader waits a whole lease for a worker it has not heard.
+    /// Returns the minimum time for which a worker keeps its leases after sending a report that the
+    /// leader processed: the shorter of the lease and reconnect timeouts. A new leader waits a full
+    /// lease period.
     pub fn keep_ms(&self) -> u64 {
         self.lease_ms.min(self.reconnect_ms)
     }

@@ -1,6 +1,6 @@
-//! What a table is called in the target: the job's renames and schema map over the rule that a
-//! default schema goes to the default schema. Knows nothing of what a name may look like: that is
-//! the mapping's business.
+//! Determines the target schema and name of each table from the job's rename rules and schema map.
+//! By default, the source's default schema maps to the target's. Names are validated separately,
+//! during mapping.
 
 mod onto;
 
@@ -15,12 +15,13 @@ pub use crate::shell::as_typed;
 
 pub use self::onto::{missed, onto};
 
-/// What tools that alter a table while it is written to call the tables they make beside it: `_t_gho`,
-/// `_t_ghc`, `_t_del` (gh-ost, with a time before the ending if asked), `_t_new`, `_t_old`
-/// (pt-online-schema-change, with more `_` in front where there is one already).
+/// Suffixes of the shadow tables that online schema change tools create for a table `t`: `_t_gho`,
+/// `_t_ghc` and `_t_del` (gh-ost, optionally with a timestamp), and `_t_new` and `_t_old`
+/// (pt-online-schema-change, with more leading underscores on a collision).
 const HELPERS: [&str; 5] = ["_gho", "_ghc", "_del", "_new", "_old"];
 
-/// Whether a table is called as such a helper of one that `is_known`. Nobody wants it copied.
+/// Returns whether `name` looks like an online schema change tool's shadow table for a table that
+/// `is_known`. Such tables are not copied.
 pub fn is_helper(name: &str, is_known: impl Fn(&str) -> bool) -> bool {
     let inner = name.strip_prefix('_').unwrap_or_default();
     let mut of = { HELPERS.iter() }.filter_map(|ending| inner.strip_suffix(ending));
@@ -33,8 +34,8 @@ pub fn is_helper(name: &str, is_known: impl Fn(&str) -> bool) -> bool {
     })
 }
 
-/// Where `table` of the source goes. A schema that must be mapped and isn't keeps its name here;
-/// the plan refuses it.
+/// Returns the target schema and name of a source table. A schema that needs a mapping but has none
+/// keeps its name, and is rejected later.
 pub fn target(spec: &JobSpec, table: &TableSchema, from: Engine, to: Engine) -> TableRef {
     let renamed = spec.rule_of(table).and_then(|rule| rule.rename.clone());
     let schema = table.schema.as_deref();
@@ -45,11 +46,11 @@ pub fn target(spec: &JobSpec, table: &TableSchema, from: Engine, to: Engine) -> 
     }
 }
 
-/// The target has no place for the schema until the job names one.
+/// The error for a source schema that needs a `--map-schema` entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Unmapped;
 
-/// Where a schema of the source goes; None = the default one, on either side.
+/// Returns the target schema for a source schema. On both sides, `None` is the default schema.
 pub fn schema_in_target(
     spec: &JobSpec,
     schema: Option<&str>,
@@ -73,13 +74,13 @@ pub fn schema_in_target(
     }
 }
 
-/// What schemas of the source are called at the target, where the job says so.
+/// Returns the job's schema map, keyed by source schema.
 pub fn moves(spec: &JobSpec) -> BTreeMap<String, String> {
-    // The first that is about a schema counts.
+    // Iterate in reverse, so that the first entry for a schema wins.
     spec.schema_map.iter().rev().cloned().collect()
 }
 
-/// See [`crate::engine::Dialect::refuse_moves`]; both ends are of `engine`.
+/// Rejects a schema map that cannot be applied to native DDL. Source and target both use `engine`.
 pub fn refuse_moves(spec: &JobSpec, engine: Engine) -> Result<(), Failure> {
     let [from, to] =
         [&spec.source, &spec.target].map(|end| default_schema(end).unwrap_or_default());
@@ -88,14 +89,15 @@ pub fn refuse_moves(spec: &JobSpec, engine: Engine) -> Result<(), Failure> {
         .refuse_moves(&spec.schema_map, (&from, &to))
 }
 
-/// What the source's default schema is called at the target, if otherwise: the URLs say it.
+/// Returns the default schemas of source and target if they differ within one engine.
 pub fn default_move(spec: &JobSpec) -> Option<(String, String)> {
     let both = default_schema(&spec.source).zip(default_schema(&spec.target));
     let same = spec.source.engine() == spec.target.engine();
     both.filter(|(from, to)| same && from != to)
 }
 
-/// The name of an endpoint's default schema, as far as its URL says it: an archive's once it was looked at.
+/// Returns an endpoint's default schema, if its URL determines it. For an archive, it is known only
+/// after inspection.
 pub fn default_schema(endpoint: &Endpoint) -> Option<String> {
     if endpoint.is_archive() {
         return archive::planned(&endpoint.url)?.schema;
@@ -103,7 +105,7 @@ pub fn default_schema(endpoint: &Endpoint) -> Option<String> {
     endpoint.engine()?.dialect().default_schema(&endpoint.url)
 }
 
-/// Tables to which foreign keys may refer, by their names in lower case: there may be ten thousand.
+/// An index of tables by lower-case name, for resolving foreign keys among thousands of tables.
 pub struct Parents<'a>(BTreeMap<String, Vec<&'a TableSchema>>);
 
 impl<'a> Parents<'a> {
@@ -116,7 +118,8 @@ impl<'a> Parents<'a> {
         Parents(by_name)
     }
 
-    /// The table that a foreign key refers to; some engines compare names without case.
+    /// Returns the table that a foreign key references. Falls back to ignoring case, as some
+    /// engines do.
     pub fn of(&self, key: &ForeignKey, owner: &TableSchema) -> Option<&'a TableSchema> {
         let named = self.0.get(&key.references_table.to_ascii_lowercase())?;
         let is_in_schema = |table: &&&TableSchema| {
@@ -130,8 +133,8 @@ impl<'a> Parents<'a> {
     }
 }
 
-/// The tables a job may choose from. To another engine a partitioned table is copied as one: its
-/// root is read with all rows, its leaves are no tables of their own.
+/// Returns the tables that a job can select. Across engines, a partitioned table is copied as one
+/// table through its root, so its table partitions are removed.
 pub fn candidates(tables: Vec<TableSchema>, from: Engine, to: Engine) -> Vec<TableSchema> {
     let apart = |table: &TableSchema| from == to || table.member != Some(Member::Leaf);
     tables.into_iter().filter(apart).collect()

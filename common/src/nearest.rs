@@ -1,6 +1,6 @@
-//! The word that was meant by a mistyped one.
+//! Spelling suggestions for mistyped names.
 
-/// The known word that `text` was most likely meant to be.
+/// Returns the word in `known` that is most similar to `text`, if it is close enough to suggest.
 pub fn nearest<'a>(text: &str, known: &[&'a str]) -> Option<&'a str> {
     let scored = known
         .iter()

@@ -1,8 +1,8 @@
-//! The hash partitioner: `P_i = {x | H(x) mod N = i}`.
+//! Assigns a table's buckets (key ranges) to partitions: partition class i of N holds the buckets b
+//! with `H(b) mod N = i`.
 //!
-//! H is the same for all rows of a bucket, so a partition is a few index range scans spread over the key
-//! space, and neighbouring ranges go to different workers. A table without an orderable key is one
-//! partition.
+//! A partition is thus a few index range scans spread over the key space, and adjacent ranges go to
+//! different workers. A table without an orderable key is one partition.
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
@@ -10,7 +10,8 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::bounds::Bounds;
 use crate::schema::KeyRange;
 
-/// A seeded hash of a bucket: H in plans of older versions.
+/// Returns a seeded hash of a bucket. Plans of older versions assign buckets to partitions by this
+/// hash.
 pub fn hash_bucket(seed: u64, table: u32, bucket: u32) -> u64 {
     let mut bytes = [0; 16];
     bytes[..8].copy_from_slice(&seed.to_le_bytes());
@@ -19,36 +20,37 @@ pub fn hash_bucket(seed: u64, table: u32, bucket: u32) -> u64 {
     xxh3_64(&bytes)
 }
 
-/// The class i of `hash`, `0 <= i < n`.
+/// Returns the partition class of `hash`, in `0..n`.
 pub fn class_of(hash: u64, n: u32) -> u32 {
     debug_assert!(n > 0);
     (hash % u64::from(n.max(1))) as u32
 }
 
-/// How a table's rows fall into partitions.
+/// The division of a table's rows into partitions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "kind")]
 pub enum Split {
     /// All rows are one partition, read in one scan.
     Whole,
-    /// Buckets between `bounds`, hashed with `seed` into `n` classes.
+    /// `bounds` divides the key space into buckets, which are distributed over `n` partition
+    /// classes using `seed`.
     Bucketed {
         columns: Vec<String>,
         bounds: Bounds,
         n: u32,
         seed: u64,
-        /// H is a permutation of the buckets instead of a hash, so that no class has two buckets
-        /// more than another: with few buckets a hash leaves a third of the classes empty, and the
-        /// last partition to end decides when the job ends. False in plans of older versions.
+        /// Whether buckets are distributed by a permutation instead of a hash, so that partitions
+        /// differ by at most one bucket. With few buckets, a hash leaves a third of the partitions
+        /// empty and makes others slow. False in plans of older versions.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         dealt: bool,
     },
-    /// Another job copied it: no partition of this one has a row of it.
+    /// A reload job copied the table, so this job has no partitions for it.
     Elsewhere,
 }
 
 impl Split {
-    /// N of the formula.
+    /// Returns the number of partition classes.
     pub fn n(&self) -> u32 {
         match self {
             Split::Whole => 1,
@@ -65,8 +67,8 @@ impl Split {
         }
     }
 
-    /// The half-open key range of one bucket. The first and the last are unbounded, and each
-    /// begins where the one before ends: no key can fall between two.
+    /// Returns the half-open key range of a bucket. The ranges are contiguous and the outer ones
+    /// are unbounded, so they cover every key.
     pub fn range(&self, bucket: u32) -> KeyRange {
         match self {
             Split::Whole | Split::Elsewhere => KeyRange::default(),
@@ -74,7 +76,7 @@ impl Split {
         }
     }
 
-    /// For each class that has at least one bucket: the class and its buckets, ascending.
+    /// Returns each non-empty partition class with its buckets, in ascending order.
     pub fn classes(&self, table: u32) -> Vec<(u32, Vec<u32>)> {
         let (n, seed, dealt) = match self {
             Split::Whole => (1, 0, false),
@@ -99,8 +101,8 @@ impl Split {
     }
 }
 
-/// `H(bucket) = bucket * step mod buckets` is a permutation: the step has no divisor in common with
-/// their number. Classes of it are even, and neighbours go to different ones.
+/// Picks a step that is coprime to the bucket count, so that `bucket * step mod buckets` is a
+/// permutation. This balances the partitions and separates adjacent buckets.
 fn step(seed: u64, table: u32, buckets: u32) -> u64 {
     let buckets = u64::from(buckets.max(1));
     let from = hash_bucket(seed, table, 0) % buckets;
@@ -114,12 +116,13 @@ fn gcd(a: u64, b: u64) -> u64 {
     if b == 0 { a } else { gcd(b, a % b) }
 }
 
-/// Partitions of a middling table for each slot: the last one to end leaves the others idle for at
-/// most a part of their time.
+/// Desired number of partitions per worker slot for a medium-sized table. It limits the time that
+/// slots idle while the last partition finishes.
 const ROUNDS: u64 = 4;
 
-/// N of a table: `ceil(bytes / partition_bytes)`; if it is worth splitting at all, at least one for
-/// each slot, more while none gets smaller than `split_bytes_min`, and whole rounds of them.
+/// Returns a table's partition count, at least `ceil(bytes / partition_bytes)`. A table worth
+/// splitting gets a multiple of `slots`: at least one partition per slot, and more if each stays
+/// above `split_bytes_min`.
 pub fn partitions_of(bytes: u64, partition_bytes: u64, split_bytes_min: u64, slots: u32) -> u32 {
     let by_size = bytes.div_ceil(partition_bytes.max(1)).max(1);
     let slots = u64::from(slots.max(1));
@@ -131,7 +134,8 @@ pub fn partitions_of(bytes: u64, partition_bytes: u64, split_bytes_min: u64, slo
     partitions.next_multiple_of(slots).min(u64::from(u32::MAX)) as u32
 }
 
-/// Buckets of such a table: as many for each partition as it takes for none to exceed `bucket_bytes`.
+/// Returns a table's bucket count: the smallest multiple of `partitions` at which no bucket exceeds
+/// `bucket_bytes`.
 pub fn buckets_of(bytes: u64, bucket_bytes: u64, partitions: u32) -> u64 {
     let buckets = bytes.div_ceil(bucket_bytes.max(1)).max(1);
     buckets.next_multiple_of(u64::from(partitions.max(1)))

@@ -9,17 +9,18 @@ use std::sync::{Arc, Mutex, PoisonError};
 use regex_automata::meta::Regex;
 use regex_automata::util::syntax;
 
-/// Length of a new pattern, and of all patterns with wildcards in one job together.
+/// Maximum length of a new pattern, and of all wildcard patterns of one job together.
 pub const PATTERN_BYTES_MAX: usize = 64 << 10;
-/// Nesting of `{…}` in a new pattern.
+/// Maximum nesting depth of `{…}` in a new pattern.
 const DEPTH_MAX: usize = 32;
-/// The regex compiler gives up at about these bounds, but globset recurses and allocates before it is reached.
+/// Limits for stored patterns. The regex compiler fails at about the same sizes, but globset
+/// recurses and allocates before that.
 const STORED_BYTES_MAX: usize = 512 << 10;
 const STORED_DEPTH_MAX: usize = 250;
-/// Memory of the cached programs, each counted with the most that its lazy DFA may use.
+/// Memory limit of the pattern cache. Each regex is counted with the maximum size of its lazy DFA.
 const CACHE_BYTES_MAX: usize = 128 << 20;
 const LAZY_DFA_BYTES: usize = 64 << 10;
-/// Characters of a pattern that an error message repeats.
+/// Maximum number of pattern characters quoted in an error message.
 const CHARS_SHOWN_MAX: usize = 80;
 const METACHARACTERS: [char; 7] = ['?', '*', '[', ']', '{', '}', '\\'];
 
@@ -40,7 +41,7 @@ enum Case {
     Insensitive,
 }
 
-/// Why a text is not a pattern.
+/// The error for an invalid glob pattern.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{excerpt:?} is not a pattern: {reason}")]
 pub struct PatternError {
@@ -97,7 +98,8 @@ pub fn escape(name: &str) -> String {
     globset::escape(name).replace('\\', "[\\]")
 }
 
-/// Callers match the same patterns for every table and column, and compiling costs a thousand times a match.
+/// A cache of compiled patterns. Callers match the same patterns for every table and column, and
+/// compiling costs a thousand times more than a match.
 struct Cache {
     programs: BTreeMap<(String, Case), Result<Arc<Regex>, String>>,
     bytes: usize,

@@ -1,4 +1,5 @@
-//! From a catalog to a plan: which tables, mapped how, cut into which partitions.
+//! Builds a job's plan from the inspected catalog: the tables to copy, their target definitions and
+//! their partitions. Planning is deterministic for a given seed.
 
 mod generated;
 mod keyless;
@@ -29,27 +30,28 @@ use crate::shape;
 use crate::value::Held;
 use crate::verify::SchemaDifference;
 
-/// What a job will do, fixed when planning ends. Workers cache it by job and revision.
+/// The tables, mappings and partitions of a job, as determined by planning. Workers cache it by job
+/// and revision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
     pub source: EndpointFacts,
     pub target: EndpointFacts,
     pub tables: Vec<TablePlan>,
-    /// Carried with the tables: one engine on both ends only.
+    /// The non-table objects to migrate. Empty unless source and target use the same engine.
     #[serde(default)]
     pub objects: Vec<SchemaObject>,
-    /// What they were before a revision, the first plan's first: see [`crate::revision`].
+    /// The objects before the plan was revised, starting with those of the original plan.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub former: Option<Vec<SchemaObject>>,
     pub notes: Vec<String>,
-    /// `Off`, `PointInTime` or `Live`: [`FollowMode::Auto`] is settled by then.
+    /// The effective follow mode. Planning has resolved [`FollowMode::Auto`] to one of the others.
     #[serde(default = "not_followed")]
     pub follow: FollowMode,
-    /// Of a job that compares: what the target's schema has otherwise than planned.
+    /// For a verification job, the differences between the target's schema and the expected one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub schema_differences: Vec<SchemaDifference>,
-    /// The job's end begins with a look at the source's catalogue. False in plans of older versions: their logs,
-    /// when they are applied again, know tasks by their numbers.
+    /// Whether the job reinspects the source catalog before it finishes. False in plans of older
+    /// versions, whose Raft logs must replay with unchanged task numbers.
     #[serde(default)]
     pub surveyed: bool,
     /// The job reads one consistent snapshot of the source; `follow` is `Off`.
@@ -61,25 +63,25 @@ fn not_followed() -> FollowMode {
     FollowMode::Off
 }
 
-/// One table of a plan. Rows are read as `source` says, changed on the way if the job has a rule
-/// for them, and travel on as [`TablePlan::rows`]; the copied columns of `rows` and
-/// [`TablePlan::written`] correspond one to one, in order.
+/// The plan for one table. Rows are read as `source`, transformed by any rule into
+/// [`TablePlan::rows`], and written to [`TablePlan::written`]. The copied columns of the last two
+/// correspond one to one, in order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TablePlan {
     pub source: TableSchema,
-    /// The rows after the job's rule, in the source's (or a computed column's) canonical types;
-    /// None = as in `source`.
+    /// The schema of the rows after the job's rule, still in the source's canonical types; `None`
+    /// if there is no rule.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shaped: Option<TableSchema>,
-    /// The table to make, in the target's own types.
+    /// The definition of the target table, in the target's native types.
     pub target: TableSchema,
     pub form: CellForm,
-    /// Cells travel, and are digested, as PostgreSQL's types send and receive them: see
-    /// [`is_binary`]. Fixed by the plan, so that every worker's digests are of the same bytes.
+    /// Whether cells are transferred and digested in PostgreSQL's binary COPY format. The plan
+    /// fixes this so that all workers digest the same bytes.
     #[serde(default)]
     pub binary: bool,
     pub split: Split,
-    /// One for each copied column of `target`, in order.
+    /// The verdict for each copied column of `target`, in order.
     #[serde(default)]
     pub columns: Vec<ColumnVerdict>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -87,18 +89,21 @@ pub struct TablePlan {
 }
 
 impl TablePlan {
-    /// The rows that are written, and what their digest is about, on either end.
+    /// Returns the schema of the rows after transformation. These rows are written to the target
+    /// and covered by digests.
     pub fn rows(&self) -> &TableSchema {
         self.shaped.as_ref().unwrap_or(&self.source)
     }
 
-    /// The target's columns for the copied ones of [`TablePlan::rows`]: an archive takes generated ones too.
+    /// Returns the target columns that receive the copied columns of [`TablePlan::rows`]. An
+    /// archive also receives generated columns.
     pub fn written(&self) -> impl Iterator<Item = &Column> {
         let all = self.rows().copied_columns().count() == self.target.columns.len();
         { self.target.columns.iter() }.filter(move |column| all || column.generated.is_none())
     }
 
-    /// Places of copied columns that the target holds otherwise, as the user accepted.
+    /// Returns the indexes of the copied columns whose values the target stores differently, each
+    /// with the way to compare it.
     pub fn held(&self) -> Vec<(usize, Held)> {
         let pairs = self.rows().copied_columns().zip(self.written());
         let held = |((row, target), verdict): ((&Column, &Column), &ColumnVerdict)| {
@@ -118,7 +123,7 @@ impl TablePlan {
             .collect()
     }
 
-    /// Whether the job's rule leaves rows out.
+    /// Returns whether the table's rule has a row filter.
     pub fn has_filter(&self) -> bool {
         self.rule.as_ref().is_some_and(|rule| rule.filter.is_some())
     }
@@ -131,37 +136,38 @@ impl TablePlan {
         }
     }
 
-    /// The columns of [`TablePlan::rows`] that say which row a change is about.
+    /// Returns the columns of [`TablePlan::rows`] that identify the row of a change.
     pub fn change_key(&self) -> Vec<String> {
         self.rows().change_key()
     }
 }
 
-/// x on the way out: what a partition consists of.
+/// The table and key ranges of a partition, as sent to the worker that copies it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionSpec {
     pub partition: PartitionNo,
     pub table: TableNo,
-    /// i of `P_i`.
+    /// The partition's class number within its table.
     pub class: u32,
-    /// The key columns the ranges are about, in order; empty for a whole table.
+    /// The key columns of the ranges, in order; empty if the partition is the whole table.
     pub columns: Vec<String>,
     pub ranges: Vec<KeyRange>,
-    /// Its table became another one and is copied anew, alone: nothing is read.
+    /// Whether to skip reading, because the table was altered and will be reloaded separately.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub left_out: bool,
 }
 
-/// x on the way back: what was loaded, as it was read at the source.
+/// The size and digest of the rows that a worker read and loaded for a partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Loaded {
-    /// Bytes of all cells as they travelled.
+    /// Total size of the transferred cells.
     pub bytes: u64,
     pub digest: crate::digest::Digest,
 }
 
 impl Plan {
-    /// All but the bounds between buckets: a large table has a million, and every worker has the plan.
+    /// Returns a copy without key bounds, for sending to workers. A large table can have a million
+    /// bounds.
     pub fn without_bounds(&self) -> Plan {
         let whole = |table: &TablePlan| TablePlan {
             source: table.source.clone(),
@@ -187,16 +193,17 @@ impl Plan {
         }
     }
 
-    /// What snapshot mode costs the source; None if the job does not use it.
+    /// Describes the impact of snapshot mode on the source, or returns `None` if the job does not
+    /// use it.
     pub fn snapshot_cost(&self) -> Option<&'static str> {
         self.snapshot
             .then(|| self.source.engine.dialect().snapshot_cost())
     }
 
-    /// Marks the losses that the job's options accept as they are now.
+    /// Updates which losses are accepted, from the job's current options.
     pub fn accept_anew(&mut self, spec: &JobSpec) {
         let sources: Vec<&TableSchema> = self.tables.iter().map(|table| &table.source).collect();
-        // Some have a rule that the job hasn't, for names that an application gave them at the target.
+        // The plan may contain rename rules that were added to match existing target tables.
         let spec = as_planned(spec, &self.tables, &sources);
         for table in &mut self.tables {
             let rows = table.rows().clone();
@@ -204,7 +211,8 @@ impl Plan {
         }
     }
 
-    /// Every partition in order: (table, class, buckets). Deterministic, so the log need not hold it.
+    /// Returns every partition in order, as (table, class, buckets). The result is deterministic,
+    /// so it is not stored in the Raft log.
     pub fn partitions(&self) -> Vec<(TableNo, u32, Vec<u32>)> {
         let mut partitions = Vec::new();
         for (table, plan) in (0u32..).zip(&self.tables) {
@@ -220,13 +228,14 @@ impl Plan {
     }
 }
 
-/// Snapshot mode replaces CDC where the user left the choice open and wants a consistent copy.
+/// Returns whether the job uses snapshot mode: the follow mode is automatic, CDC is unavailable,
+/// and a consistent copy is required.
 fn reads_snapshot(spec: &JobSpec, log: Option<&LogFacts>) -> bool {
     let lacks_cdc = log.is_some_and(|log| *log != LogFacts::Usable);
     spec.follow == FollowMode::Auto && lacks_cdc && !spec.allow_changing_source
 }
 
-/// What is done about changes: what the user asked for, as far as the source's log allows.
+/// Resolves the requested follow mode against the availability of the source's change log.
 fn followed(
     spec: &JobSpec,
     log: Option<LogFacts>,
@@ -253,8 +262,8 @@ fn followed(
     }
 }
 
-/// Whether every copied column travels as its type sends it: the same at both ends, and made by the
-/// job. A table that was there before may have others.
+/// Returns whether a table can be transferred in binary format. All copied columns must have the
+/// same supported type on both sides, which is certain only if the job creates the table.
 fn is_binary(mode: TargetMode, source: &TableSchema, target: &TableSchema, engine: Engine) -> bool {
     let is_made = matches!(mode, TargetMode::RequireEmpty | TargetMode::Recreate);
     let mut pairs = source.copied_columns().zip(target.copied_columns());
@@ -265,13 +274,14 @@ fn is_binary(mode: TargetMode, source: &TableSchema, target: &TableSchema, engin
         })
 }
 
-/// Makes the plan, or says everything that is in its way. `slots` is what the cluster has now.
+/// Builds a job's plan, or returns a failure that lists all problems. `slots` is the cluster's
+/// current number of worker slots.
 pub fn plan(catalog: Catalog, spec: &JobSpec, seed: u64, slots: u32) -> Result<Plan, Failure> {
     plan_among(catalog, spec, seed, slots, &[])
 }
 
-/// The same for tables that are to be among others at the target, or to replace some of them: they get
-/// the names and types they would have if all were planned at once.
+/// Builds a plan for tables that join or replace some of the already planned `others`. They get the
+/// same names and types as if all had been planned together.
 pub fn plan_among(
     mut catalog: Catalog,
     spec: &JobSpec,
@@ -341,13 +351,13 @@ pub fn plan_among(
     })))
 }
 
-/// The tables after their rules, and as the target is to have them.
+/// Applies the job's rules to the tables and maps the results to target definitions.
 fn at_target(
     catalog: &mut Catalog,
     spec: &JobSpec,
     others: &[TablePlan],
 ) -> Result<(shape::Shaping, Mapped), Failure> {
-    // With generated columns as such: a mask isn't to leave its value in a column that is made from it.
+    // The first pass keeps generated columns, to detect one that would leak a masked value.
     let mut shaping = shaped(catalog, spec, others)?;
     let mut made = None;
     if catalog.target.archive.is_some() {
@@ -362,7 +372,8 @@ fn at_target(
     Ok((shaping, mapped))
 }
 
-/// Values are looked at on their way into a table that is `taken` as it is.
+/// Returns a table's cell form. Existing target tables (`taken`) need canonical form, so that
+/// values can be checked.
 fn form_of(shape: &shape::Shaped, target: &TableSchema, taken: &BTreeSet<String>) -> CellForm {
     if taken.contains(&target.full_name()) {
         CellForm::Canonical
@@ -371,7 +382,7 @@ fn form_of(shape: &shape::Shaped, target: &TableSchema, taken: &BTreeSet<String>
     }
 }
 
-/// The tables after their rules, with keys to `others` by the names that these have at the target.
+/// Applies the job's rules to the tables. Foreign keys to `others` get those tables' target names.
 fn shaped(
     catalog: &Catalog,
     spec: &JobSpec,
@@ -385,7 +396,7 @@ fn shaped(
     shape::shape_among(catalog, &with_own_rules(spec, catalog), &others)
 }
 
-/// What is made beside the tables.
+/// Selects the non-table objects to migrate, and adds notes for the others.
 fn carried(catalog: &mut Catalog, spec: &JobSpec, notes: &mut Vec<String>) -> Vec<SchemaObject> {
     let (from, to) = (&catalog.source, &catalog.target);
     let is_own = from.engine == to.engine && !mapping::other_flavour(from, to);
@@ -398,7 +409,7 @@ fn carried(catalog: &mut Catalog, spec: &JobSpec, notes: &mut Vec<String>) -> Ve
     let tables = Vec::from_iter(catalog.tables.iter().map(|table| &table.schema));
     let mut objects = shape::objects(objects, &tables, spec, notes);
     if spec.reverse.is_some() {
-        // They are there.
+        // The objects already exist on the other side.
         objects.clear();
     }
     if spec.reload.is_some() {
@@ -408,7 +419,8 @@ fn carried(catalog: &mut Catalog, spec: &JobSpec, notes: &mut Vec<String>) -> Ve
     objects
 }
 
-/// The target's tables, which may be there already, and have `others` beside them.
+/// Maps `schemas` to target tables, taking existing tables and the already planned `others` into
+/// account.
 fn map_among(
     catalog: &Catalog,
     schemas: &[&TableSchema],
@@ -426,7 +438,7 @@ fn map_among(
     Ok(mapped)
 }
 
-/// A plan that the state has room for.
+/// Rejects a plan that has more partitions than a job may have.
 fn bounded(plan: Plan) -> Result<Plan, Failure> {
     let partitions: u64 = plan
         .tables
@@ -444,12 +456,13 @@ fn bounded(plan: Plan) -> Result<Plan, Failure> {
     Ok(plan)
 }
 
-/// What a plan says of an object that is left behind.
+/// Returns the note for an object that is not migrated because the engines differ.
 pub fn not_carried(object: &SchemaObject) -> String {
     Note::not_migrated(&format!("{} {}", object.kind, object.name)).to_string()
 }
 
-/// Without the rules of others: for a table that isn't in the catalog one would be a mistake.
+/// Returns the job without the rules for tables that are not in `catalog`, which would fail
+/// validation.
 pub fn with_own_rules(spec: &JobSpec, catalog: &Catalog) -> JobSpec {
     let mut spec = spec.clone();
     let tables = catalog.tables.iter();
@@ -473,8 +486,8 @@ fn split(key: KeySample, n: u32, seed: u64) -> Split {
     }
 }
 
-/// Leaves out every second bound, and again, until they fit into an entry of the log: buckets are larger
-/// then, and partitions may be.
+/// Halves the key bounds repeatedly until they fit in one Raft log entry. This enlarges buckets and
+/// possibly partitions.
 pub fn thin(tables: &mut [InspectedTable]) {
     let bytes = |tables: &[InspectedTable]| -> usize {
         tables.iter().map(|table| table.key.bounds.bytes()).sum()
@@ -491,8 +504,8 @@ pub fn thin(tables: &mut [InspectedTable]) {
     }
 }
 
-/// Buckets a table of `bytes` is cut into: what the inspecting worker samples bounds for.
-/// At least one for each slot, if the table is worth splitting at all.
+/// Returns the number of buckets for which inspection should sample key bounds. A table worth
+/// splitting gets at least one per worker slot.
 pub fn buckets_wanted(bytes: u64, spec: &JobSpec, slots: u32) -> u32 {
     if bytes < spec.split_bytes_min {
         return 1;

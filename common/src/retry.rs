@@ -1,11 +1,11 @@
-//! The only retry policy: exponential, capped, spread by a seed so that a thousand partitions that
-//! failed together don't come back together.
+//! The retry policy: capped exponential backoff with seeded jitter, so that partitions that fail
+//! together do not retry together.
 
 const FIRST_MS: u64 = 200;
 const CAP_MS: u64 = 10_000;
 
-/// Wait before attempt `attempt + 1`, in milliseconds: 200, 400, 800, … 10,000, plus or minus a
-/// quarter. `seed` only spreads; the same arguments give the same wait.
+/// Returns the delay before attempt `attempt + 1`: 200, 400, 800, … up to 10,000 ms, with 25%
+/// jitter. The jitter is derived from `seed`, so the result is deterministic.
 pub fn wait_ms(attempt: u16, seed: u64) -> u64 {
     let doubled = FIRST_MS << u32::from(attempt.saturating_sub(1)).min(16);
     let base = doubled.min(CAP_MS);

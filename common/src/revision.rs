@@ -1,7 +1,8 @@
-//! The objects of a job that follows are made when it ends or is cut over, and the source has others by then than when
-//! it was planned: a view has lost a column, a new table has brought a sequence. So the plan is revised before they are
-//! made. What was revised ends no job if it can't be made, and what the target has is never dropped for it: the proof
-//! compares the target with the source wherever that isn't as it was first, and names what is left.
+//! Updates the non-table objects in a CDC job's plan before they are created at completion or
+//! cutover, because views, sequences and routines may have changed on the source since planning.
+//!
+//! Failure to create a revised object never stops the job, and no existing target object is dropped
+//! for one. The final verification reports any remaining differences.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,7 @@ use crate::plan::Plan;
 use crate::schema::{ObjectStage, SchemaObject};
 use crate::verify::SchemaDifference;
 
-/// Whether the job's objects are made as the source has them in the end.
+/// Returns whether the job's objects are updated from the source before they are created.
 pub fn is_asked(plan: &Plan, spec: &JobSpec) -> bool {
     let (from, to) = (&plan.source, &plan.target);
     let is_own = from.engine == to.engine && !other_flavour(from, to) && to.archive.is_none();
@@ -20,14 +21,16 @@ pub fn is_asked(plan: &Plan, spec: &JobSpec) -> bool {
     plan.follow != FollowMode::Off && plan.surveyed && is_own && is_first
 }
 
-/// The objects of the first plan, then those that a revision has brought and another has replaced.
+/// Returns the objects of the original plan, followed by those that one revision added and a later
+/// one replaced.
 pub fn earlier(plan: &Plan) -> &[SchemaObject] {
     plan.former.as_ref().unwrap_or(&plan.objects)
 }
 
-/// What the plan's objects are to be where a plan made `now` has these; None = what they are.
+/// Computes the plan's revised object list from the source's current objects, `now`. Returns `None`
+/// if nothing changed.
 pub fn of(plan: &Plan, now: Vec<SchemaObject>) -> Option<Vec<SchemaObject>> {
-    // Of those that are called alike the first one stays.
+    // Iterate in reverse, so that the earliest object of a name wins.
     let first: BTreeMap<_, _> = { earlier(plan).iter().rev() }
         .map(|one| ((one.kind.as_str(), one.name.as_str()), one))
         .collect();
@@ -37,11 +40,11 @@ pub fn of(plan: &Plan, now: Vec<SchemaObject>) -> Option<Vec<SchemaObject>> {
         let first = first.map(|first| (*first).clone());
         let is_kept = first.as_ref().is_some_and(|first| is_same(first, &object));
         object.optional |= !is_kept || first.as_ref().is_some_and(|first| first.optional);
-        // The tables are there.
+        // The tables already exist, so a new object is created after the data.
         object.stage = { first.as_ref() }.map_or(ObjectStage::AfterData, |first| first.stage);
         let made = first.filter(|first| !is_kept && first.stage == ObjectStage::BeforeTables);
         let change = made.and_then(|made| plan.target.engine.dialect().change(&made, &object));
-        // No target has one of this kind, so its statements are run.
+        // No target object has this pseudo kind, so its statements always run.
         let change = change.map(|statements| SchemaObject {
             kind: changed(&object.kind),
             stage: ObjectStage::AfterData,
@@ -61,20 +64,21 @@ fn changed(kind: &str) -> String {
     format!("change of {kind}")
 }
 
-/// Values are read when they are set.
+/// Returns whether two objects have the same definition. Sequence values are ignored, because they
+/// are read again when they are set.
 fn is_same(one: &SchemaObject, two: &SchemaObject) -> bool {
     (&one.kind, &one.name) == (&two.kind, &two.name)
         && (one.is_value() || one.statements == two.statements)
 }
 
-/// Gives the plan the objects that [`of`] has found.
+/// Replaces the plan's objects with a revised list and records the former ones.
 pub fn revise(plan: &mut Plan, objects: Vec<SchemaObject>) {
     let before = std::mem::replace(&mut plan.objects, objects);
     let Some(former) = &mut plan.former else {
         plan.former = Some(before);
         return;
     };
-    // They may have been made, for a cutover that was given up.
+    // An aborted cutover may already have created these objects.
     for object in before.into_iter().filter(|one| !one.undo.is_empty()) {
         if !former.iter().any(|known| is_same(known, &object)) {
             former.push(object);
@@ -82,7 +86,8 @@ pub fn revise(plan: &mut Plan, objects: Vec<SchemaObject>) {
     }
 }
 
-/// Whether that is an object which the target gets when the job's objects are made.
+/// Returns whether a schema difference concerns an object that the job will still create or update
+/// on the target.
 pub fn makes(one: &SchemaDifference, plan: &Plan, spec: &JobSpec) -> bool {
     let mut tables = plan.tables.iter();
     let is_of_table = one.kind == "table" || tables.any(|of| of.source.full_name() == one.object);

@@ -1,5 +1,5 @@
-//! What a job changes on the way, table by table: the "cleaning" of a migration. Pure data; what
-//! it does to rows is in [`crate::transform`].
+//! The definitions of a job's transformation rules: renames, row filters, column changes, masks,
+//! computed columns and casts. This module holds only the data; `Transform` applies it to rows.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -9,27 +9,28 @@ use serde::{Deserialize, Serialize};
 use crate::pattern::Pattern;
 use crate::schema::{CanonicalType, Column, TableSchema};
 
-/// Where a password is found. Never the password: this type goes through the Raft log.
+/// A reference to a password or other secret. It never holds the secret itself, because it is
+/// stored in the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SecretRef {
-    /// A file on the worker, its trailing newline removed.
+    /// The content of a file on the worker's host, without its trailing newline.
     File(String),
     /// An environment variable of the worker.
     Env(String),
-    /// Handed to the worker of this process by `sterna clone`: "source" or "target".
+    /// A secret that `sterna clone` passes to its in-process worker, named "source" or "target".
     Session(String),
 }
 
-/// The changes to one table.
+/// The transformation rule for one table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TableRule {
-    /// The source's table, by its full name.
+    /// The full name of the source table.
     pub table: String,
-    /// Its name in the target.
+    /// The table's new name on the target.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rename: Option<String>,
-    /// An expression over the source's columns; rows for which it isn't true are left out.
+    /// A CEL expression over the source columns. Only rows for which it is true are copied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub filter: Option<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -39,12 +40,13 @@ pub struct TableRule {
 }
 
 impl TableRule {
-    /// The change to a column of the source.
+    /// Returns the rule for a source column, if any.
     pub fn of(&self, column: &str) -> Option<&ColumnRule> {
         self.columns.iter().find(|rule| rule.column == column)
     }
 
-    /// Whether `shaped`, of this full name, is what the rule makes of its table.
+    /// Returns whether `shaped`, whose full name is `full_name`, is the table that this rule
+    /// produces.
     pub fn makes(&self, shaped: &TableSchema, full_name: &str) -> bool {
         let Some(name) = &self.rename else {
             return self.table == full_name;
@@ -57,7 +59,7 @@ impl TableRule {
         *name == shaped.name && same_schema
     }
 
-    /// The change that made the column called `name` after the rule.
+    /// Returns the column rule whose output column is called `name`.
     pub fn behind(&self, name: &str) -> Option<&ColumnRule> {
         let renamed = |rule: &&ColumnRule| rule.rename.as_deref() == Some(name);
         let kept = |rule: &&ColumnRule| rule.column == name && rule.rename.is_none();
@@ -65,7 +67,7 @@ impl TableRule {
         found.or_else(|| self.columns.iter().find(kept))
     }
 
-    /// The computed column of that name.
+    /// Returns the computed column called `name`, if any.
     pub fn computed(&self, name: &str) -> Option<&ComputedColumn> {
         self.computed
             .iter()
@@ -73,28 +75,28 @@ impl TableRule {
     }
 }
 
-/// Where the rule of each table is; the first counts.
+/// Maps each table name to the index of its first rule.
 pub(crate) fn places_of(rules: &[TableRule]) -> BTreeMap<String, usize> {
     let places = rules.iter().enumerate().rev();
     places.map(|(at, rule)| (rule.table.clone(), at)).collect()
 }
 
 impl ColumnRule {
-    /// What the column is called in the target.
+    /// Returns the column's name on the target.
     pub fn name(&self) -> &str {
         self.rename.as_deref().unwrap_or(&self.column)
     }
 
-    /// Whether values may come out as others, beyond what the target's type does.
+    /// Returns whether the rule changes values by trim, null_if or mask.
     pub fn changes_values(&self) -> bool {
         self.trim.is_some() || !self.null_if.is_empty() || self.mask.is_some()
     }
 }
 
-/// The changes to one column, done in this order: trim, null_if, mask, cast.
+/// The transformation rule for one column. Its steps run in this order: trim, null_if, mask, cast.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ColumnRule {
-    /// The source's name.
+    /// The name of the source column.
     pub column: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rename: Option<String>,
@@ -107,12 +109,12 @@ pub struct ColumnRule {
     pub null_if: Vec<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mask: Option<Mask>,
-    /// A type of the target, in its own spelling.
+    /// The native target type to convert the column to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cast: Option<String>,
 }
 
-/// Which ends of a text lose their white space.
+/// The sides of a string from which white space is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Trim {
@@ -121,46 +123,47 @@ pub enum Trim {
     Right,
 }
 
-/// Characters of a hash that hides a value.
+/// Length in characters of a value masked by hashing.
 pub const HASH_CHARS: u32 = 64;
 
-/// How a value is hidden. NULL stays NULL.
+/// The method of masking a column's values. NULL stays NULL.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Mask {
-    /// The lower-case hexadecimal HMAC-SHA-256 of the canonical text under the salt: equal values
-    /// stay equal, across tables too.
+    /// Replace each value with the lower-case hexadecimal HMAC-SHA-256 of its canonical text, keyed
+    /// with the salt. Equal values stay equal, even across tables.
     Hash { salt: SecretRef },
-    /// One text for every value.
+    /// Replace every value with the same string.
     Redact { with: String },
 }
 
-/// A column that the source doesn't have.
+/// An additional target column whose values are computed from the source row.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ComputedColumn {
     pub column: String,
-    /// A type of the target, in its own spelling.
+    /// The column's native target type.
     pub ty: String,
-    /// An expression over the source's columns.
+    /// A CEL expression over the source columns.
     pub expression: String,
 }
 
-/// A type of the source that becomes another one of the target, in all tables.
+/// A job-wide cast from a source type to a target type.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TypeCast {
-    /// Glob over the source's own spelling, without case: `tinyint(1)*`.
+    /// A case-insensitive glob over native source type names, such as `tinyint(1)*`.
     pub from: String,
     pub to: String,
 }
 
 impl TypeCast {
-    /// Whether the column is meant: MariaDB's JSON is a LONGTEXT to its catalogue.
+    /// Returns whether the cast applies to the column. `json` also matches MariaDB's JSON columns,
+    /// which its catalog reports as LONGTEXT.
     pub fn takes_column(&self, column: &Column) -> bool {
         self.takes(&column.native_type)
             || (column.canonical == CanonicalType::Json && self.takes("json"))
     }
 
-    /// Whether a column of this type is meant.
+    /// Returns whether the cast applies to this native type.
     pub fn takes(&self, native_type: &str) -> bool {
         Pattern::stored_ignoring_case(&self.from).is_match(native_type)
     }
@@ -169,7 +172,7 @@ impl TypeCast {
 impl FromStr for TypeCast {
     type Err = String;
 
-    /// `FROM=TO`.
+    /// Parses `FROM=TO`.
     fn from_str(text: &str) -> Result<TypeCast, String> {
         let (from, to) = text.split_once('=').unwrap_or_default();
         let (from, to) = (from.trim().to_owned(), to.trim().to_owned());

@@ -1,5 +1,6 @@
-//! Who works on what: pure, stable (a second call on the result plans nothing), and proportional
-//! to what changes, not to what exists.
+//! The scheduler, which assigns waiting work units to workers. It is a pure function, returns no
+//! further commands once its output is applied, and takes time proportional to the changes rather
+//! than to the size of the state.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,15 +12,16 @@ use crate::task::TaskKind;
 use crate::throttle::{Gate, Obeys, obeys};
 use crate::view::ClusterView;
 
-/// Commands that give lost work back, drain, and hand out work to free slots.
+/// Returns the commands that remove lost workers, drain stopping ones, and assign work to free
+/// slots.
 pub fn schedule(state: &State, view: &ClusterView, limits: &Limits) -> Vec<Command> {
     let mut commands = lose_and_drain(state, view);
     if !commands.is_empty() {
-        // What a lost worker held is free only once that is in the log.
+        // A lost worker's units become available only after its loss is in the Raft log.
         return commands;
     }
     let mut free = FreeSlots::count(state, view);
-    // Whom writers wait for comes before everybody's copies, and where there is no slot left too.
+    // Jobs on which a cutover is waiting are scheduled first, even if no slot is free.
     let (first, others): (Vec<_>, Vec<_>) = state
         .active_jobs()
         .partition(|(id, _)| state.is_waited_for(*id));
@@ -92,7 +94,7 @@ fn assign_tasks(
             free.take(endless)
         };
         let Some(worker) = worker.or_else(|| free.beyond(&task.kind)) else {
-            // There may be room for what ends, though none for what doesn't.
+            // A later task may still fit, even though this one does not.
             if endless || job.is_cutting_over() || (is_pinned && !free.is_empty()) {
                 continue;
             } else {
@@ -109,12 +111,13 @@ fn assign_tasks(
     }
 }
 
-/// How many more connections a job may have at either end, and what its limits let through.
+/// A job's remaining capacity: source and target connections, and the streams that throttling
+/// allows.
 #[derive(Clone, Debug)]
 struct Room {
     source: u32,
     target: u32,
-    /// Partitions, and tasks that obey as they do.
+    /// The number of additional partitions, or similarly throttled tasks, that may start.
     streams: u32,
     gate: Gate,
     /// In snapshot mode: the workers that can read, and how many more reads each can serve.
@@ -152,7 +155,7 @@ impl Room {
         Some(worker)
     }
 
-    /// How many more reads the snapshot can serve.
+    /// Returns the number of additional reads that the snapshot can serve.
     fn reads(&self) -> u32 {
         let sum = |holders: &BTreeMap<WorkerId, u32>| {
             holders.values().copied().fold(0, u32::saturating_add)
@@ -180,11 +183,11 @@ impl Room {
     }
 }
 
-/// At a target with one writer (SQLite) two index builds would only wait for each other's lock: the
-/// tasks that write go one after the other.
+/// The restriction on concurrent writing tasks. On a single-writer target (SQLite) they run one at
+/// a time, since they would only wait for each other's lock.
 enum Turn {
     Anybody,
-    /// Of those that write only this one, or none while one runs.
+    /// Only this writing task may start; `None` while another one is running.
     Writer(Option<TaskNo>),
 }
 
@@ -234,7 +237,8 @@ fn assign_partitions(
     let pace = pace.into_iter().chain(connections.gate.pace).min();
     let due = |(not_before, _, _): &&(Millis, u32, PartitionNo)| *not_before <= view.now;
     let mut due = job.index.waiting.iter().take_while(due);
-    // What is cut off here is given out here too: its number and extent are known.
+    // Partitions split off in this call can be assigned immediately, because their numbers and
+    // extents are known.
     let mut cut_off = VecDeque::new();
     let mut next = PartitionNo(job.partitions().len() as u32);
     while room > 0 && commands.len() < COMMANDS_PER_ENTRY_MAX {
@@ -270,28 +274,29 @@ fn assign_partitions(
     }
 }
 
-/// Free slots of live workers; the worker with the most gets the next unit, the smaller id first.
+/// The free slots of live workers. The worker with the most free slots gets the next unit; ties go
+/// to the lower id.
 struct FreeSlots {
     by_worker: BTreeMap<WorkerId, Load>,
-    /// (free, reversed id) so that the last entry is the one to take.
+    /// Workers ordered by (free slots, reversed id), so that the last entry is the best choice.
     order: std::collections::BTreeSet<(u32, std::cmp::Reverse<WorkerId>)>,
-    /// Free slots of all of them.
+    /// Total number of free slots.
     total: u32,
 }
 
-/// What one worker has to do.
+/// The slot usage of one worker.
 #[derive(Clone, Copy, Debug)]
 struct Load {
     slots: u32,
-    /// Units that end.
+    /// Number of work units that finish by themselves.
     units: u32,
-    /// Tasks that go on until somebody ends them.
+    /// Number of continuous tasks, such as CDC, which run until they are stopped.
     endless: u32,
 }
 
 impl Load {
-    /// What never ends leaves one slot to what does: else two jobs that follow would keep a small
-    /// cluster from ever copying a third.
+    /// Returns the number of free slots. Continuous tasks always leave one slot free; otherwise a
+    /// few CDC jobs could block all copying on a small cluster.
     fn free(&self) -> u32 {
         let endless = self.endless.min(self.slots.saturating_sub(1));
         self.slots.saturating_sub(self.units + endless)
@@ -349,8 +354,8 @@ impl FreeSlots {
         self.order.is_empty()
     }
 
-    /// Opening and closing gates is short, and writers stand until it is done: that doesn't wait for an
-    /// index of another job.
+    /// Assigns a cutover task even though no slot is free. Such tasks are short and writes are
+    /// blocked until they finish, so they must not wait for other jobs.
     fn beyond(&mut self, kind: &TaskKind) -> Option<WorkerId> {
         if !matches!(kind, TaskKind::Cutover(_) | TaskKind::Drain(_)) {
             return None;

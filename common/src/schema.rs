@@ -1,4 +1,5 @@
-//! What an endpoint holds: tables, columns, keys; and the canonical types between engines.
+//! The engine-independent description of a database: tables, columns, keys, the inspected catalog,
+//! and the canonical types used between engines.
 
 pub mod needs;
 mod object;
@@ -9,12 +10,12 @@ pub use self::object::{ObjectStage, SchemaObject};
 pub use crate::bounds::{KeyBound, KeyRange, KeySample};
 use crate::code::Failure;
 
-/// The database systems Sterna knows. What each is stands in [`crate::engine`].
+/// A supported database engine. `Dialect` describes the behavior of each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Engine {
     Sqlite,
-    /// MySQL and MariaDB: one dialect, the differences are asked of the server.
+    /// MySQL and MariaDB, which share a dialect. The flavor is detected from the server.
     Mysql,
     Postgres,
 }
@@ -23,81 +24,84 @@ impl Engine {
     pub const ALL: [Engine; 3] = [Engine::Sqlite, Engine::Mysql, Engine::Postgres];
 }
 
-/// The type between engines. A cell's **canonical text** is given with each variant; it is what
-/// readers yield in [`CellForm::Canonical`] and what digests are made of.
+/// An engine-independent column type. Each variant documents its **canonical text**, which readers
+/// produce in [`CellForm::Canonical`] and from which digests are computed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "type")]
 pub enum CanonicalType {
-    /// `0` or `1`.
+    /// A Boolean, written as `0` or `1`.
     Bool,
-    /// Decimal digits with an optional leading `-`.
+    /// An integer, written as decimal digits with an optional leading `-`.
     Int {
         bits: u8,
         unsigned: bool,
     },
-    /// Digits with an optional `-` and `.`; canonical without trailing zeros after the point.
+    /// A fixed-point number, written as digits with an optional `-` and `.`. Digests ignore
+    /// trailing fractional zeros.
     Decimal {
         precision: u16,
         scale: u16,
     },
-    /// As `Decimal` without a bound on its digits, and `NaN`, `Infinity`, `-Infinity`.
+    /// A decimal of unlimited precision, which may also be `NaN`, `Infinity` or `-Infinity`.
     Numeric,
-    /// Any text that parses to the value; canonical is the IEEE bits.
+    /// A floating-point number, written as any text that parses to it. Digests use the IEEE 754
+    /// bits.
     Float32,
     Float64,
-    /// UTF-8. `max_chars` None = unbounded.
+    /// UTF-8 text. The length is unlimited if `max_chars` is `None`.
     Text {
         max_chars: Option<u32>,
     },
-    /// Raw bytes. `max_len` None = unbounded.
+    /// Raw bytes. The length is unlimited if `max_len` is `None`.
     Bytes {
         max_len: Option<u32>,
     },
-    /// `YYYY-MM-DD`.
+    /// A date, written as `YYYY-MM-DD`.
     Date,
-    /// `[-]HH:MM:SS[.ffffff]`, hours may exceed 24; canonical without trailing zeros.
+    /// A time, written as `[-]HH:MM:SS[.ffffff]`; hours may exceed 24. Digests ignore trailing
+    /// fractional zeros.
     Time {
         fraction: u8,
     },
-    /// `YYYY-MM-DD HH:MM:SS[.ffffff]`, no time zone; canonical without trailing zeros.
+    /// A timestamp without time zone, written as `YYYY-MM-DD HH:MM:SS[.ffffff]`. Digests ignore
+    /// trailing fractional zeros.
     DateTime {
         fraction: u8,
     },
-    /// As `DateTime`, an instant in UTC.
+    /// An instant, written like `DateTime` in UTC.
     Timestamp {
         fraction: u8,
     },
-    /// `YYYY`.
+    /// A year, written as `YYYY`.
     Year,
-    /// The document's text, as the source holds it; canonical is [`crate::json`]'s form, in which
-    /// the order of keys and white space make no difference.
+    /// A JSON document as stored on the source. Digests ignore key order and white space.
     Json,
-    /// 32 hexadecimal digits, lower case, in groups of 8-4-4-4-12.
+    /// A UUID, written as 32 lower-case hexadecimal digits in groups of 8-4-4-4-12.
     Uuid,
-    /// An IP address or network in any usual spelling; canonical is `address[/prefix]` as Rust's
-    /// `IpAddr` prints it, without the prefix of a whole address.
+    /// An IP address or network in any common notation. Digests use `address[/prefix]` as Rust's
+    /// `IpAddr` prints it, without a full-length prefix.
     Inet,
-    /// One of the values' text.
+    /// An enum, written as the text of one of `values`.
     Enum {
         values: Vec<String>,
     },
-    /// The values' texts joined by commas.
+    /// A subset of `values`, written as a comma-separated list.
     Set {
         values: Vec<String>,
     },
-    /// The bits as an unsigned decimal number.
+    /// A bit string, written as an unsigned decimal number.
     Bit {
         width: u8,
     },
-    /// SQLite's dynamic cell: one byte of storage class (`i`, `r`, `t`, `b`), then decimal digits,
-    /// the eight big-endian IEEE bytes, the UTF-8 text, or the bytes.
+    /// A dynamically typed SQLite value: a storage class byte (`i`, `r`, `t` or `b`), followed by
+    /// decimal digits, eight big-endian IEEE 754 bytes, UTF-8 text or raw bytes.
     Any,
 }
 
 impl CanonicalType {
-    /// Whether a cast to the other type changes no more than digits: that is done on the way and not left to
-    /// the target's server, so what is written is known, and can be compared. Between equal types only a cast
-    /// to one that isn't known here changes anything.
+    /// Returns whether a cast to `other` only changes precision. Sterna then rounds the values
+    /// itself, so the result can be verified. Returns false for equal types, where only a cast to
+    /// an unknown native type can change values.
     pub fn rounds_to(&self, other: &CanonicalType) -> bool {
         use CanonicalType as T;
         let kind = |ty: &T| match ty {
@@ -109,7 +113,7 @@ impl CanonicalType {
         self != other && kind(self) != 0 && kind(self) == kind(other)
     }
 
-    /// Its values begin with a day.
+    /// Returns whether the type's values start with a date.
     pub fn is_dated(&self) -> bool {
         matches!(
             self,
@@ -118,7 +122,8 @@ impl CanonicalType {
     }
 }
 
-/// A column. `native_type` is the engine's own spelling, used when both ends are one engine.
+/// A column definition. `native_type` is the engine's own type name, which is reused when source
+/// and target have the same engine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Column {
     pub name: String,
@@ -127,8 +132,8 @@ pub struct Column {
     pub nullable: bool,
     pub default: Option<ColumnDefault>,
     pub auto_increment: bool,
-    /// MySQL's `ON UPDATE CURRENT_TIMESTAMP` beside another default than that. Only of a table that is made from its
-    /// columns: a source's has it in its own definition.
+    /// Whether the column has MySQL's `ON UPDATE CURRENT_TIMESTAMP` with a different default. Set
+    /// only for tables created from column metadata; otherwise the native DDL has the clause.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub updates_itself: bool,
     /// MySQL: character set and collation of a text column.
@@ -136,7 +141,8 @@ pub struct Column {
     pub charset: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub collation: Option<String>,
-    /// Expression of a generated column, in the engine's dialect; such a column isn't copied.
+    /// The expression of a generated column, in the engine's dialect. Generated columns are not
+    /// copied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub generated: Option<Generated>,
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -144,7 +150,7 @@ pub struct Column {
 }
 
 impl Column {
-    /// One that may be NULL, and of which there is nothing else to say.
+    /// Creates a nullable column without a default or any other attribute.
     pub fn new(name: &str, native_type: &str, canonical: CanonicalType) -> Column {
         Column {
             name: name.to_owned(),
@@ -169,61 +175,62 @@ pub struct Generated {
     pub stored: bool,
 }
 
-/// A default value.
+/// A column's default value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ColumnDefault {
-    /// A plain value, as canonical text.
+    /// A literal, as canonical text.
     Literal(String),
-    /// A value of bytes, as hexadecimal digits.
+    /// A binary literal, as hexadecimal digits.
     Bytes(String),
-    /// `CURRENT_TIMESTAMP`; MySQL's `ON UPDATE CURRENT_TIMESTAMP` in `on_update`.
+    /// `CURRENT_TIMESTAMP`. `on_update` stands for MySQL's `ON UPDATE CURRENT_TIMESTAMP`.
     CurrentTimestamp { fraction: u8, on_update: bool },
-    /// Anything else, verbatim in the source's dialect: same engine only.
+    /// Any other expression, verbatim in the source's dialect.
     Expression(String),
 }
 
-/// A unique or secondary index; the primary key stands apart in [`TableSchema::primary_key`].
+/// A unique or secondary index. The primary key is stored separately, in
+/// [`TableSchema::primary_key`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Index {
     pub name: String,
     pub unique: bool,
     pub columns: Vec<IndexColumn>,
-    /// The engine's own CREATE INDEX / key definition, same engine only (e.g. FULLTEXT, partial
-    /// or expression indexes); None when the columns say everything.
+    /// The native index definition, usable only on the same engine, as for FULLTEXT, partial and
+    /// expression indexes. `None` if the column list suffices.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub native: Option<String>,
-    /// An index over some rows only. It has no `columns`: they don't say everything.
+    /// The columns and predicate of a partial index. If this is set, `columns` is empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partial: Option<Partial>,
 }
 
 impl Index {
-    /// No two rows have the same values in its columns (NULL apart). The connectors give no columns where
-    /// those don't say everything, whatever `native` adds.
+    /// Returns whether the index makes its columns unique across the whole table, apart from NULLs.
+    /// Partial and expression indexes do not, and have an empty column list.
     pub fn names_rows(&self) -> bool {
         self.unique && !self.columns.is_empty()
     }
 }
 
-/// The columns of an index, and the condition of the rows that are in it, in the engine's dialect.
+/// The columns and predicate of a partial index, in the engine's dialect.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Partial {
     pub columns: Vec<IndexColumn>,
     pub condition: String,
 }
 
-/// A CHECK constraint of a table; `native_ddl` has it too.
+/// A CHECK constraint of a table. It also appears in the table's `native_ddl`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckConstraint {
-    /// Empty = the engine names it.
+    /// The constraint name; empty if the engine should generate one.
     pub name: String,
-    /// In the engine's dialect.
+    /// The condition, in the engine's dialect.
     pub expression: String,
 }
 
 impl CheckConstraint {
-    /// As it stands in CREATE TABLE.
+    /// Formats the constraint as a clause of CREATE TABLE.
     pub fn clause(&self, quote: fn(&str) -> String) -> String {
         let name = match self.name.as_str() {
             "" => String::new(),
@@ -254,31 +261,32 @@ pub struct ForeignKey {
     pub references_schema: Option<String>,
     pub references_table: String,
     pub references_columns: Vec<String>,
-    /// `NO ACTION`, `CASCADE`, `SET NULL`, `RESTRICT`, `SET DEFAULT`.
+    /// The referential action: `NO ACTION`, `CASCADE`, `SET NULL`, `RESTRICT` or `SET DEFAULT`.
     pub on_delete: String,
     pub on_update: String,
-    /// It is checked at the end of a transaction, not at once.
+    /// Whether the constraint is checked at the end of the transaction.
     #[serde(default)]
     pub deferred: bool,
-    /// The engine's own constraint definition, what follows `ADD CONSTRAINT name`; same engine
-    /// only (deferrable, NOT VALID, MATCH FULL, …).
+    /// The native definition that follows `ADD CONSTRAINT name`, with options such as DEFERRABLE,
+    /// NOT VALID and MATCH FULL. Usable only on the same engine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub native: Option<String>,
 }
 
-/// A table as inspected at the source.
+/// The definition and size estimates of a table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TableSchema {
     pub name: String,
-    /// PostgreSQL's schema, MySQL's database; None = the endpoint's default one (its URL's
-    /// `?schema=`, else `public`; its URL's database).
+    /// The PostgreSQL schema or MySQL database. `None` is the endpoint's default: `?schema=` or
+    /// `public` in PostgreSQL, and the URL's database in MySQL.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schema: Option<String>,
-    /// PostgreSQL's declarative partitioning. None for MySQL, whose partitions are options of a table.
+    /// The table's role in PostgreSQL's declarative partitioning. Always `None` in MySQL, where
+    /// partitioning is a table option.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member: Option<Member>,
     pub columns: Vec<Column>,
-    /// Column names in key order; empty = no primary key.
+    /// The primary key columns in key order; empty if there is no primary key.
     pub primary_key: Vec<String>,
     pub indexes: Vec<Index>,
     pub foreign_keys: Vec<ForeignKey>,
@@ -286,49 +294,54 @@ pub struct TableSchema {
     pub checks: Vec<CheckConstraint>,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub comment: String,
-    /// Next value, where the engine keeps one.
+    /// The next AUTO_INCREMENT value, if the engine stores one.
     #[serde(default)]
     pub auto_increment: Option<u64>,
-    /// MySQL: `ENGINE=… DEFAULT CHARSET=… COLLATE=…`; SQLite: `STRICT`, `WITHOUT ROWID`.
+    /// Native table options, such as MySQL's `ENGINE=… DEFAULT CHARSET=…` or SQLite's `STRICT` and
+    /// `WITHOUT ROWID`.
     #[serde(default)]
     pub native_options: String,
-    /// The engine's own CREATE TABLE (SQLite's sqlite_master text), same engine only.
+    /// The native CREATE TABLE statement, usable only on the same engine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub native_ddl: Option<String>,
-    /// PostgreSQL: what makes its primary key, where `native_ddl` leaves that to later.
+    /// In PostgreSQL, the statement that adds the primary key after loading, if `native_ddl` omits
+    /// it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub native_key: Option<String>,
     /// The source keeps the table in a storage engine that its snapshots and change marker do not cover.
     /// `native_options` do not show this: they name the engine that the target gets.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub non_transactional: bool,
-    /// Estimates: they size partitions and drive progress, nothing depends on them.
+    /// The estimated row count. Estimates affect only partition sizes and progress display, never
+    /// correctness.
     pub rows_estimate: u64,
     pub bytes_estimate: u64,
 }
 
-/// Where a table is.
+/// The schema and name of a table.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct TableRef {
-    /// None = the endpoint's default.
+    /// The schema, or `None` for the endpoint's default schema.
     pub schema: Option<String>,
     pub name: String,
 }
 
-/// What a table is in a partitioned family.
+/// A table's role in a partition hierarchy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Member {
-    /// Holds no rows of its own. Read alone (`ONLY`) in native form, where its leaves are tables of
-    /// the job; with all its rows in canonical form, where they aren't.
+    /// The top-level partitioned table, which has no rows of its own. In native form it is read
+    /// with `ONLY` and its table partitions are copied separately; in canonical form all rows are
+    /// read through it.
     Root,
-    /// A partition, or a sub-partitioned one: copied by itself on the same engine, as a part of its
-    /// root to another.
+    /// A table partition, possibly partitioned itself. It is copied separately within one engine,
+    /// and through its root across engines.
     Leaf,
 }
 
 impl TableSchema {
-    /// `schema.name`, or the name alone in the default schema: what globs, reports and errors use.
+    /// Returns `schema.name`, or just the name in the default schema. Patterns, reports and errors
+    /// use this form.
     pub fn full_name(&self) -> String {
         match &self.schema {
             Some(schema) => format!("{schema}.{}", self.name),
@@ -336,7 +349,7 @@ impl TableSchema {
         }
     }
 
-    /// Where it is, by name.
+    /// Returns the table's schema and name.
     pub fn place(&self) -> TableRef {
         TableRef {
             schema: self.schema.clone(),
@@ -348,17 +361,18 @@ impl TableSchema {
         self.columns.iter().find(|column| column.name == name)
     }
 
-    /// The columns whose values are copied: all but generated ones.
+    /// Returns the columns whose values are copied: all except generated columns.
     pub fn copied_columns(&self) -> impl Iterator<Item = &Column> {
         self.columns
             .iter()
             .filter(|column| column.generated.is_none())
     }
 
-    /// The columns that say which row a change is about: the primary key if all of it is copied, else the
-    /// first unique key none of whose columns may be NULL; empty for a table without.
+    /// Returns the columns that identify the row of a change: the primary key if all its columns
+    /// are copied, otherwise the first unique key on NOT NULL columns. Returns an empty list if
+    /// there is no such key.
     pub fn change_key(&self) -> Vec<String> {
-        // A generated column isn't copied: the target makes its value.
+        // A generated column is not copied, because the target computes it.
         let travels = |name: &String| {
             let column = self.column(name);
             column.is_none_or(|column| column.generated.is_none())
@@ -380,90 +394,93 @@ impl TableSchema {
     }
 }
 
-/// What a source's server itself says of being written to, comparable for equality only: equal marks
-/// mean that its rows are as they were. It comes neither from the log that is followed nor from us.
+/// An opaque reading of the source server's write counters. Two equal readings mean that no rows
+/// changed in between. It is independent of the change log and of Sterna's own state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct SourceMark(pub String);
 
-/// Whether a source's log can be followed, as inspection found it.
+/// The availability of CDC on a source, as found during inspection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LogFacts {
     Usable,
-    /// Following needs more of the source than the user may want for a plain copy (triggers):
-    /// done when asked for, not by itself.
+    /// CDC needs triggers on the source, so it is used only if the user requests it.
     OnRequest,
-    /// What is in the way, with the statements that change it.
+    /// CDC is unavailable. The failure gives the reason and the statements that fix it.
     Unusable(Failure),
 }
 
-/// Everything the inspect task learnt.
+/// The result of inspecting a job's source and target.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Catalog {
     pub source: EndpointFacts,
     pub target: EndpointFacts,
     pub tables: Vec<InspectedTable>,
-    /// What else the source's schemas hold, with the statements that make it, in an order that
-    /// works; carried on the same engine, named as not carried to another.
+    /// The source's non-table objects in dependency order. They are migrated only within one
+    /// engine, and otherwise listed in notes.
     #[serde(default)]
     pub objects: Vec<SchemaObject>,
-    /// Where the source stood before anything was read; None = it keeps no usable mark.
+    /// The source's write counters before any row was read; `None` if it has no usable ones.
     pub mark: Option<SourceMark>,
-    /// Whether the source's log can be followed; None = nobody looked.
+    /// The availability of CDC on the source; `None` if it was not checked.
     #[serde(default)]
     pub log: Option<LogFacts>,
-    /// The target's own tables and objects, whole: of a job that compares or repairs.
+    /// The tables and objects that already exist on the target, if the job needs them, as for
+    /// verification and repair.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub there: Option<Box<There>>,
-    /// Things a user should know that stop nothing: views not copied, triggers, …
+    /// Informational notes for the user, such as views and triggers that are not copied.
     pub notes: Vec<String>,
     /// The server instances that answered. None outside a job, and from a version that did not record them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub servers: Option<crate::instance::Servers>,
 }
 
-/// See [`Catalog::there`].
+/// The tables and other objects that already exist on the target.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct There {
     pub tables: Vec<TableSchema>,
     pub objects: Vec<SchemaObject>,
 }
 
-/// A table with its cuts.
+/// A table's definition with its sampled key bounds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InspectedTable {
     pub schema: TableSchema,
     pub key: KeySample,
 }
 
-/// What is known of one end.
+/// The engine, version and capabilities of a job's source or target.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndpointFacts {
     pub engine: Engine,
-    /// As the server says it: `10.11.19-MariaDB`, `3.50.2`.
+    /// The version string reported by the server, such as `10.11.19-MariaDB`.
     pub version: String,
-    /// A prepared transaction survives its session (XA); false = held open until the decision.
+    /// Whether a prepared transaction survives its session, as with XA. If false, the transaction
+    /// is held open until the commit decision.
     pub durable_prepare: bool,
-    /// Transactions that can load at the same time: 1 for SQLite.
+    /// Maximum number of concurrent loading transactions; 1 for SQLite.
     pub writers_max: u32,
-    /// Names of tables that differ in case alone are one.
+    /// Whether table names are case-insensitive.
     #[serde(default)]
     pub folds_names: bool,
-    /// It is an archive of such a database, or one that takes its tables: the backup, see
-    /// [`crate::engine::archive::Named`].
+    /// If the endpoint is an archive, the backup in the text form of `Named`; empty until one is
+    /// chosen.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive: Option<String>,
-    /// What the default schema was called where that backup was made; None = the URL says it, or nothing does.
+    /// For an archive, the default schema of the database that was backed up. Otherwise `None`, and
+    /// the URL determines it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schema: Option<String>,
 }
 
-/// In which form cells travel.
+/// The representation in which cells are transferred.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CellForm {
-    /// One engine on both ends: its own lossless text or bytes, passed through unchanged.
+    /// The engine's own lossless text or binary format, passed through unchanged. Source and target
+    /// must use the same engine.
     Native,
     /// The canonical text of [`CanonicalType`].
     Canonical,

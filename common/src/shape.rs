@@ -1,6 +1,6 @@
-//! What a job's rules make of the source's tables before they are mapped to the target's types:
-//! columns renamed, left out, masked, computed; keys and indexes that follow. Every mistake in a
-//! rule is found here, all at once.
+//! Applies a job's rules to the source table definitions before type mapping. Columns are renamed,
+//! dropped, masked or computed, and keys, indexes and dependent objects are adjusted. All errors in
+//! the rules are reported together.
 
 mod check;
 mod follow;
@@ -21,29 +21,30 @@ use crate::schema::{
     CanonicalType, Catalog, CellForm, Column, Engine, SchemaObject, TableSchema, needs,
 };
 
-/// The tables of a catalog after the job's rules.
+/// The tables of a catalog after the job's rules have been applied.
 #[derive(Debug, Default)]
 pub struct Shaping {
-    /// One for each table of the catalog, in order.
+    /// One entry per catalog table, in order.
     pub tables: Vec<Shaped>,
     pub notes: Vec<String>,
 }
 
-/// One table after its rule.
+/// One table after its rule has been applied.
 #[derive(Debug)]
 pub struct Shaped {
-    /// What is to be mapped: the source's own table where no rule touches it.
+    /// The definition to map to the target. It equals the source's if no rule affects the table.
     pub schema: TableSchema,
     pub form: CellForm,
     pub rule: Option<TableRule>,
 }
 
-/// Shapes every table, or says everything that is wrong with the rules.
+/// Applies the job's rules to every table, or returns a failure that lists all errors in them.
 pub fn shape(catalog: &Catalog, spec: &JobSpec) -> Result<Shaping, Failure> {
     shape_among(catalog, spec, &[])
 }
 
-/// The same for tables whose foreign keys may refer to `others`, which were planned before, each with its rule.
+/// Applies the job's rules to tables whose foreign keys may reference `others`, which were planned
+/// earlier with the given rules.
 pub fn shape_among(
     catalog: &Catalog,
     spec: &JobSpec,
@@ -87,7 +88,7 @@ pub fn shape_among(
     follow::foreign_keys(&all, &known, engines.0, shaped, &mut shaping.notes);
     if engines.0 == engines.1 {
         for shaped in &mut shaping.tables {
-            // The engine's own definition has the old columns, and is for native cells only.
+            // The native DDL describes the original columns and suits only native cells.
             if shaped.form == CellForm::Canonical {
                 shaped.schema.native_ddl = None;
             }
@@ -101,7 +102,8 @@ fn is_cast(table: &TableSchema, spec: &JobSpec) -> bool {
     spec.casts.iter().any(takes)
 }
 
-/// A table that its engine is to make from its parts, with what only its own definition says.
+/// Returns the table with the properties from its native DDL copied into its metadata, so that it
+/// can be created without that DDL.
 fn spelled_out(
     source: &TableSchema,
     rule: Option<&TableRule>,
@@ -119,14 +121,15 @@ fn spelled_out(
         };
         !rule.computed.is_empty() || rule.columns.iter().any(retyped)
     };
-    // SQLite's catalogue has no expressions. Where names alone change it alters the table, and these with it.
+    // SQLite's catalog omits generation expressions. They are not needed for plain renames, which
+    // use ALTER TABLE.
     if spec.target.is_archive() || is_cast(source, spec) || rule.is_some_and(retypes) {
         spell_generated(&mut table, engine);
     }
     table
 }
 
-/// Takes the expressions that the catalogue lacks from the table's definition.
+/// Fills in the generation expressions that the catalog lacks from the table's native DDL.
 fn spell_generated(table: &mut TableSchema, engine: Engine) {
     let create = table.native_ddl.as_deref().unwrap_or_default();
     let generated = table.columns.iter_mut().flat_map(|one| &mut one.generated);
@@ -136,8 +139,8 @@ fn spell_generated(table: &mut TableSchema, engine: Engine) {
     }
 }
 
-/// Refuses a copy to another engine that would have a masked value in a column generated from it: there such a column
-/// is an ordinary one, with the source's values. `catalog` is the source's own.
+/// Rejects a cross-engine copy in which a generated column would leak a masked value, since its
+/// source values are copied unchanged. `catalog` must be the unmodified source catalog.
 pub fn refuse_unmasked(catalog: &Catalog, spec: &JobSpec) -> Result<(), Failure> {
     let engine = catalog.source.engine;
     if engine == catalog.target.engine || !spec.purpose.is_migration() {
@@ -159,7 +162,7 @@ pub fn refuse_unmasked(catalog: &Catalog, spec: &JobSpec) -> Result<(), Failure>
     Err(Failure::new(Code::RuleInvalid, problems.join("; ")).fix(fix))
 }
 
-/// The others behind the tables that are shaped, and the job with the rules of all.
+/// Appends `others` to `sources`, and returns the job with the rules of both.
 fn with_others<'a>(
     sources: &[&'a TableSchema],
     spec: &JobSpec,
@@ -176,7 +179,7 @@ fn with_others<'a>(
     (all, spec)
 }
 
-/// Casts that fit no column, as the source's catalogue calls its types (MariaDB's json is longtext).
+/// Returns a note for each cast that matches no column, by the type names in the source's catalog.
 fn idle_casts(sources: &[&TableSchema], spec: &JobSpec) -> Vec<String> {
     let idle = |cast: &&TypeCast| {
         let mut columns = sources.iter().flat_map(|table| table.copied_columns());
@@ -191,7 +194,8 @@ fn idle_casts(sources: &[&TableSchema], spec: &JobSpec) -> Vec<String> {
     spec.casts.iter().filter(idle).map(told).collect()
 }
 
-/// The objects that can still be made: those that name a renamed or left out thing can't.
+/// Returns the non-table objects that can still be created. Excluded objects, and those that
+/// reference a table with renames or dropped columns, are omitted with a note.
 pub fn objects(
     mut objects: Vec<SchemaObject>,
     tables: &[&TableSchema],
@@ -239,8 +243,8 @@ pub fn objects(
     renamed(kept, spec, notes)
 }
 
-/// Whether an object's definition names the table. In what columns are made of, such a word is more often a label, a
-/// field or `CACHE`, and their tables can't do without it.
+/// Returns whether an object's definition references the table. Text matches in types and sequences
+/// are usually enum values, fields or keywords, and are ignored because tables need these objects.
 fn names(object: &SchemaObject, table: &TableSchema) -> bool {
     let may = match object.owner_kind() {
         "sequence" | "schema" | "extension" | "collation" => false,
@@ -250,7 +254,8 @@ fn names(object: &SchemaObject, table: &TableSchema) -> bool {
     may && { object.statements.iter() }.any(|text| spelling::mentions(text, &table.name))
 }
 
-/// Objects by the names that their schemas have at the target.
+/// Renames the schemas in object definitions for the target. Ambiguous objects and their dependents
+/// are omitted with a note.
 pub fn renamed(
     objects: Vec<SchemaObject>,
     spec: &JobSpec,
@@ -293,7 +298,7 @@ pub fn renamed(
             }
         }
     }
-    // What names such a one can't be made either.
+    // Objects that depend on an omitted object cannot be created either.
     while let Some(name) = gone.pop() {
         let needs = |object: &SchemaObject| {
             let mut texts = object.statements.iter();
@@ -345,7 +350,7 @@ fn apply(
         table.columns.push(column);
     }
     for computed in &rule.computed {
-        // Checked before: a spelling that means nothing is a problem.
+        // Validation has already rejected unknown type names.
         let canonical = spelling::canonical(to, &computed.ty);
         let canonical = canonical.unwrap_or(CanonicalType::Text { max_chars: None });
         let column = Column::new(&computed.column, &computed.ty, canonical);
@@ -356,7 +361,7 @@ fn apply(
     }
 }
 
-/// Masked values are text, whatever they were.
+/// Changes a masked column to a text type that fits the mask's output.
 fn mask_column(column: &mut Column, mask: &Mask, engine: Engine) {
     let chars = match mask {
         Mask::Hash { .. } => HASH_CHARS,

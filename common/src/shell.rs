@@ -1,6 +1,6 @@
 //! Quotes names and URLs for the commands that messages suggest.
 
-/// A word of a command line, as a shell reads it.
+/// Returns `word` as a shell argument, quoted only if necessary.
 pub fn as_typed(word: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "_-./:=@%+,".contains(c);
     if !word.is_empty() && word.chars().all(plain) {
@@ -10,7 +10,8 @@ pub fn as_typed(word: &str) -> String {
     }
 }
 
-/// `word` in shell quotes. Control characters use the `$'…'` form, so that the result can be printed and pasted.
+/// Returns `word` in shell quotes. Control characters use the `$'…'` form, so that the result can
+/// be printed and pasted.
 pub fn shell_quoted(word: &str) -> String {
     if !word.contains(is_terminal_control) {
         return format!("'{}'", word.replace('\'', "'\\''"));

@@ -1,6 +1,6 @@
-//! Sizes as people write them, with their unit: in a job file, on the command line, in a rate.
+//! Parses byte sizes with units, as used in job files, command-line options and rate limits.
 
-/// `64MiB`, `500kB`, `1GiB`, `4096B`.
+/// Parses a size such as `64MiB`, `500kB`, `1GiB` or `4096B` into bytes.
 pub fn parse_bytes(text: &str) -> Result<u64, String> {
     let wrong = || format!("{text:?} is not a valid size: use an integer with a unit, as in \"64MiB\"");
     let split = text

@@ -1,5 +1,5 @@
-//! Snapshot mode: the tasks of a job that reads one consistent snapshot of its source instead of using CDC, and
-//! their results. `state/snapshot.rs` decides when each task runs.
+//! The tasks and task results of snapshot mode, in which a job reads one consistent snapshot of its
+//! source instead of using CDC. The replicated state machine decides when each task runs.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use crate::id::{PartitionNo, TableNo};
 use crate::plan::PartitionSpec;
 use crate::schema::{KeyRange, SourceMark};
 
-/// See [`crate::task::TaskKind::Snapshot`].
+/// A task that opens, holds or checks the source snapshot in snapshot mode.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SnapshotTask {
@@ -35,19 +35,19 @@ pub enum SnapshotTask {
     /// Find out whether the source has changed since the snapshot, which is closed by now.
     Probe {
         mark: Option<SourceMark>,
-        /// How long to watch a changed source for further writes. None: do not watch.
+        /// Time for which to watch a changed source for further writes; `None` to skip watching.
         watch_ms: Option<u64>,
-        /// See [`Counted::schema_as_planned`].
+        /// Whether the snapshot had exactly the planned tables and columns.
         schema_as_planned: bool,
     },
 }
 
-/// What a worker needs to open a snapshot.
+/// The parameters for taking or importing a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenRequest {
-    /// The most sessions to open.
+    /// Maximum number of sessions to open.
     pub sessions: u32,
-    /// The source's change marker: that of the snapshot to import, or else the last one seen.
+    /// The source's write counters: those of the snapshot to import, or else the last ones seen.
     pub mark: Option<SourceMark>,
     /// The identifiers under which other workers export the snapshot.
     pub exports: Vec<String>,
@@ -58,11 +58,11 @@ pub struct OpenRequest {
 /// A snapshot that is open on one worker.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Opened {
-    /// How many reads it serves at a time, unless it is exported.
+    /// Number of concurrent reads that the snapshot can serve, unless it is exported.
     pub sessions: u32,
-    /// The identifier by which any number of sessions can import it.
+    /// The identifier by which any number of sessions can import the snapshot.
     pub export: Option<String>,
-    /// The source's change marker, if it was the same before and after the snapshot was taken.
+    /// The source's write counters, if they were equal before and after the snapshot was taken.
     pub mark: Option<SourceMark>,
 }
 
@@ -70,7 +70,7 @@ pub struct Opened {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outdated {
     pub table: TableNo,
-    /// Each with the epoch of its ledger row.
+    /// The outdated partitions, each with the epoch of its ledger row.
     pub partitions: Vec<(PartitionNo, Epoch)>,
     /// The source's columns by which the partitions' ranges select their rows on the target. None: the table has no other
     /// rows there, or the target is an archive.
@@ -88,7 +88,7 @@ pub struct TableCount {
 /// The result of [`SnapshotTask::Count`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counted {
-    /// In the order of the plan.
+    /// The row count of each table, in plan order.
     pub tables: Vec<TableCount>,
     /// The snapshot has the planned tables and columns, so any that appear later are not missing from the copy.
     pub schema_as_planned: bool,
@@ -106,7 +106,7 @@ pub enum SourceActivity {
     Unknown,
 }
 
-/// See [`crate::task::TaskResult::Snapshot`].
+/// The result of a [`SnapshotTask`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SnapshotResult {
@@ -130,7 +130,7 @@ impl SnapshotTask {
         }
     }
 
-    /// Active connections to the source and to the target.
+    /// Returns the number of source and target connections that the task uses.
     pub(crate) fn connections(&self) -> (u32, u32) {
         match self {
             SnapshotTask::Import(_) | SnapshotTask::Hold(_) => (0, 0),
@@ -139,7 +139,8 @@ impl SnapshotTask {
         }
     }
 
-    /// Reads rows, and therefore runs on a worker that holds the snapshot.
+    /// Returns whether the task reads rows, and must therefore run on a worker that holds the
+    /// snapshot.
     pub(crate) fn reads_rows(&self) -> bool {
         matches!(
             self,

@@ -1,4 +1,7 @@
-//! What `status`, `jobs`, `node list` and the API answer: stable JSON, made from state and view.
+//! JSON responses of `sterna status`, `sterna jobs`, `sterna node list` and the admin API.
+//!
+//! Each response is computed from the replicated state and the leader's view of the workers. The
+//! JSON format is stable within one [`API_VERSION`].
 
 use serde::{Deserialize, Serialize};
 
@@ -28,10 +31,11 @@ use crate::state::{Intent, Job, Phase, RetiredJob, SourceProof, Stage, State, Ta
 use crate::throttle::Throttle;
 use crate::view::ClusterView;
 
-/// Version of every JSON answer; fields are added, never changed or removed, within one version.
+/// Version of all JSON responses. Within one version, fields may be added but are never changed or
+/// removed.
 pub const API_VERSION: &str = "v1";
 
-/// One job as people and scripts see it.
+/// Status of one job, as returned by `sterna status`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct JobStatus {
     pub api_version: String,
@@ -45,80 +49,85 @@ pub struct JobStatus {
     pub submitted_at_ms: Millis,
     pub phase_since_ms: Millis,
     pub ended_at_ms: Option<Millis>,
-    /// Time of this answer, by the answering coordinator's state.
+    /// Time at which the coordinator computed this status.
     pub now_ms: Millis,
     pub tables: Vec<TableStatus>,
     pub partitions: PartitionCounts,
     pub tasks: TaskCounts,
     pub rows_copied: u64,
     pub bytes_copied: u64,
-    /// Rows of partitions in flight, not committed yet.
+    /// Rows copied by running partitions that have not committed yet.
     pub rows_in_flight: u64,
     pub rows_estimated: u64,
     pub bytes_estimated: u64,
     /// Every row of the target was read back and was equal, except in [`TableStatus::uncompared_columns`].
     pub verified: bool,
     pub source_proof: SourceProof,
-    /// Of a job whose source's changes are applied.
+    /// CDC status. `None` if the job does not replicate changes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub follow: Option<Box<FollowStatus>>,
-    /// Where applications write, of a job that follows.
+    /// The active side, to which applications write. Set only for CDC jobs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authority: Option<Side>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cutover: Option<Box<CutoverStatus>>,
-    /// Of a job that compares or repairs.
+    /// Comparison results. Set only for `verify` and `repair` jobs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verify: Option<Box<VerifyStatus>>,
-    /// How it is held to its limits; None = it has none, and goes at full speed.
+    /// Throttling status. `None` if the job has ended, or has default settings and is not being
+    /// throttled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub throttle: Option<Box<ThrottleStatus>>,
-    /// What holds the job up most, in one sentence; None = nothing to say.
+    /// The job's main bottleneck in one sentence, if one is known.
     pub limited_by: Option<String>,
-    /// Whom it can't go on without: a session that holds a lock, a transaction that is open.
+    /// Description of the blocker that the job is waiting for, such as a session that holds a lock
+    /// or an open transaction.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waits_for: Option<String>,
     pub notes: Vec<String>,
     pub failure: Option<Failure>,
-    /// The exit status `clone` and `wait` end with.
+    /// Exit status of `sterna clone` and `sterna wait` for this job.
     pub exit_code: u8,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TableStatus {
     pub name: String,
-    /// What it is called in the target.
+    /// Name of the table on the target.
     #[serde(default)]
     pub target: String,
-    /// How it was cut into partitions; None = an older coordinator answers.
+    /// The method used to split the table into partitions. `None` in responses from older
+    /// coordinators.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cut: Option<Cut>,
-    /// Losses the user accepted for its columns.
+    /// Lossy conversions that the user accepted for the table's columns.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub accepted: Vec<AcceptedLoss>,
     pub rows_estimated: u64,
     pub bytes_estimated: u64,
     pub rows_copied: u64,
     pub bytes_copied: u64,
-    /// Of partitions in flight.
+    /// Rows copied by running partitions that have not committed yet.
     pub rows_in_flight: u64,
     pub partitions: u32,
     pub partitions_committed: u32,
     pub indexed: bool,
     pub verified: bool,
-    /// Not verified, because the source was written to beyond what the target stands for.
+    /// True if the table could not be verified because it was written to on the source after the
+    /// target's replication position.
     #[serde(default)]
     pub written_since: bool,
-    /// What its rows were compared with.
+    /// The data against which the target's rows were verified.
     #[serde(default)]
     pub proof: TableProof,
-    /// The source has no such table any more; the target's stays as it was.
+    /// True if the table no longer exists on the source. The target table is left unchanged.
     #[serde(default)]
     pub gone: bool,
-    /// So it is dropped at the target too, when the job is completed.
+    /// True if the table no longer exists on the source and will be dropped on the target when the
+    /// job completes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub goes: bool,
-    /// `count:sum` of what was copied.
+    /// Digest of the copied rows, formatted as `count:sum`.
     pub digest: String,
     /// Columns whose values verification does not compare, because an accepted cast may change them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -130,7 +139,7 @@ pub struct PartitionCounts {
     pub total: u32,
     pub in_flight: u32,
     pub committed: u32,
-    /// Handed out again after a loss or failure, and copied again.
+    /// Number of partitions that were reassigned and copied again after a worker loss or failure.
     pub redone: u64,
 }
 
@@ -140,13 +149,13 @@ pub struct TaskCounts {
     pub done: u32,
 }
 
-/// One worker in `node list`.
+/// One worker in the output of `sterna node list`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct WorkerStatus {
     pub id: WorkerId,
     pub name: String,
     pub version: String,
-    /// `live`, `suspect`, `lost`, `unknown` (no leader's view).
+    /// `live`, `suspect`, `lost`, or `unknown` if the leader's view of the worker is unavailable.
     pub health: String,
     pub draining: bool,
     pub slots: u32,
@@ -155,21 +164,21 @@ pub struct WorkerStatus {
     pub joined_at_ms: Millis,
 }
 
-/// Answer of `node list`.
+/// Response of `sterna node list`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct WorkersStatus {
     pub api_version: String,
     pub workers: Vec<WorkerStatus>,
 }
 
-/// Answer of `jobs`.
+/// Response of `sterna jobs`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct JobsStatus {
     pub api_version: String,
     pub jobs: Vec<JobLine>,
 }
 
-/// One job in `jobs`, newest last.
+/// One job in the output of `sterna jobs`, which lists the newest job last.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct JobLine {
     pub job: String,
@@ -186,19 +195,19 @@ pub struct JobLine {
     pub exit_code: u8,
 }
 
-/// Answer of `operator raft list-peers`.
+/// Response of `sterna operator raft list-peers`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PeersStatus {
     pub api_version: String,
     pub peers: Vec<PeerLine>,
 }
 
-/// One coordinator.
+/// One coordinator in the output of `sterna operator raft list-peers`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PeerLine {
     pub name: String,
     pub address: String,
-    /// `leader`, `follower`, `learner`, `unreachable`.
+    /// Raft role of the coordinator: `leader`, `follower`, `learner` or `unreachable`.
     pub state: String,
     pub voter: bool,
     pub term: u64,
@@ -208,29 +217,35 @@ pub struct PeerLine {
     pub version: String,
 }
 
-/// Answer of `operator txn list`: transactions that are, or may be, prepared in a target.
+/// Response of `sterna operator txn list`: the transactions that are, or may be, prepared on a
+/// target.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TransactionsStatus {
     pub api_version: String,
     pub transactions: Vec<TransactionLine>,
 }
 
-/// One transaction T.
+/// One unfinished two-phase transaction, which loads one partition.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TransactionLine {
     pub job: String,
-    /// T's name in the target.
+    /// Transaction identifier on the target.
     pub t: String,
     pub partition: PartitionNo,
     pub epoch: Epoch,
-    /// `prepared` (no decision yet), `committing` (the decision is Commit, its owner finishes it),
-    /// `recovering` (the decision is Commit, a later owner looks for it).
+    /// Two-phase commit state:
+    ///
+    /// - `prepared`: no decision has been recorded yet.
+    /// - `committing`: the decision is to commit, and the worker that prepared the transaction is
+    ///   committing it.
+    /// - `recovering`: the decision is to commit, and a later lease holder is recovering the
+    ///   transaction.
     pub state: String,
     pub worker: Option<WorkerId>,
     pub rows: u64,
 }
 
-/// Every job the cluster remembers.
+/// Lists all jobs in the cluster state.
 pub fn jobs_status(state: &State) -> JobsStatus {
     let line = |(id, job): (JobId, &Job)| JobLine {
         job: job.spec.name.clone(),
@@ -254,7 +269,7 @@ pub fn jobs_status(state: &State) -> JobsStatus {
     }
 }
 
-/// Every registered worker; `view` is what the leader sees of them.
+/// Lists all registered workers. Health and memory usage come from the leader's `view`.
 pub fn workers_status(state: &State, view: Option<&ClusterView>) -> WorkersStatus {
     let line = |(id, worker): (WorkerId, &crate::state::Worker)| {
         let seen = view.and_then(|view| view.workers.get(&id));
@@ -284,7 +299,8 @@ pub fn workers_status(state: &State, view: Option<&ClusterView>) -> WorkersStatu
     }
 }
 
-/// Every transaction whose end isn't recorded. Walks all partitions: asked for by people only.
+/// Lists the prepared transactions whose completion has not been recorded. Scans all partitions, so
+/// it is intended for operator requests only.
 pub fn transactions_status(state: &State) -> TransactionsStatus {
     let mut transactions = Vec::new();
     for (_, job) in state.active_jobs() {
@@ -337,7 +353,7 @@ fn task_counts(job: &Job) -> TaskCounts {
     }
 }
 
-/// The status of one job; `view` adds what only the leader sees.
+/// Returns the status of one job. `view` adds the live progress that only the leader knows.
 pub fn job_status(state: &State, id: JobId, job: &Job, view: Option<&ClusterView>) -> JobStatus {
     let mut tables = tables_of(job);
     let mut busy = crate::directive::Busy::default();
@@ -364,7 +380,7 @@ pub fn job_status(state: &State, id: JobId, job: &Job, view: Option<&ClusterView
     }
     let follow = follow_status(id, job, view).map(Box::new);
     let sum = |field: fn(&TableStatus) -> u64| tables.iter().map(field).sum();
-    // The log's time stands still while nothing is decided.
+    // The state's clock advances only when a Raft entry is applied.
     let now = view.map_or(state.now(), |view| view.now.max(state.now()));
     let throttle = throttle::throttle_status(state, id, job, view).map(Box::new);
     JobStatus {
@@ -405,7 +421,7 @@ pub fn job_status(state: &State, id: JobId, job: &Job, view: Option<&ClusterView
     }
 }
 
-/// The status of a job of which only a summary is left.
+/// Returns the status of a completed job of which only a summary is retained.
 pub fn retired_job_status(state: &State, retired: &RetiredJob) -> JobStatus {
     let blank = Job::new(
         retired.uid.clone(),
@@ -429,7 +445,7 @@ pub fn retired_job_status(state: &State, retired: &RetiredJob) -> JobStatus {
     }
 }
 
-/// The answer to `GetSpec`. It also deserializes as a plain [`JobSpec`].
+/// Response of `GetSpec`. It also deserializes as a plain [`JobSpec`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SpecStatus {
     /// The options in effect.
@@ -473,7 +489,7 @@ fn tables_of(job: &Job) -> Vec<TableStatus> {
     status.collect()
 }
 
-/// What `clone` and `wait` exit with for a job in this state.
+/// Returns the exit status of `sterna clone` and `sterna wait` for the job's current state.
 pub fn exit_code(job: &Job) -> u8 {
     match (job.phase, &job.failure) {
         (Phase::Failed, Some(failure)) => failure.code.exit(),

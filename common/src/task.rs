@@ -1,4 +1,5 @@
-//! Tasks: the work of a job that isn't a partition, each under a lease of its own.
+//! The kinds of tasks and their results. A task is any work unit other than copying a partition,
+//! and has its own lease.
 
 use std::collections::BTreeSet;
 
@@ -16,199 +17,203 @@ use crate::schema::{Catalog, KeyRange, KeySample, SourceMark};
 use crate::snapshot::{SnapshotResult, SnapshotTask};
 use crate::verify::{Counts, Difference, Examined, Repaired, SchemaDifference, TableRange};
 
-/// What is to be done. A task must be repeatable: a second run, by another worker, after the first
-/// got anywhere, ends the same.
+/// The work that a task performs. Every task is idempotent: another worker can rerun it after a
+/// partial run, with the same result.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TaskKind {
-    /// Check both ends, read the source's catalog, sample keys. Changes nothing. `slots` is filled
-    /// in when the directive is made: what the cluster has at that moment.
+    /// Check source and target, read the source catalog and sample keys, without changing anything.
+    /// `slots` is set to the cluster's slot count when the directive is built.
     Inspect { slots: u32 },
-    /// Fence, ledger and the tables, with primary keys only or, where these are made after the rows
-    /// are there, without.
+    /// Create the fence, the ledger and the target tables without secondary indexes. Primary keys
+    /// are omitted if they are built after the load.
     Create,
-    /// At the source, before anything is read: keep the log from here on, and wait until every
-    /// transaction that is open now has ended.
+    /// Establish the CDC start position before any row is read: have the source retain its change
+    /// log, and wait for its open transactions to end.
     Secure,
-    /// Apply the source's changes at the target, from the target's own position, or from `from`
-    /// if it has none yet. What is `apart` is left out; a task without an end ends when it finds more
-    /// of that.
+    /// Apply source changes to the target, starting at its checkpoint or else at `from`. Tables in
+    /// `apart` are skipped; a continuous task ends when it finds more such tables.
     Follow {
         from: Secured,
         to: FollowTo,
         #[serde(default, skip_serializing_if = "Apart::is_empty")]
         apart: Apart,
-        /// Of a task without an end: it notes its position as soon as nothing is left to apply.
+        /// Whether a continuous task writes a checkpoint as soon as it is idle.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         closely: bool,
     },
-    /// Puts tables that another job has copied again in the place of the old ones, at one position of
-    /// both. Nothing of this job follows meanwhile.
+    /// Bring a reload job and this job to the same position, then swap the reloaded tables with the
+    /// old ones. Replication pauses meanwhile.
     Join(Box<Join>),
-    /// A step of a cutover, at one end or both.
+    /// Perform a cutover action on one or both sides.
     Cutover(Box<Move>),
-    /// Wait until the target has everything that its closed source logged.
+    /// Wait until the target has all changes from its write-blocked source.
     Drain(Box<Drain>),
-    /// At the source: remove what `Secure` made.
+    /// Remove the replication slot or triggers that `Secure` created on the source.
     Release,
     /// A step of a job in snapshot mode.
     Snapshot(Box<SnapshotTask>),
-    /// Has the source moved since `mark`?
+    /// Check whether the source's write counters differ from `mark`.
     Settle { mark: Option<SourceMark> },
-    /// The primary key of one table whose rows are all there, where it wasn't made before.
+    /// Build the primary key of a fully loaded table that was created without it.
     Key { table: TableNo },
-    /// Secondary and unique indexes of one table, then its auto-increment value.
+    /// Build one table's secondary and unique indexes, then set its auto-increment value.
     Index { table: TableNo },
-    /// Foreign keys of one table.
+    /// Create one table's foreign keys.
     ForeignKeys { table: TableNo },
-    /// Drop a table of the target that the source has dropped while it was followed.
+    /// Drop a target table whose source table was dropped during CDC.
     Drop { table: TableNo },
-    /// What the plan's objects need the data for: views, triggers, sequence values, …
+    /// Create the objects that come after the data, such as views, triggers and sequence values.
     Objects,
-    /// Remove the triggers and events among them, for a job that follows again: they would act on what is applied.
+    /// Drop the migrated triggers and events before replication resumes, because they would act on
+    /// replicated changes.
     TakeBack,
-    /// Copy PostgreSQL's large objects, of which no log tells. `last`: again until a look finds none that differs;
-    /// else once, so that little is left for the time in which a cutover's writers stand.
+    /// Copy PostgreSQL's large objects, which logical replication omits. With `last`, repeat until
+    /// none differs; otherwise copy once, to shorten a later cutover's write downtime.
     LargeObjects { last: bool },
-    /// Read the table back at the target (or, with `at_source`, again at the source) and compare
-    /// its digest with the one recorded while copying.
+    /// Read a table from the target, or again from the source if `at_source`, and compare its
+    /// digest with the one recorded during the copy.
     Verify {
         table: TableNo,
         at_source: bool,
         expected: Digest,
-        /// Of the table only these partitions, which lie side by side in the plan; None = all.
+        /// The consecutive partitions to read; `None` for the whole table.
         part: Option<Part>,
-        /// Where they lie, filled in when the directive is made.
+        /// The key ranges of `part`, filled in when the directive is built.
         spec: Option<Box<PartitionSpec>>,
-        /// Of a large table whose partitions aren't ranges of the target.
+        /// Ranges sampled on the target, for a large table whose partitions are not key ranges
+        /// there.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         cut: Option<Box<TargetCut>>,
     },
-    /// Has the source's catalogue become another one since the plan was made, and does the target
-    /// lack what came? And have its rows been written to since `mark`, by its server's own word?
+    /// Find the source's schema changes since planning that the target lacks, and the tables whose
+    /// write counters are unchanged since `mark`.
     Catalogue { mark: Option<SourceMark> },
-    /// Read a table whose source's changes were applied at both ends, and compare: `at` is the
-    /// position the target stands for.
+    /// Compare a replicated table on source and target. `at` is the target's checkpoint position.
     Compare {
         table: TableNo,
         at: Secured,
-        /// As of [`TaskKind::Verify`].
+        /// The consecutive partitions to compare; `None` for the whole table.
         #[serde(default)]
         part: Option<Part>,
         #[serde(default)]
         spec: Option<Box<PartitionSpec>>,
-        /// Nobody writes at the source: whatever differs is a difference.
+        /// Whether writes to the source are blocked, so that every mismatch is a real difference.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         still: bool,
     },
-    /// Read one range of a table at both ends and compare it row by row. `range` counts the ranges
-    /// of the job as the plan's partitions do; `spec` is filled in when the directive is made.
+    /// Compare one key range on source and target, row by row. Ranges are numbered like the plan's
+    /// partitions, and `spec` is filled in when the directive is built.
     Examine {
         range: u32,
         spec: Option<PartitionSpec>,
-        /// Rows a second that this task may read, of both ends together; filled in like `spec`.
+        /// The task's limit in rows per second for source and target together, filled in when the
+        /// directive is built.
         pace: Option<u64>,
     },
     /// Check that the ranges in which a table was compared cover all its rows.
     CountRows(Box<CountRows>),
-    /// Make one range of the target equal to the source's, then compare it again. `spec` is the
-    /// job's range of that number, filled in when the directive is made.
+    /// Make one key range of the target equal to the source, then compare it again. `spec` is
+    /// filled in when the directive is built.
     Repair {
         range: u32,
         spec: Option<Box<TableRange>>,
     },
-    /// Leave no prepared transaction and no session of this job behind, and let no zombie's come
-    /// late: see [`ResolveUnit`]. `drop_bookkeeping` then removes our fence and ledger rows, and
-    /// the tables if no other job uses them. `completes`: the job has ended well; only then is what
-    /// it has put into an archive a backup.
+    /// End all prepared transactions and sessions of the job, and fence stale workers; see
+    /// [`ResolveUnit`]. With `drop_bookkeeping`, also remove the job's fence and ledger rows, and
+    /// those tables if no other job uses them. `completes` means that the job succeeded, which
+    /// finalizes a backup.
     Resolve {
         units: Vec<ResolveUnit>,
         drop_bookkeeping: bool,
         #[serde(default)]
         completes: bool,
-        /// How many partitions the job has: all are committed if it completes.
+        /// The job's number of partitions, all of which are committed if it completes.
         #[serde(default)]
         partitions: u32,
     },
 }
 
-/// See [`TaskKind::CountRows`].
+/// The parameters of a task that checks a verification's row totals against `COUNT(*)`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CountRows {
     pub table: TableNo,
-    /// Rows that the comparison read in all ranges together.
+    /// Number of source rows that the comparison read in all ranges.
     pub source_rows: u64,
-    /// None if the target is not to be counted.
+    /// Number of target rows that the comparison read; `None` to skip counting the target.
     pub target_rows: Option<u64>,
-    /// The ranges, filled in when the directive is made.
+    /// The key ranges, filled in when the directive is built.
     pub spec: Option<PartitionSpec>,
 }
 
-/// See [`TaskKind::Join`].
+/// The parameters of a task that swaps reloaded tables with the old ones.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Join {
-    /// The job that copied them, and where its source's log is kept from.
+    /// The reload job. The next two fields are its UID and CDC start position.
     pub job: JobId,
     pub uid: JobUid,
     pub secured: Secured,
-    /// Its tasks so far: what follows for it now has a higher number.
+    /// The reload job's task count. The final replay on its behalf uses a higher task number.
     pub tasks: u32,
-    /// See [`TaskKind::Follow`].
+    /// The CDC start position of the parent job.
     pub from: Secured,
     pub apart: Apart,
 }
 
-/// See [`TaskKind::Drain`]: the target of a stream is to be brought to where its closed source's log ends.
+/// The parameters of a task that waits until the target has all changes from its write-blocked
+/// source.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Drain {
-    /// As of the stream's own follow tasks.
+    /// The CDC start position of the replicating job.
     pub from: Secured,
-    /// Nobody may apply anything after that.
+    /// Whether to fence off replication once the target has caught up.
     pub seal: bool,
-    /// It was sealed, and fails if the source's log has any change beyond.
+    /// Whether to check only for late writes: the task fails if the source has logged any change
+    /// since replication was fenced.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub look: bool,
 }
 
-/// Partitions from `first` up to, and without, `end`.
+/// The half-open range of partitions from `first` to `end`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Part {
     pub first: PartitionNo,
     pub end: PartitionNo,
 }
 
-/// How a table is read back in ranges that the target itself has named. No digest is known of one of them: their sum
-/// is compared with the table's.
+/// Verification of a table in key ranges sampled on the target. No single range has an expected
+/// digest, so their sum is compared with the table's digest.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TargetCut {
-    /// The task asks the target for about so many and answers [`TaskResult::Cut`]; if it gets none it reads all.
+    /// Sample about this many ranges and return [`TaskResult::Cut`]. If sampling yields none, read
+    /// the whole table.
     Wanted(u32),
-    /// The task reads this one, which is in the target's names and words.
+    /// Read this range, which uses the target's column names and value format.
     Range {
         columns: Vec<String>,
         range: KeyRange,
     },
 }
 
-/// How far a follow task goes.
+/// The position at which a CDC task stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FollowTo {
-    /// To where the log ends when the task begins, over rows that may be newer than the change:
-    /// idempotent, by key. Every partition is committed by then, so this is past the last read.
+    /// Stop at the end of the log as of the task's start, which is after the last partition was
+    /// read. Changes are applied idempotently by key, because copied rows may be newer.
     EndOfCopy,
-    /// On and on, strictly.
+    /// Never stop. Changes are applied in strict mode.
     Open,
-    /// To where the log ends when the task begins, strictly.
+    /// Stop at the end of the log as of the task's start. Changes are applied in strict mode.
     Now,
-    /// The same, after it has noted in the mark which tables have got indexes and foreign keys: not every log
-    /// tells of these.
+    /// Like `Now`, but first record in the checkpoint which tables have new indexes and foreign
+    /// keys, since not every change log shows them.
     BeforeCutover,
 }
 
-/// A partition that was assigned and isn't committed: its transactions are ended by `decided` (the
-/// one epoch whose outcome is Commit; all others are rolled back), its fence raised to `fence`.
+/// A partition that was assigned but not committed. Its transaction of epoch `decided` is
+/// committed, all others are rolled back, and its fence is raised to `fence`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResolveUnit {
     pub partition: PartitionNo,
@@ -217,7 +222,7 @@ pub struct ResolveUnit {
 }
 
 impl TaskKind {
-    /// One lower-case word for logs, events and metrics.
+    /// Returns the task's name for logs, events and metrics.
     pub fn name(&self) -> &'static str {
         match self {
             TaskKind::Inspect { .. } => "inspect",
@@ -252,7 +257,7 @@ impl TaskKind {
         }
     }
 
-    /// Works at the source alone: no target is kept busy by it.
+    /// Returns whether the task uses only the source.
     pub fn is_at_source(&self) -> bool {
         match self {
             TaskKind::Snapshot(task) => !matches!(**task, SnapshotTask::Discard { .. }),
@@ -260,7 +265,7 @@ impl TaskKind {
         }
     }
 
-    /// The step of snapshot mode that this task is.
+    /// Returns the snapshot mode step, if this is such a task.
     pub fn snapshot(&self) -> Option<&SnapshotTask> {
         match self {
             TaskKind::Snapshot(task) => Some(task),
@@ -268,13 +273,14 @@ impl TaskKind {
         }
     }
 
-    /// In snapshot mode, runs only on a worker that holds the snapshot.
+    /// Returns whether, in snapshot mode, the task must run on a worker that holds the snapshot.
     pub(crate) fn reads_snapshot(&self) -> bool {
         matches!(self, TaskKind::LargeObjects { .. })
             || self.snapshot().is_some_and(SnapshotTask::reads_rows)
     }
 
-    /// False for the tasks that only keep a snapshot open for a worker's other units.
+    /// Returns whether the task occupies a worker slot. Tasks that only keep a snapshot open do
+    /// not.
     pub(crate) fn takes_slot(&self) -> bool {
         !matches!(
             self.snapshot(),
@@ -282,7 +288,7 @@ impl TaskKind {
         )
     }
 
-    /// How many connections it needs at the source and at the target.
+    /// Returns the number of source and target connections that the task needs.
     pub fn connections(&self) -> (u32, u32) {
         match self {
             TaskKind::Secure
@@ -315,7 +321,7 @@ impl TaskKind {
         }
     }
 
-    /// Leaves the target as it is: it needs no turn where there is one writer.
+    /// Returns whether the task may run alongside a writing task on a single-writer target.
     pub fn is_reading(&self) -> bool {
         let reads = matches!(
             self,
@@ -324,24 +330,24 @@ impl TaskKind {
                 | TaskKind::Catalogue { .. }
                 | TaskKind::Compare { .. }
                 | TaskKind::CountRows(_)
-                // While changes are applied: they take their turn at the target itself.
+                // These run during replication and acquire the target's write lock themselves.
                 | TaskKind::Cutover(_)
                 | TaskKind::Drain(_)
         );
         reads || self.is_at_source()
     }
 
-    /// Makes what comes when all rows are there, and is no table.
+    /// Returns whether the task creates non-table objects after the load.
     pub fn makes_objects(&self) -> bool {
         matches!(self, TaskKind::Objects | TaskKind::LargeObjects { .. })
     }
 
-    /// May be answered with [`TaskResult::Cut`].
+    /// Returns whether the task may return [`TaskResult::Cut`].
     pub fn wants_cut(&self) -> bool {
         matches!(self, TaskKind::Verify { cut: Some(cut), .. } if matches!(**cut, TargetCut::Wanted(_)))
     }
 
-    /// Goes on until somebody ends it.
+    /// Returns whether the task runs until it is stopped.
     pub fn is_endless(&self) -> bool {
         self.is_follow(FollowTo::Open)
     }
@@ -350,7 +356,7 @@ impl TaskKind {
         matches!(self, TaskKind::Follow { to: found, .. } if *found == to)
     }
 
-    /// Changes what position the target stands for.
+    /// Returns whether the task advances the target's checkpoint.
     pub fn moves_target(&self) -> bool {
         matches!(
             self,
@@ -358,7 +364,7 @@ impl TaskKind {
         )
     }
 
-    /// The range that is examined or repaired.
+    /// Returns the number of the range that the task verifies or repairs.
     pub fn range(&self) -> Option<u32> {
         match self {
             TaskKind::Examine { range, .. } | TaskKind::Repair { range, .. } => Some(*range),
@@ -379,90 +385,91 @@ impl TaskKind {
     }
 }
 
-/// What a finished task found.
+/// The result of a finished task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TaskResult {
     Done,
-    /// The same, with what the job's report is to say of the table.
+    /// The task succeeded, with notes about its table for the job's report.
     Noted(Vec<String>),
     Inspected(Box<Catalog>),
     Settled(Settled),
     Snapshot(SnapshotResult),
     Secured(Secured),
-    /// The same, with what the source's server said of being written to right after.
+    /// The CDC start position, with the source's write counters read just after it.
     SecuredAt(Secured, Option<SourceMark>),
-    /// The same, when the `outdated` tables were no longer as planned.
+    /// The CDC start position and write counters, with the tables that were altered since planning.
     SecuredLate {
         secured: Secured,
         mark: Option<SourceMark>,
         outdated: BTreeSet<TableNo>,
     },
-    /// A follow task got where it was to go, or a new copy is in its place.
+    /// The checkpoint at which a CDC task or table swap ended.
     Followed(Box<Mark>),
-    /// The same, with the objects that the plan is to have: see [`crate::revision`].
+    /// The checkpoint at which a CDC task ended, with the revised objects for the plan.
     Revised(Box<Mark>, Vec<crate::schema::SchemaObject>),
-    /// The digest found; the state compares it.
+    /// The digest of the rows read, which the state machine compares with the expected one.
     Digested(Digest),
-    /// Nothing was read yet: see [`TargetCut::Wanted`].
+    /// Key bounds sampled on the target, before any row is verified; see [`TargetCut::Wanted`].
     Cut(KeySample),
     Surveyed(Survey),
-    /// What is in the way of a cutover, or not.
+    /// The results of a cutover's preflight checks.
     Checked(Vec<Check>),
-    /// Where a log stands: what comes later there is the applications' own.
+    /// The new side's change log position during a cutover. All later changes there are application
+    /// writes.
     Placed(Position),
-    /// What the two ends of one table came to.
+    /// The result of comparing a replicated table on source and target.
     Compared(Compared),
-    /// What one range at the two ends came to.
+    /// The result of comparing one key range on source and target.
     Examined(Box<Examined>),
     Repaired(Box<Repaired>),
-    /// Prepared transactions of ours that were ended.
+    /// The numbers of the job's prepared transactions that were committed and rolled back.
     Resolved {
         committed: u32,
         rolled_back: u32,
     },
 }
 
-/// The answer of [`TaskKind::Catalogue`].
+/// The result of [`TaskKind::Catalogue`]: schema changes and unchanged tables on the source.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Survey {
-    /// What the target has otherwise than the source's catalogue asks for by now.
+    /// The differences between the target and the source's current schema.
     pub changed: Vec<SchemaDifference>,
-    /// Tables whose rows are as they were, by the server's own word.
+    /// Tables that are unchanged according to the source's write counters.
     pub unmoved: BTreeSet<TableNo>,
-    /// Keys that the job had to make, and the target lacks.
+    /// Keys that the job should have created but that the target lacks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing_keys: Vec<SchemaDifference>,
-    /// The server's `COUNT(*)` of those tables.
+    /// The source's `COUNT(*)` for each unchanged table.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub row_counts: Vec<(TableNo, u64)>,
 }
 
-/// The answer of [`TaskKind::Settle`].
+/// The result of [`TaskKind::Settle`], which checks the source for writes during the copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Settled {
-    /// The mark is the one from before the copy: nothing was written.
+    /// The write counters are unchanged, so nothing was written during the copy.
     Unmoved,
-    /// The mark moved, or there is none: only reading the tables again can tell.
+    /// The write counters changed or are unavailable, so the tables must be read again.
     Unknown,
 }
 
-/// The answer of [`TaskKind::Compare`].
+/// The result of [`TaskKind::Compare`]: both digests and the differing rows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Compared {
     pub at_source: Digest,
     pub at_target: Digest,
-    /// Every row that differs was written to at the source beyond the position, as its log says, so
-    /// that the difference proves nothing.
+    /// Whether the change log shows that every differing row was written after the checkpoint,
+    /// which makes the comparison inconclusive.
     pub written_since: bool,
-    /// The rows that differ; those in flight are the ones that were written to since.
+    /// The counts of differing rows. Rows written after the checkpoint count as in flight.
     #[serde(default)]
     pub counts: Counts,
-    /// Some of them.
+    /// A sample of the differing rows.
     #[serde(default)]
     pub listed: Vec<Difference>,
-    /// What may be why they differ.
+    /// Missed foreign key cascades that may explain the differences.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub missed: Option<Missed>,
 }

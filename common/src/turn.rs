@@ -1,10 +1,10 @@
-//! What a leader proposes in one turn. An entry of the log waits for a disk, and little else takes time in a
-//! short job: so the end of a task, what is decided by it and the beginning of the next are one entry.
+//! Builds the batch of commands that the leader proposes in one tick. Disk syncs of the Raft log
+//! dominate a short job, so a task's completion, the resulting decisions and the next assignments
+//! share one entry.
 //!
-//! What follows is found on a copy of the state. Nothing rests on that copy: each command is taken or refused by
-//! the state as it is when the entry is applied, as any other. A task that the copy alone has may have another
-//! number by then, because somebody's word came first. Whatever has that number is begun if it waits, and a task
-//! that waits may be begun at any time.
+//! Follow-up commands are found by applying the batch to a copy of the state. Correctness does not
+//! depend on that copy, because the real state validates each command. If another request changes
+//! the task numbers first, a different waiting task is assigned, which is always safe.
 
 use crate::cutover;
 use crate::limits::Limits;
@@ -14,12 +14,13 @@ use crate::task::TaskResult;
 use crate::two_phase::decide;
 use crate::view::ClusterView;
 
-/// How often it is asked what follows.
+/// Maximum number of look-ahead steps per tick.
 const STEPS_MAX: usize = 4;
-/// Larger entries are worth their disk without looking further.
+/// Batch size above which an entry justifies its disk sync without any look-ahead.
 const COMMANDS_MAX: usize = 64;
 
-/// `heard`, which is what reports say, with all that is due and what follows from it. `seed` is fresh entropy.
+/// Returns the commands from worker reports (`heard`), all commands that are due, and their
+/// follow-ups. `seed` is fresh entropy.
 pub fn turn(
     state: &State,
     view: &ClusterView,
@@ -51,7 +52,8 @@ pub fn turn(
     commands
 }
 
-/// What is due by the state alone, and by who lives.
+/// Returns the commit decisions, cutover steps and assignments that are due for the current state
+/// and workers.
 pub fn due(state: &State, view: &ClusterView, limits: &Limits, seed: u64) -> Vec<Command> {
     let mut commands = decide(state, seed);
     commands.extend(cutover::decide(state, view));
@@ -59,7 +61,8 @@ pub fn due(state: &State, view: &ClusterView, limits: &Limits, seed: u64) -> Vec
     commands
 }
 
-/// The steps of a job's work. All else has an entry of its own, as what is large: catalogues and plans.
+/// Returns whether a command is routine progress that allows look-ahead. Other commands, including
+/// large catalogs and plans, do not.
 fn is_step(command: &Command) -> bool {
     match command {
         Command::AssignTask { .. }

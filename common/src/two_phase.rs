@@ -1,4 +1,5 @@
-//! The driver of two-phase commit: which decisions are due, and what a worker's word means.
+//! The leader's side of two-phase commit: decides prepared transactions and converts worker reports
+//! into commands. Also builds the plan of an inspected job.
 
 use crate::directive::{Ack, Outcome, Report};
 use crate::epoch::Unit;
@@ -7,8 +8,8 @@ use crate::limits::COMMANDS_PER_ENTRY_MAX;
 use crate::plan;
 use crate::state::{Command, Decision, Intent, Job, Phase, Stage, State, TaskStage};
 
-/// Decisions that are due: Commit for what is prepared, and the plan of a job that was inspected.
-/// `seed` is fresh entropy from the caller, used only for a plan.
+/// Returns a Commit decision for each prepared partition and a plan for each inspected job. `seed`
+/// is fresh entropy, used only for planning.
 pub fn decide(state: &State, seed: u64) -> Vec<Command> {
     let mut commands = Vec::new();
     for (id, job) in state.active_jobs() {
@@ -51,8 +52,8 @@ fn make_plan(state: &State, id: JobId, job: &Job, seed: u64) -> Option<Command> 
     })
 }
 
-/// Commands for what a report says that the state doesn't know yet. Reports repeat themselves, so
-/// what is recorded already, or is stale, gives none.
+/// Converts a worker's report into commands. Reports repeat their acknowledgments, so those that
+/// are already recorded or stale are ignored.
 pub fn intake(state: &State, report: &Report) -> Vec<Command> {
     match state.worker_of(&report.hello) {
         None => vec![Command::RegisterWorker(report.hello.clone())],

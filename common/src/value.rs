@@ -1,5 +1,5 @@
-//! Rows on their way: one buffer, cell lengths beside it, no allocation per cell; and the
-//! canonical bytes a digest is made of.
+//! Row batches, which store cells in one buffer without per-cell allocation, and the normalization
+//! of cells for digests.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -12,16 +12,16 @@ use crate::schema::{CanonicalType, CellForm};
 
 const NULL: u32 = u32::MAX;
 
-/// A batch of rows: about [`limits::BATCH_BYTES`] of cells, row after row.
+/// A batch of rows in row-major order, with about `BATCH_BYTES` of cell data.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RowBatch {
     columns: usize,
     data: Vec<u8>,
-    /// Length of each cell; `NULL` for NULL.
+    /// The length of each cell, or the `NULL` marker.
     lengths: Vec<u32>,
-    /// Rows of a table that has no column to copy: there is nothing else to them.
+    /// The row count of a table that has no columns to copy.
     bare_rows: usize,
-    /// It is full with so many bytes less than [`limits::BATCH_BYTES`].
+    /// The amount by which this batch's capacity is below `BATCH_BYTES`.
     less: usize,
 }
 
@@ -36,7 +36,7 @@ impl RowBatch {
         }
     }
 
-    /// One that is full with `bytes` already.
+    /// Creates a batch that is full at `bytes` instead of the default size.
     pub fn up_to(columns: usize, bytes: usize) -> RowBatch {
         RowBatch {
             less: limits::BATCH_BYTES.saturating_sub(bytes.max(8)),
@@ -55,8 +55,8 @@ impl RowBatch {
         self.lengths.push(NULL);
     }
 
-    /// Appends a cell. Cells are at most [`limits::CELL_BYTES_MAX`] long: readers refuse longer
-    /// ones with an error that names the column before they get here.
+    /// Appends a cell. Panics if it exceeds `CELL_BYTES_MAX`; readers must reject such values
+    /// first, with an error that names the column.
     #[inline]
     pub fn push(&mut self, cell: &[u8]) {
         self.push_with(|data| data.extend_from_slice(cell));
@@ -75,8 +75,9 @@ impl RowBatch {
         self.lengths.push(length as u32);
     }
 
-    /// Appends a row whose `cells` lie one after another in `row`; None = NULL. The buffer becomes the batch's, so
-    /// that a huge row isn't there twice. It is at most [`limits::CELL_BYTES_MAX`] long.
+    /// Appends a row whose `cells` are ascending ranges of `row`, with `None` for NULL. The batch
+    /// takes over the buffer, to avoid copying a huge row. Panics if `row` exceeds
+    /// `CELL_BYTES_MAX`.
     pub fn adopt_row(&mut self, mut row: Vec<u8>, cells: &[Option<Range<usize>>]) {
         assert!(
             row.len() <= limits::CELL_BYTES_MAX,
@@ -101,13 +102,13 @@ impl RowBatch {
         self.columns
     }
 
-    /// Whole rows; a reader ends a row before it hands the batch on.
+    /// Returns the number of complete rows. Readers never pass on a batch with a partial row.
     pub fn rows(&self) -> usize {
         let rows = self.lengths.len().checked_div(self.columns);
         rows.unwrap_or(self.bare_rows)
     }
 
-    /// Bytes of all cells.
+    /// Returns the total size of all cells.
     pub fn bytes(&self) -> usize {
         self.data.len()
     }
@@ -116,7 +117,7 @@ impl RowBatch {
         self.lengths.is_empty() && self.bare_rows == 0
     }
 
-    /// Time to hand the batch on.
+    /// Returns whether the batch has reached its byte or cell limit.
     #[inline]
     pub fn is_full(&self) -> bool {
         let cells = self.lengths.len().max(self.bare_rows);
@@ -124,7 +125,7 @@ impl RowBatch {
         self.data.len() >= most || cells >= most / 8
     }
 
-    /// The cells in order, row after row; None = NULL.
+    /// Iterates over all cells in row-major order. `None` is NULL.
     pub fn cells(&self) -> Cells<'_> {
         Cells {
             data: &self.data,
@@ -132,8 +133,8 @@ impl RowBatch {
         }
     }
 
-    /// The cell at `cursor`, which moves on; the outer None = the end. For an owner of the batch
-    /// that hands it on piece by piece and can't hold a borrow meanwhile.
+    /// Returns the cell at `cursor` and advances it; the outer `None` marks the end. This suits
+    /// callers that own the batch and cannot hold a borrowing iterator.
     #[inline]
     pub fn next_cell(&self, cursor: &mut CellCursor) -> Option<Option<&[u8]>> {
         let length = *self.lengths.get(cursor.cell)?;
@@ -159,7 +160,7 @@ impl RowBatch {
             for column in columns {
                 let ahead = cells.data;
                 match cells.next().expect("a batch holds whole rows") {
-                    // Most columns of two ends of one engine.
+                    // Fast path, which covers most columns when both sides use the same engine.
                     Some(cell) if column.rule == Rule::AsIs => {
                         hasher.first_of(column.tag, ahead, cell.len())
                     }
@@ -172,14 +173,14 @@ impl RowBatch {
     }
 }
 
-/// A place in a batch, see [`RowBatch::next_cell`]; the default is its beginning.
+/// A position in a batch for [`RowBatch::next_cell`]. The default is the start.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CellCursor {
     cell: usize,
     offset: usize,
 }
 
-/// See [`RowBatch::cells`].
+/// An iterator over the cells of a [`RowBatch`].
 #[derive(Clone)]
 pub struct Cells<'a> {
     data: &'a [u8],
@@ -201,18 +202,19 @@ impl<'a> Iterator for Cells<'a> {
     }
 }
 
-/// How the target holds values that it can't hold as the source does.
+/// The way the target stores values that it cannot store exactly, which digests must allow for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Held {
-    /// As a float.
+    /// Rounded to single precision.
     Single,
-    /// As a double.
+    /// Rounded to double precision.
     Double,
-    /// As somebody else makes them, by rules that aren't known here: one value is as good as another.
+    /// Converted by rules that Sterna does not know, so that only NULL and non-NULL can be
+    /// compared.
     Otherwise,
 }
 
-/// How one column enters a digest.
+/// The type tag and normalization with which one column is added to a digest.
 #[derive(Clone, Debug)]
 pub struct DigestColumn {
     tag: u8,
@@ -222,12 +224,12 @@ pub struct DigestColumn {
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Rule {
     AsIs,
-    /// Whether there is a value.
+    /// Hash only whether the value is NULL.
     Presence,
-    /// A double, or a decimal, that is held as a float.
+    /// A double that the target stores in single precision. The next variant covers decimals.
     Single64,
     SingleDecimal,
-    /// A decimal that is held as a double.
+    /// A decimal that the target stores as a double.
     DoubleDecimal,
     Bool,
     Decimal,
@@ -240,7 +242,8 @@ enum Rule {
 }
 
 impl DigestColumn {
-    /// `form` must be the form the cells are read in, on both ends alike.
+    /// Selects the normalization for a type. `form` must be the form in which both source and
+    /// target cells are read.
     pub fn new(canonical: &CanonicalType, form: CellForm) -> DigestColumn {
         let tag = tag(canonical);
         let rule = match (form, canonical) {
@@ -267,13 +270,13 @@ impl DigestColumn {
         DigestColumn { tag, rule }
     }
 
-    /// A column whose cells are digested as they are.
+    /// Creates a column whose cells are digested without normalization.
     pub fn as_it_is(canonical: &CanonicalType) -> DigestColumn {
         let (tag, rule) = (tag(canonical), Rule::AsIs);
         DigestColumn { tag, rule }
     }
 
-    /// The same where the target holds other values than the source, as it was allowed to.
+    /// Adjusts the normalization for a target that stores the values inexactly.
     pub fn held(self, held: Held) -> DigestColumn {
         let (tag, rule) = match (held, self.rule) {
             (Held::Otherwise, _) => (tag(&CanonicalType::Any), Rule::Presence),
@@ -285,8 +288,8 @@ impl DigestColumn {
         DigestColumn { tag, rule }
     }
 
-    /// The cell's canonical bytes. A cell that isn't of its type is taken as it is, so that it
-    /// differs from every value instead of being equal to one.
+    /// Returns the cell's normalized bytes. A cell that is invalid for its type is returned
+    /// unchanged, so that it equals no valid value.
     pub fn canonical<'a>(&self, cell: &'a [u8]) -> Cow<'a, [u8]> {
         match self.rule {
             Rule::AsIs => Cow::Borrowed(cell),
@@ -299,7 +302,7 @@ impl DigestColumn {
                 }
                 None => Cow::Borrowed(cell),
             },
-            // It is written with an exponent.
+            // The target may print the double in scientific notation.
             Rule::DoubleDecimal => match expanded(cell) {
                 Some(digits) => Cow::Owned(canonical_decimal(&digits).into_owned()),
                 None => canonical_decimal(cell),
@@ -310,7 +313,7 @@ impl DigestColumn {
                 None => Cow::Borrowed(cell),
             },
             Rule::Fraction => Cow::Borrowed(strip_fraction(cell)),
-            // There is one NaN: no engine tells them apart.
+            // All NaNs are normalized to one value, because no engine distinguishes them.
             Rule::Float32 => match parse::<f32>(cell) {
                 Some(float) if float.is_nan() => owned(f32::NAN.to_bits().to_be_bytes()),
                 Some(float) => owned(float.to_bits().to_be_bytes()),
@@ -341,7 +344,8 @@ fn parse<T: std::str::FromStr>(cell: &[u8]) -> Option<T> {
     std::str::from_utf8(cell).ok()?.parse().ok()
 }
 
-/// Tags are part of the digest's definition: never renumber.
+/// Returns a type's digest tag. Tags are part of the stored digest format and must never be
+/// renumbered.
 fn tag(canonical: &CanonicalType) -> u8 {
     match canonical {
         CanonicalType::Int { .. } => 1,

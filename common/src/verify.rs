@@ -1,8 +1,9 @@
-//! Comparing the two ends of a migration row by row, and making them equal again: the words of
-//! verify and repair jobs. How rows are folded and paired is in [`fold`] and [`pair`], what the
-//! schemas differ in is in [`schema`].
+//! Verification and repair: the options and results of jobs that compare source and target row by
+//! row and fix the differences. Submodules compute checksums, pair differing rows and compare
+//! schemas.
 //!
-//! Of the copier's code only the definition of canonical values ([`crate::value`]) is shared.
+//! Only the normalization of values is shared with the copy path, so that one bug cannot both
+//! corrupt a row and hide it.
 
 pub mod fold;
 pub mod keys;
@@ -17,72 +18,76 @@ use crate::digest::Digest;
 use crate::id::{JobUid, TableNo};
 use crate::schema::KeyRange;
 
-/// What the user asks of a verify job.
+/// The options of a verification job.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VerifyOptions {
-    /// Only these columns are compared (and the key): globs over `table.column`; empty = all.
+    /// Globs over `table.column` that select the columns to compare in addition to the key. An
+    /// empty list selects all.
     #[serde(default)]
     pub columns: Vec<String>,
-    /// Of 1,000 ranges so many are compared, chosen by a hash of the job's uid; None = all.
+    /// The number of ranges per thousand to compare, chosen by a hash of the job's UID; `None` for
+    /// all.
     #[serde(default)]
     pub sample_permille: Option<u32>,
-    /// Let the servers fold the rows where both can, as strongly, and read only what differs.
+    /// Whether to compute checksums on the servers, where both support equally strong ones, and
+    /// read only the rows that differ.
     #[serde(default)]
     pub fast: bool,
-    /// Rows a second over all workers and both ends; None = unbounded.
+    /// The limit in rows per second across all workers and both databases; `None` for no limit.
     #[serde(default)]
     pub rows_per_second: Option<u64>,
-    /// A job that follows from this source to this target: what differs is looked at again once
-    /// its stream has passed, before it is called a difference.
+    /// A CDC job between the same source and target. A mismatch is rechecked after that job has
+    /// caught up, before it is reported.
     #[serde(default)]
     pub following: Option<JobUid>,
-    /// The target is a side that others defined, as of a job that is led back: its schema is its own.
+    /// Whether to ignore schema differences because Sterna did not create the target's schema, as
+    /// in reverse replication.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rows_alone: bool,
 }
 
-/// What the user asks of a repair job.
+/// The options of a repair job.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RepairOptions {
-    /// Say what would be done, change nothing.
+    /// Whether to only report the changes instead of making them.
     pub dry_run: bool,
-    /// Only differences of these classes are mended; empty = all but representation.
+    /// The kinds of differences to repair. An empty list means all except `representation`.
     #[serde(default)]
     pub only: Vec<Class>,
-    /// Where the verify job found differences.
+    /// The key ranges in which verification found differences.
     pub ranges: Vec<TableRange>,
 }
 
-/// A set of rows of one table that both ends read alike.
+/// Key ranges of one table that select the same rows on source and target.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TableRange {
-    /// The source's full name of the table: repair plans are read by people.
+    /// The full name of the source table. A name is used so that repair plans are human-readable.
     pub table: String,
-    /// The key columns the ranges are about (the source's names); empty = the whole table.
+    /// The source key columns of the ranges; empty for the whole table.
     #[serde(default)]
     pub columns: Vec<String>,
     #[serde(default)]
     pub ranges: Vec<KeyRange>,
-    /// Keys (see [`Difference::key_hash`]) of everything to be mended; empty = all that differs
-    /// in the ranges.
+    /// The [`Difference::key_hash`] of each row to repair; empty for all differing rows in the
+    /// ranges.
     #[serde(default)]
     pub keys: Vec<String>,
 }
 
-/// How a row differs.
+/// The kind of difference between a source row and a target row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Class {
-    /// At the source only.
+    /// The row exists only on the source.
     Missing,
-    /// At the target only.
+    /// The row exists only on the target.
     Extra,
-    /// At both ends under one key, with other values.
+    /// Both sides have a row with this key, but its values differ.
     Different,
-    /// The values are equal and are stored in other words, such as JSON with its keys in another
-    /// order. Told, and not counted as a difference.
+    /// The values are equal but stored differently, such as JSON with reordered keys. This is
+    /// reported but does not count as a difference.
     Representation,
-    /// It kept changing while it was looked at: neither equal nor different is proven.
+    /// The row kept changing during verification, so the result is inconclusive.
     InFlight,
 }
 
@@ -95,7 +100,7 @@ impl Class {
         Class::InFlight,
     ];
 
-    /// As people and JSON write it.
+    /// Returns the name used in reports and JSON output.
     pub fn name(self) -> &'static str {
         match self {
             Class::Missing => "missing",
@@ -107,23 +112,24 @@ impl Class {
     }
 }
 
-/// One row that differs, located.
+/// A row that differs between source and target, identified by its key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Difference {
     pub class: Class,
-    /// 32 hex digits: the 128-bit hash of the canonical key; of the whole row where there is none.
+    /// The 128-bit hash of the normalized key as 32 hex digits, or of the whole row if the table
+    /// has no key.
     pub key_hash: String,
-    /// Key columns and their values; for a table without a key every column.
+    /// The key columns and their values, or all columns if the table has no key.
     pub key: Vec<(String, Option<String>)>,
     /// The columns that differ; empty for missing and extra rows.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub columns: Vec<ColumnDifference>,
-    /// How many copies too few or too many: above 1 only in tables without a key.
+    /// Number of missing or extra copies of the row. It exceeds 1 only in tables without a key.
     pub copies: u64,
 }
 
-/// One column of a row that differs. Values are shown as canonical text, bytes as `0x…`, both cut
-/// at [`crate::limits::VALUE_SHOWN_BYTES`]; None = NULL.
+/// The source and target values of one differing column. They are canonical text, or `0x…` for
+/// bytes, truncated at `VALUE_SHOWN_BYTES`. `None` is NULL.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ColumnDifference {
     pub column: String,
@@ -131,7 +137,7 @@ pub struct ColumnDifference {
     pub target: Option<String>,
 }
 
-/// Rows by class.
+/// The number of rows with each kind of difference.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counts {
     pub missing: u64,
@@ -161,19 +167,19 @@ impl Counts {
         self.in_flight += other.in_flight;
     }
 
-    /// Rows that are not equal.
+    /// Returns the total of missing, extra and different rows.
     pub fn differing(&self) -> u64 {
         self.missing + self.extra + self.different
     }
 }
 
-/// The result of comparing one range of a table at both ends.
+/// The result of comparing one key range on source and target.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Examined {
     pub at_source: Digest,
     pub at_target: Digest,
     pub counts: Counts,
-    /// At most [`crate::limits::DIFFERENCES_PER_RANGE`] of them, in key order of their hashes.
+    /// Up to `DIFFERENCES_PER_RANGE` differing rows, ordered by key hash.
     #[serde(default)]
     pub listed: Vec<Difference>,
 }
@@ -184,11 +190,12 @@ pub struct Repaired {
     pub inserted: u64,
     pub updated: u64,
     pub deleted: u64,
-    /// Of a dry run what was found; else what was still there when the range was read again.
+    /// The differences that remained when the range was read again, or for a dry run, all that were
+    /// found.
     pub left: Examined,
 }
 
-/// What a verify or repair job has found of one table.
+/// The accumulated results of a verification or repair job for one table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TableVerdict {
     pub ranges: u32,
@@ -201,34 +208,36 @@ pub struct TableVerdict {
     pub deleted: u64,
 }
 
-/// A range that differs: what a repair plan is made of.
+/// A key range with differences. A repair plan consists of these.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DifferingRange {
     pub table: TableNo,
-    /// Number of the range among all of the job's, as [`crate::task::TaskKind::Examine`] has it.
+    /// The range's number within the job, as in `TaskKind::Examine`.
     pub range: u32,
     pub counts: Counts,
-    /// Cut short once the job has [`crate::limits::DIFFERENCES_PER_JOB`] of them.
+    /// The differing rows. The list is truncated once the job has stored `DIFFERENCES_PER_JOB` of
+    /// them.
     pub listed: Vec<Difference>,
 }
 
-/// Something the two schemas differ in.
+/// One difference between the expected and the actual target schema.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SchemaDifference {
-    /// The table (or sequence) by the source's name.
+    /// The source name of the table or other object.
     pub object: String,
-    /// `table`, `partition`, `column`, `primary_key`, `index`, `foreign_key`, `check`, `default`, `sequence`, `object`.
+    /// The kind of item that differs, such as `table`, `partition`, `column`, `primary_key`,
+    /// `index`, `foreign_key`, `check`, `default` or `sequence`.
     pub kind: String,
-    /// The column, index or constraint.
+    /// The name of the column, index or constraint.
     pub name: String,
-    /// As it should be by the plan; None = it shouldn't be there.
+    /// The definition that the plan expects; `None` if the item should not exist.
     pub expected: Option<String>,
-    /// As it is at the target; None = it isn't there.
+    /// The definition on the target; `None` if the item is missing.
     pub found: Option<String>,
 }
 
 impl SchemaDifference {
-    /// Whether both are of the same thing, however it differs.
+    /// Returns whether both differences concern the same item.
     pub fn is_about(&self, other: &SchemaDifference) -> bool {
         (&self.object, &self.kind, &self.name) == (&other.object, &other.kind, &other.name)
     }

@@ -1,4 +1,5 @@
-//! What the leader observes of the cluster now: never logged, lost with the leader.
+//! The leader's in-memory observations of the cluster: worker health, progress, lag and throughput.
+//! They are never written to the Raft log and are lost on a leader change.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,24 +12,26 @@ use crate::epoch::{Lease, Unit};
 use crate::id::{JobId, Millis, WorkerId};
 use crate::throttle::Throttles;
 
-/// Input of `schedule` beside the state.
+/// The leader's current observations, which the scheduler uses in addition to the replicated state.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterView {
     pub now: Millis,
-    /// Workers this leader knows, by health.
+    /// The health and latest report of each worker known to this leader.
     pub workers: BTreeMap<WorkerId, WorkerView>,
-    /// Follow tasks, over more than one report.
+    /// The recent progress of each CDC task.
     pub following: BTreeMap<Lease, FollowSeen>,
-    /// How far the target of a job that follows was behind when that was last known.
+    /// The last known replication lag of each job: the time of the measurement and the lag in
+    /// milliseconds.
     pub lags: BTreeMap<JobId, (Millis, u64)>,
-    /// Bytes a second that one stream of a job loads, as partitions that run say.
+    /// The throughput of one copy stream of each job in bytes per second, measured on running
+    /// partitions.
     pub paces: BTreeMap<JobId, u64>,
-    /// How jobs are held to their limits.
+    /// The throttling state of all jobs.
     pub throttles: Throttles,
 }
 
 impl ClusterView {
-    /// Takes in a report of a worker that lives.
+    /// Updates the view from a live worker's report.
     pub fn see(&mut self, worker: WorkerId, report: &Report) {
         let now = self.now;
         let mut loading = BTreeMap::new();
@@ -65,7 +68,7 @@ impl ClusterView {
         self.workers.insert(worker, seen);
     }
 
-    /// Takes in what a follow task says of itself, and forgets those that say nothing any more.
+    /// Records a CDC task's progress and removes tasks that have stopped reporting.
     fn see_follow(&mut self, lease: Lease, progress: &FollowProgress) {
         let now = self.now;
         self.following
@@ -78,29 +81,29 @@ impl ClusterView {
         }
     }
 
-    /// How far the target of a job is behind while no task says so: as far as when one last did, and
-    /// the time since.
+    /// Estimates a job's lag while no task reports it, as the last known lag plus the time since.
     pub fn lag_since(&self, job: JobId) -> Option<u64> {
         let (at, lag) = self.lags.get(&job)?;
         Some(lag + self.now.since(*at))
     }
 }
 
-/// A partition says nothing of its job's pace before.
+/// Time that a partition must have run before it contributes to the throughput estimate.
 const PACE_MS_MIN: u64 = 2_000;
-/// Rates are taken over this long.
+/// Length of the window over which change rates are computed.
 const RATE_WINDOW_MS: u64 = 10_000;
-/// Closer samples tell nothing; with the window it bounds their number.
+/// Minimum interval between rate samples, which bounds their number.
 const RATE_SAMPLE_MS: u64 = 500;
-/// Longer than a lease: whoever is silent for this long has been replaced.
+/// Time after which a silent CDC task is forgotten. It exceeds a lease, so the task has been
+/// replaced by then.
 const FOLLOW_FORGOTTEN_MS: u64 = 60_000;
-/// Longer than anybody waits for a target that is away.
+/// Time after which a lag measurement is forgotten. It exceeds any wait for an unreachable target.
 const LAG_FORGOTTEN_MS: u64 = 86_400_000;
 
-/// What was seen of one follow task.
+/// The recent progress samples of one CDC task.
 #[derive(Clone, Debug, Default)]
 pub struct FollowSeen {
-    /// Since when the target is in sync without a break, as far as this leader saw.
+    /// The time since which this leader has seen the target continuously in sync.
     pub caught_up_since: Option<Millis>,
     samples: VecDeque<(Millis, ChangeCounts, ChangeCounts)>,
 }
@@ -120,7 +123,7 @@ impl ChangeRates {
     }
 
     fn between(from: &ChangeCounts, to: &ChangeCounts, ms: u64) -> ChangeRates {
-        // In thousandths, as times are; a count that went back is a task that began again.
+        // Rates are rounded to tenths. A count that decreased means that the task restarted.
         let rate = |from: u64, to: u64| {
             let grown = u32::try_from(to.saturating_sub(from)).unwrap_or(u32::MAX);
             let seconds = f64::from(u32::try_from(ms.max(1)).unwrap_or(u32::MAX)) / 1_000.0;
@@ -154,7 +157,7 @@ impl FollowSeen {
         }
     }
 
-    /// (read, applied) over the last seconds.
+    /// Returns the recent rates of changes read and changes applied.
     pub fn rates(&self) -> (ChangeRates, ChangeRates) {
         let (Some(first), Some(last)) = (self.samples.front(), self.samples.back()) else {
             return Default::default();
@@ -171,7 +174,7 @@ impl FollowSeen {
 }
 
 impl WorkerView {
-    /// A worker that has said nothing yet.
+    /// Creates the view of a worker that has not reported yet.
     pub fn new(health: Health) -> WorkerView {
         WorkerView {
             health,
@@ -183,15 +186,15 @@ impl WorkerView {
     }
 }
 
-/// One worker as last reported.
+/// A worker's health and the contents of its latest report.
 #[derive(Clone, Debug)]
 pub struct WorkerView {
     pub health: Health,
-    /// It asked for no more work.
+    /// Whether the worker has asked for no new work.
     pub draining: bool,
     pub memory_bytes: u64,
     pub progress: BTreeMap<Lease, Progress>,
-    /// Since when this leader knows that it loads a partition.
+    /// The time at which this leader first saw the worker loading each partition.
     pub loading: BTreeMap<Lease, Millis>,
 }
 

@@ -1,9 +1,10 @@
-//! Expressions of rules at their limits: what is too deep is an error, never a broken process.
+//! Tests the size limits of rule expressions: excessive nesting must return an error rather than
+//! overflow the stack.
 
 use common::expression::Expression;
 use common::schema::TableSchema;
 
-/// Threads of the runtime have 2 MiB of stack; three quarters must do.
+/// Runtime threads have 2 MiB of stack. Three quarters of that must be sufficient.
 #[test]
 fn the_deepest_expressions_are_errors_and_no_overflow() {
     let source: TableSchema = serde_json::from_value(serde_json::json!({
@@ -14,7 +15,7 @@ fn the_deepest_expressions_are_errors_and_no_overflow() {
                      "default": null, "auto_increment": false}],
     }))
     .expect("a table");
-    // (deep, long): each as much as may be, and more.
+    // (depth, length): at the limits, and far beyond them.
     let texts: Vec<String> = [(12, 76), (2_000, 4_000)]
         .into_iter()
         .flat_map(|(deep, long)| {

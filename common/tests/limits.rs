@@ -1,7 +1,9 @@
-//! A rate that holds for a whole job, in a cluster where workers come, go and fall silent, leaders change
-//! and messages take their time: what all workers may do together never passes it, and is nearly all of
-//! it once things are quiet. The leader's part is the core's own; workers are modelled as they act: by
-//! the newest order, for as long after the sending of a report that was heard as it holds.
+//! Simulates a job-wide rate limit while workers join, crash and lose connectivity, leaders change
+//! and messages are delayed.
+//!
+//! The sum of the workers' shares must stay within the limit, and must approach it once faults
+//! stop. The leader's logic is production code. A modeled worker follows its newest throttle
+//! directive, which expires a fixed time after the worker sent its last acknowledged report.
 
 mod model;
 
@@ -24,7 +26,7 @@ const QUIET_FROM_MS: u64 = 90_000;
 const END_MS: u64 = 120_000;
 const WORKERS_MAX: usize = 6;
 
-/// Small and seeded: the same run again.
+/// A small seeded random number generator for reproducible runs.
 struct Chance(u64);
 
 impl Chance {
@@ -37,23 +39,24 @@ impl Chance {
     }
 }
 
-/// A worker process; it gets another number each time it registers.
+/// A modeled worker process. It receives a new id each time it registers.
 struct Process {
     id: WorkerId,
     alive: bool,
-    /// Messages to and from it are lost until then.
+    /// Time until which all messages to and from the worker are lost.
     cut_until: u64,
     held: Option<(u64, Pace)>,
-    /// When the newest report was sent that its leader has heard.
+    /// Send time of the newest report that the leader has acknowledged.
     heard_sent: Option<u64>,
-    /// When its last message arrives, from it and to it: a stream keeps their order.
+    /// Arrival time of the last message from and to the worker. Used to preserve the order within
+    /// each stream.
     last: [u64; 2],
-    /// The term of the leader it reports to: of others it hears nothing.
+    /// Term of the leader that the worker reports to. Directives of other terms are ignored.
     attends: u64,
 }
 
 impl Process {
-    /// The part of the rate it acts by.
+    /// Returns the worker's current share of the rate limit, or 0 if the share has expired.
     fn acts_by(&self, now: u64) -> u32 {
         let proven = self.heard_sent.is_some_and(|sent| now < sent + KEEP_MS);
         let held = self.held.filter(|_| self.alive && proven);
@@ -79,13 +82,13 @@ struct World {
     chance: Chance,
     now: u64,
     term: u64,
-    /// Nobody leads until then.
+    /// Time until which the cluster has no leader.
     leaderless_until: u64,
     processes: Vec<Process>,
-    /// By time of arrival: to or from a process.
+    /// Messages to or from a process, ordered by arrival time.
     mail: BTreeMap<(u64, u64), (usize, Message)>,
     sent: u64,
-    /// What this leader has heard of each worker: when it came, and when it was sent.
+    /// Arrival and send time of each worker's last report to the current leader.
     heard: BTreeMap<WorkerId, (u64, u64)>,
 }
 
@@ -151,7 +154,7 @@ impl World {
         self.now >= self.leaderless_until
     }
 
-    /// Something goes wrong, or somebody comes.
+    /// Randomly adds, kills or isolates a worker, or replaces the leader.
     fn happen(&mut self) {
         let at = self.chance.below(self.processes.len() as u64) as usize;
         match self.chance.below(5) {
@@ -292,7 +295,8 @@ fn the_sum_of_all_parts_never_passes_the_whole() {
             if world.now.is_multiple_of(TICK_MS) && world.leads() {
                 world.lead();
             }
-            // What an earlier leader sent may arrive when the next one has begun.
+            // Directives of an earlier leader may arrive after the next leader has started, so a
+            // brief excess is tolerated.
             over = if world.sum() > WHOLE / 100 * 105 {
                 over + STEP_MS
             } else {
@@ -309,8 +313,8 @@ fn the_sum_of_all_parts_never_passes_the_whole() {
     }
 }
 
-/// Two workers, each in a process of its own, copy from a server that nobody else uses: what one counts
-/// beyond its own statements are the other's.
+/// Two worker processes copy from an otherwise idle server. The foreign statements that each worker
+/// counts are those of the other worker.
 #[test]
 fn a_new_leader_takes_no_worker_of_a_job_for_somebody_else() {
     let mut world = World::new(1, at_a_rate);
@@ -348,7 +352,8 @@ fn a_new_leader_takes_no_worker_of_a_job_for_somebody_else() {
     assert!(open[8..].iter().all(|open| *open == 1_000), "{open:?}");
 }
 
-/// Until somebody answers it, a new leader holds a job to what the last one wrote down.
+/// Until it receives measurements, a new leader enforces the throttle reasons that its predecessor
+/// recorded.
 #[test]
 fn a_new_leader_goes_on_from_where_the_last_one_was() {
     const REPLICA: &str = "mysql://me@replica/shop";
@@ -382,7 +387,7 @@ fn a_new_leader_goes_on_from_where_the_last_one_was() {
     for note in last.notes(&world.model.state, Millis(20_000)) {
         world.model.apply(note).expect("the job exists");
     }
-    // Following would be held back by now, but this job doesn't follow.
+    // CDC would be throttled by now, but this job does not use CDC.
     world.model.view.throttles = last;
     let (state, view) = (&world.model.state, &world.model.view);
     assert!(view.throttles.gate(state, JOB).follow < 1_000);
@@ -404,7 +409,7 @@ fn a_new_leader_goes_on_from_where_the_last_one_was() {
     let open = next.gate(state, JOB).open;
     assert!((1..200).contains(&open), "{open}");
 
-    // Without a limit there is nothing to speed up from slowly.
+    // Removing all limits restores full speed without a ramp-up.
     let mut spec = state.job(JOB).expect("submitted").spec.clone();
     spec.throttle = Box::default();
     let (job, spec, before) = (JOB, Box::new(spec), None);

@@ -1,5 +1,5 @@
-//! Properties of the core under any order of events: invariants hold after every command, a stale
-//! epoch changes nothing, `schedule` is stable, and once faults stop every job ends.
+//! Property tests of the core under arbitrary event orders: invariants hold after every command,
+//! stale epochs have no effect, `schedule` is stable, and every job finishes once faults stop.
 
 mod model;
 
@@ -17,7 +17,7 @@ use common::verify::{RepairOptions, TableRange, VerifyOptions};
 use model::{JOB, Model};
 use proptest::prelude::*;
 
-/// Something that happens to the cluster.
+/// A randomly generated event in the cluster.
 #[derive(Clone, Debug)]
 enum Happening {
     Turn,
@@ -34,7 +34,7 @@ enum Happening {
     Intent(bool),
     Complete,
     Written(u32),
-    /// A stream loads so many bytes a second, as far as the leader sees.
+    /// The leader observes this throughput per stream, in bytes per second.
     Pace(u64),
     Cut(usize, u32),
 }
@@ -61,7 +61,8 @@ fn happening() -> impl Strategy<Value = Happening> {
     ]
 }
 
-/// What a job may do about changes: nothing, up to the end of copying, for good, from a position.
+/// Generates job variants: copy only, CDC until the copy ends, continuous CDC, CDC from a given
+/// position, verify and repair.
 fn following() -> impl Strategy<Value = fn(Model) -> Model> {
     prop_oneof![
         Just((|model| model) as fn(Model) -> Model),
@@ -88,12 +89,13 @@ fn following() -> impl Strategy<Value = fn(Model) -> Model> {
     ]
 }
 
-/// With one slot the larger table is one partition of three buckets, which can be cut.
+/// Raises the partition size so that, with one slot, the larger table is a single splittable
+/// partition of three buckets.
 fn in_one_piece(spec: &mut JobSpec) {
     spec.partition_bytes = 1 << 40;
 }
 
-/// Jobs that compare and repair end as those that copy do.
+/// Configures a verify or repair job, which must terminate just like a copy job.
 fn proves(model: Model, asked: fn(&mut JobSpec)) -> Model {
     Model { asked, ..model }
 }
@@ -152,7 +154,7 @@ fn happen(model: &mut Model, what: Happening) {
         Happening::Stale(n, back) => return a_stale_word_changes_nothing(model, n, back),
         said => said_by_somebody(model, said),
     };
-    // Accepted or refused: the invariants are checked either way.
+    // The invariants are checked whether the command is accepted or rejected.
     if let Some(command) = command {
         drop(model.apply(command));
     }
@@ -227,7 +229,7 @@ fn said_by_somebody(model: &Model, what: Happening) -> Option<Command> {
     })
 }
 
-/// Everything but the clock and the journal.
+/// Returns the jobs and workers of a state, excluding the clock and the event log.
 fn substance(state: &State) -> (Vec<String>, Vec<WorkerId>) {
     let jobs = state.jobs().map(|(id, job)| format!("{id} {job:?}"));
     (jobs.collect(), state.workers().map(|(id, _)| id).collect())
@@ -272,7 +274,7 @@ fn a_stale_word_changes_nothing(model: &mut Model, n: usize, back: u32) {
     assert_eq!(substance(&model.state), before);
 }
 
-/// Faults stop: live workers, honest answers. The job must end, with every row counted once.
+/// Continues without faults and asserts that the job completes with every row counted exactly once.
 fn heal(model: &mut Model) {
     if model
         .state
@@ -392,7 +394,8 @@ proptest! {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 100, ..ProptestConfig::default() })]
 
-    /// To look ahead saves entries of the log, and changes nothing else, whatever comes before them.
+    /// Looking ahead within a leader tick saves Raft log entries and has no other effect, whichever
+    /// event precedes the entry.
     #[test]
     fn a_turn_comes_to_what_its_steps_do_one_by_one(
         durable: bool, follow in following(), steps in prop::collection::vec(happening(), 0..80),
@@ -429,7 +432,7 @@ proptest! {
     }
 }
 
-/// A job that is about to copy its larger table, three buckets, as one partition.
+/// Returns a model whose job is about to copy its larger table (three buckets) as one partition.
 fn copying_in_one_piece() -> Model {
     let mut model = Model::new(true);
     model.asked = in_one_piece;
@@ -449,7 +452,7 @@ fn copying_in_one_piece() -> Model {
 #[test]
 fn a_partition_that_would_take_too_long_is_cut_before_it_begins() {
     let mut model = copying_in_one_piece();
-    // Two of three buckets of 67 MiB in thirty seconds.
+    // At this rate, two of the three 67 MiB buckets fit into thirty seconds.
     model.view.paces.insert(JOB, 5 << 20);
     let said: Vec<String> = model.turn().iter().map(model::line).collect();
     assert_eq!(

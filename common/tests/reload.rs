@@ -1,5 +1,5 @@
-//! Tables copied again while the others are followed: whole jobs, by the core alone. Workers are honest;
-//! what a test is about is said in their place.
+//! Tests table reloads during CDC by running whole jobs against the core alone. Modeled workers
+//! report success unless a test overrides the result of a task.
 
 mod model;
 
@@ -17,7 +17,7 @@ use common::task::{FollowTo, Survey, TaskKind, TaskResult};
 use common::verify::SchemaDifference;
 use model::{JOB, Model, schema};
 
-/// What a test says in a worker's place; None = the honest answer.
+/// Overrides the result of a task. `None` selects the default result.
 type Said<'a> = &'a dyn Fn(JobId, &TaskKind) -> Option<Result<TaskResult, Failure>>;
 
 const NOTHING: Said<'static> = &|_, _| None;
@@ -25,14 +25,14 @@ const NOTHING: Said<'static> = &|_, _| None;
 struct Cluster {
     model: Model,
     worker: WorkerId,
-    /// The source has a third table.
+    /// Whether the source has a third table.
     has_newer: bool,
-    /// The table that isn't any more what the job's plan says of it.
+    /// A table whose definition no longer matches the job's plan.
     other: Option<TableNo>,
 }
 
 impl Cluster {
-    /// A job that follows its source.
+    /// Creates a cluster whose job is in the Following phase.
     fn following(drift: DriftMode) -> Cluster {
         let mut cluster = Cluster::begun(drift);
         cluster.rest(NOTHING);
@@ -69,7 +69,7 @@ impl Cluster {
         self.model.apply(asked).expect("it follows");
     }
 
-    /// Everybody works until only tasks without an end are left.
+    /// Runs the leader and the worker until only continuous CDC tasks remain.
     fn rest(&mut self, said: Said<'_>) {
         for _ in 0..500 {
             let turned = !self.model.turn().is_empty();
@@ -121,7 +121,8 @@ impl Cluster {
                 },
             },
         };
-        // It is prepared already, or was dropped by what came before it in this round.
+        // The command is rejected if the unit is already prepared or an earlier command in this
+        // iteration dropped it.
         self.model.apply(command).is_ok()
     }
 
@@ -143,7 +144,7 @@ impl Cluster {
         result
     }
 
-    /// The open follow task of the job ends with this.
+    /// Ends the job's running CDC task with a checkpoint modified by `change`.
     fn found(&mut self, change: impl Fn(&mut Mark)) {
         let TaskResult::Followed(mut mark) = self.follow_result() else {
             panic!("a CDC task must end with a checkpoint");
@@ -159,7 +160,7 @@ impl Cluster {
             .expect("the lease is current");
     }
 
-    /// It found that `users` isn't what was copied.
+    /// Makes the CDC task report that `users` was altered and is suspended.
     fn altered(&mut self, why: &str) {
         self.found(|mark| {
             let aside = Aside {
@@ -188,7 +189,7 @@ impl Cluster {
             .count()
     }
 
-    /// One copy was taken in, and the job is there.
+    /// Asserts that exactly one reload has finished and that the job is in `phase`.
     fn assert_reloaded(&self, phase: Phase) {
         assert_eq!((self.phase(JOB), self.reloaded()), (phase, 1));
     }
@@ -212,7 +213,7 @@ fn a_table_is_copied_again_while_the_job_follows() {
         .spec
         .clone();
     assert_eq!(spec.name, "shop/orders");
-    // The others are followed all the while.
+    // CDC continues for the other tables.
     let job = cluster.model.state.job(JOB).expect("the job exists");
     assert!(job.tasks().any(|(_, task)| {
         task.kind.is_endless() && matches!(task.stage, TaskStage::Leased { .. })
@@ -250,7 +251,7 @@ fn a_table_altered_before_it_was_copied_costs_itself_alone() {
         cluster.rest(NOTHING);
         if drift == DriftMode::Stop {
             assert_eq!(cluster.phase(JOB), Phase::Failed);
-            // Whoever goes on wants the job with all of its tables.
+            // Resuming the job reloads the altered table.
             cluster.intend(Intent::Run);
             cluster.rest(NOTHING);
         }
@@ -297,7 +298,7 @@ fn a_copy_that_fails_stops_nothing_but_the_end() {
     let failure = job.failure.clone().expect("a reason");
     assert_eq!(failure.code, Code::SchemaDrift);
     assert!(failure.what.contains("0000-00-00"), "{failure}");
-    // With the value mended at the source the job ends as it was to.
+    // Once the value is fixed on the source, the pending completion succeeds.
     cluster.reload("users");
     cluster.rest(NOTHING);
     assert_eq!(cluster.phase(JOB), Phase::Completed);
@@ -327,7 +328,7 @@ fn a_cancelled_job_takes_its_copies_with_it() {
     assert_eq!(cluster.phase(JobId(2)), Phase::Cancelled);
 }
 
-/// What a worker says of a copy whose tables the source doesn't have.
+/// Fails the inspection of a reload job because its tables do not exist on the source.
 const NONE_THERE: Said<'static> = &|job, task| {
     let looks = job != JOB && matches!(task, TaskKind::Inspect { .. });
     looks.then(|| Err(Failure::new(Code::NoTableMatches, "no table matches")))
@@ -355,7 +356,7 @@ fn a_table_that_was_dropped_meanwhile_stays_as_it_was() {
     assert!(job.apart.aside[&TableNo(1)].gone);
 }
 
-/// Each phase has nothing to do then, and is gone through all the same.
+/// The job passes through every phase even though none has any work.
 #[test]
 fn a_source_without_any_table_left_ends_the_job() {
     let mut cluster = Cluster::following(DriftMode::Apply);
@@ -373,8 +374,8 @@ fn a_source_without_any_table_left_ends_the_job() {
     assert_eq!(cluster.phase(JOB), Phase::Completed);
 }
 
-/// No copy of its table brings it: the source's log says that no row has changed. What it refers to may be unique only
-/// by an index that came too.
+/// No reload creates the foreign key, because no rows changed. The referenced columns may be unique
+/// only through an index that is also new.
 #[test]
 fn a_foreign_key_that_came_is_made_behind_all_indexes() {
     let mut cluster = Cluster::following(DriftMode::Stop);
@@ -400,7 +401,7 @@ fn a_foreign_key_that_came_is_made_behind_all_indexes() {
     assert!(key > indexes[0].max(indexes[1]), "{key:?} {indexes:?}");
 }
 
-/// Its rows are kept until everything else is proven, and go with the job's end.
+/// The target table is kept until all other tables are verified, and is dropped when the job ends.
 #[test]
 fn a_table_that_the_source_dropped_goes_where_the_job_says_so() {
     let mut cluster = Cluster::following(DriftMode::Apply);
@@ -430,7 +431,7 @@ fn a_table_that_the_source_dropped_goes_where_the_job_says_so() {
     assert!(last("drop") > proven, "{kinds:?}");
 }
 
-/// The source has a table more than the target whenever the proof looks.
+/// Makes every schema check of the verification report a source table that the target lacks.
 const ONE_MORE: Said<'static> = &|_, task| {
     let changed = vec![SchemaDifference {
         object: "newer".to_owned(),

@@ -1,5 +1,6 @@
-//! Snapshot mode against a model of a source that is written to, with workers that die, drain and lose their sessions,
-//! and a job that is paused and fails. The target must never hold rows that belong to no single point of the source.
+//! Tests snapshot mode against a modeled source that receives writes, while workers crash, drain
+//! and lose sessions and the job is paused or fails. The target's rows must always correspond to a
+//! single point in the source's history.
 
 mod model;
 
@@ -19,7 +20,7 @@ use common::task::{TaskKind, TaskResult};
 use model::{JOB, Model};
 use proptest::prelude::*;
 
-/// How often each partition has been written to. Every partition has one row.
+/// The number of writes to each partition. Each partition has one row.
 type Versions = [u32; 8];
 
 #[derive(Clone, Copy, Debug)]
@@ -37,13 +38,14 @@ enum Action {
 struct World {
     model: Model,
     exports: bool,
-    /// Every state of the source, the current one last.
+    /// All states of the source in chronological order.
     history: Vec<Versions>,
     /// The point in `history` that each worker's snapshot sees.
     snapshots: BTreeMap<WorkerId, usize>,
     prepared: BTreeMap<(PartitionNo, Epoch), u32>,
     target: BTreeMap<PartitionNo, (Epoch, u32)>,
-    /// Added to each of the server's counts.
+    /// Number added to every row count that the server reports, to simulate rows that the copy
+    /// missed.
     unread_rows: u64,
     workers_started: u32,
 }
@@ -59,7 +61,7 @@ impl World {
     fn new(exports: bool, durable: bool) -> World {
         let mut model = Model::new(durable);
         model.log = Some(LogFacts::OnRequest);
-        // One bucket for each partition, so that none is cut later.
+        // Use one bucket per partition, so that no partition is split later.
         model.asked = |spec| spec.partition_bytes = 16 << 20;
         model.submit("shop").expect("submitted");
         let mut world = World {

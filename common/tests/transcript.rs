@@ -1,5 +1,6 @@
-//! Runs `scripts/*.txt`: commands, a line `----`, what they printed. `UPDATE=1 cargo test` writes
-//! the files anew; read the difference before you commit it.
+//! Golden transcript tests of the state machine. Each block in `scripts/*.txt` has commands, a
+//! `----` line and the expected output. `UPDATE=1 cargo test` regenerates the files; review the
+//! diff before committing.
 
 mod model;
 
@@ -36,7 +37,8 @@ fn scripts_print_what_they_say() {
     }
 }
 
-/// What is left at the end is small, and the key of the largest is made while others are copied.
+/// This order leaves only small tables for the end, and builds the largest table's key while the
+/// others are copied.
 #[test]
 fn the_largest_table_goes_first() {
     let mut model = Model::new(true);
@@ -59,7 +61,8 @@ fn the_largest_table_goes_first() {
     assert_eq!(next, ["assign p1 to w1"]);
 }
 
-/// It has keys and indexes in its schema, and a task costs two turns of the log however little there is to do.
+/// An archive stores keys and indexes in its schema, and even an empty task costs two Raft round
+/// trips.
 #[test]
 fn an_archive_has_no_tasks_for_keys_and_indexes() {
     let mut model = Model::new(true);
@@ -87,7 +90,7 @@ fn an_archive_has_no_tasks_for_keys_and_indexes() {
     assert!(job.totals.iter().all(|table| table.indexed));
 }
 
-/// No range of the target's own has a digest to be compared with: all together have.
+/// Ranges chosen by the target have no individual expected digest. Only their sum can be compared.
 #[test]
 fn ranges_of_the_target_prove_a_table_by_their_sum() {
     for extra in [0, 1] {
@@ -135,7 +138,7 @@ fn ranges_of_the_target_prove_a_table_by_their_sum() {
     }
 }
 
-/// Has workers do all that the job asks for, honestly but for what `change` makes of a task's result.
+/// Runs the job to its end with workers that report success. `change` may modify each task result.
 fn to_its_end(model: &mut Model, mut change: impl FnMut(&TaskKind, &mut TaskResult)) {
     for _ in 0..12 {
         while !model.turn().is_empty() {}
@@ -159,7 +162,7 @@ fn to_its_end(model: &mut Model, mut change: impl FnMut(&TaskKind, &mut TaskResu
     }
 }
 
-/// Replays a script and returns it with its blocks' output as it is now.
+/// Runs a script and returns it with the actual output of each block.
 fn run_script(text: &str) -> String {
     let mut model: Option<Model> = None;
     let mut printed = String::new();
@@ -241,7 +244,7 @@ fn run(slot: &mut Option<Model>, command: &str) -> Vec<String> {
     }
 }
 
-/// Whether the source's log can be followed, and what the job is for.
+/// Handles script commands that configure the source's change log or the spec of the next job.
 fn before_submit(model: &mut Model, words: &[&str]) {
     match words {
         ["log", "usable"] => model.log = Some(common::change::LogFacts::Usable),
@@ -270,7 +273,7 @@ fn before_submit(model: &mut Model, words: &[&str]) {
     }
 }
 
-/// What a worker or a user says, as the command it becomes.
+/// Converts a script line for a worker report or a user request into a command.
 fn said(model: &Model, words: &[&str]) -> Command {
     match words {
         ["prepared", partition, epoch] => {
@@ -342,7 +345,7 @@ fn said(model: &Model, words: &[&str]) -> Command {
     }
 }
 
-/// The same job with another option.
+/// Returns a command that changes one option of the job.
 fn amended(model: &Model, what: &str) -> Command {
     let mut spec = model.state.job(JOB).expect("the job exists").spec.clone();
     match what {
@@ -360,7 +363,7 @@ fn amended(model: &Model, what: &str) -> Command {
     }
 }
 
-/// The digits at a word's end: `p3`, `e2`, `w1`, `t0`.
+/// Parses the number in an id such as `p3`, `e2`, `w1` or `t0`.
 fn number(word: &str) -> u32 {
     word.trim_start_matches(|c: char| c.is_ascii_alphabetic())
         .parse()
@@ -399,7 +402,7 @@ fn shown_state(state: &State) -> Vec<String> {
         "{} {:?} redone {}",
         job.phase, job.intent, job.redone
     )];
-    // A followed job is about its tasks.
+    // Transcripts of CDC jobs show tasks but omit partitions.
     let partitions = if job.is_followed() {
         &[]
     } else {

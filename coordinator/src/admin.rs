@@ -1,6 +1,8 @@
-//! The service for people and scripts. Translates requests into reads of the state and commands,
-//! and their answers into the documented JSON; the rules are in the state. Any coordinator
-//! answers: see [`crate::route`].
+//! The gRPC admin API used by the CLI and by scripts.
+//!
+//! Handlers translate requests into state reads and commands, and return the documented JSON. The
+//! rules themselves are enforced by the replicated state. Any coordinator accepts requests;
+//! [`Route`] forwards them to the leader.
 
 use std::pin::Pin;
 
@@ -48,7 +50,8 @@ fn client(channel: Channel) -> AdminClient<Channel> {
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-/// Answers here on the leader, by the same method of the leader elsewhere.
+/// Handles a request locally if this coordinator is the leader, and otherwise forwards it to the
+/// same RPC on the leader.
 macro_rules! routed {
     ($self:ident, $request:ident, $here:ident, $method:ident) => {
         $self
@@ -102,7 +105,8 @@ impl v1::admin_server::Admin for Admin {
         &self,
         request: Request<v1::EventsRequest>,
     ) -> Result<Response<EventStream>, Status> {
-        // Every coordinator has the same journal; one that follows shows it as it applies it.
+        // Every coordinator has the same events, so a continuous stream is served locally as
+        // entries are applied.
         if request.get_ref().follow {
             return self.stream_events(request.into_inner());
         }
@@ -132,7 +136,8 @@ impl v1::admin_server::Admin for Admin {
     async fn list_peers(&self, request: Request<v1::Empty>) -> Reply {
         let answer = routed!(self, request, show_peers, list_peers);
         match answer {
-            // Nobody leads: then what this one knows is what an operator needs most.
+            // Without a leader, return this coordinator's own view, which the operator needs for
+            // diagnosis.
             Err(status) if status.code() == Grpc::Unavailable => {
                 self.show_peers(v1::Empty {}).await
             }
@@ -153,7 +158,7 @@ impl v1::admin_server::Admin for Admin {
     }
 }
 
-/// The answers of the leader.
+/// Request handlers that run on the leader.
 impl Admin {
     async fn submit(&self, request: v1::SubmitJobRequest) -> Reply {
         let spec = admission::admit_spec(&request.spec)?;
@@ -162,7 +167,7 @@ impl Admin {
         let submit = Command::SubmitJob { uid, spec };
         let applied = self.shared.propose(submit).await?;
         if faults::point(Fault::AdminAfterSubmit).await {
-            // As if the connection broke: whoever repeats it is told of the same job, by its uid.
+            // Simulate a broken connection. A retry with the same uid returns the same job.
             return Err(Status::unavailable("the response was lost (injected fault)"));
         }
         match applied {
@@ -407,14 +412,14 @@ impl Admin {
     }
 }
 
-/// By name, else by uid.
+/// Finds a job by name or, failing that, by uid.
 fn job_id(state: &State, name: &str) -> Option<JobId> {
     let named = state.job_named(name).map(|(id, _)| id);
     let by_uid = || state.jobs().find(|(_, job)| job.uid.0 == name);
     named.or_else(|| by_uid().map(|(id, _)| id))
 }
 
-/// By name, else by id (`w3` or `3`).
+/// Finds a worker by name or, failing that, by ID (`w3` or `3`).
 fn find_worker(state: &State, name: &str) -> Option<WorkerId> {
     let named = state.workers().find(|(_, w)| w.hello.name == name);
     let number = name.strip_prefix('w').unwrap_or(name).parse().ok();

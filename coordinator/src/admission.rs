@@ -11,13 +11,16 @@ use common::job::{JobSpec, Purpose};
 use common::state::{Command, Entry, State};
 use tonic::{Code as Grpc, Status};
 
-/// A job as JSON: several times what a job file of the maximum size turns into.
+/// Maximum size of a job as JSON. It is several times the JSON size of the largest allowed job
+/// file.
 const SPEC_BYTES_MAX: usize = 8 << 20;
-/// A repair job also lists key ranges. An amendment holds two jobs and must fit in one message.
+/// Maximum JSON size of a repair job, which also lists key ranges. An amendment holds two jobs and
+/// must fit in one message.
 const REPAIR_SPEC_BYTES_MAX: usize = 30 << 20;
-/// The name or address of a coordinator.
+/// Maximum length of a coordinator's name or address.
 pub const PEER_TEXT_BYTES_MAX: usize = 512;
-/// A refusal travels in an HTTP/2 header, and clients drop a response with more than 16 KiB of those.
+/// Maximum length of an error message. Errors are sent in HTTP/2 headers, and clients drop a
+/// response with more than 16 KiB of headers.
 const MESSAGE_BYTES_MAX: usize = 1_500;
 
 /// Decodes the job in the request field `field` without validating its options.
@@ -98,7 +101,7 @@ fn check_size(bytes: usize, bytes_max: usize) -> Result<(), Status> {
     Err(invalid(Code::JobFile, what))
 }
 
-/// The refusal of an invalid request.
+/// Returns the gRPC error for an invalid request, truncating a long message.
 pub fn invalid(code: Code, mut what: String) -> Status {
     if what.len() > MESSAGE_BYTES_MAX {
         what.truncate(what.floor_char_boundary(MESSAGE_BYTES_MAX));

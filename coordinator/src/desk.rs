@@ -1,6 +1,8 @@
-//! The leader's desk: attached sessions, their last reports, the failure detector. Kept for one
-//! term and thrown away with it. Turns what was said into commands and the view; sends nothing
-//! but directives, and only when they changed or are due again. Knows no gRPC.
+//! The leader's in-memory state for one term: worker sessions, their latest reports and the failure
+//! detector.
+//!
+//! Converts reports into commands and updates the cluster view. Sends directives only when they
+//! have changed or a heartbeat is due. This module is independent of the gRPC transport.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,20 +21,21 @@ use proto::v1;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// Directives are repeated this often although nothing changed: workers live by hearing a leader.
+/// Interval at which unchanged directives are sent again. Workers need this heartbeat to keep their
+/// leases.
 const REPEAT: Duration = Duration::from_millis(500);
 
-/// Newest directives of one session; the sender's end ends the session.
+/// Publishes the latest directives of one session. Dropping the sender closes the session.
 pub(crate) type DirectivesSender = watch::Sender<Option<Arc<v1::Directives>>>;
 
-/// One stream of one worker, under one leader.
+/// Identifies one worker's gRPC stream within one leader term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SessionId {
     pub term: u64,
     pub no: u64,
 }
 
-/// What sessions tell the leader's loop.
+/// A message from a worker session to the leader loop.
 pub(crate) enum Said {
     Attached {
         session: SessionId,
@@ -41,7 +44,7 @@ pub(crate) enum Said {
     Report {
         session: SessionId,
         report: Box<Report>,
-        /// What it says of limits; None = an older worker.
+        /// The worker's throttle report. `None` for workers of older versions.
         obeyed: Option<Obeyed>,
     },
     Gone {
@@ -53,39 +56,42 @@ struct Session {
     directives: DirectivesSender,
     hello: Option<WorkerHello>,
     worker: Option<WorkerId>,
-    /// Its process said that it is about to stop, and that nothing runs in it any more.
+    /// True if the worker reported that it is shutting down and has no running work units.
     stopping: bool,
-    /// `seq` of the newest report that was taken in: the worker lives by hearing it again.
+    /// Sequence number of the latest processed report. Directives echo it, which renews the
+    /// worker's leases.
     heard: u64,
     sent: Option<(Instant, Outline)>,
 }
 
-/// What directives are about, without building them.
+/// A summary of a worker's directives, used to detect changes without building the full message.
 #[derive(PartialEq)]
 struct Outline {
     units: Vec<(Lease, bool)>,
     orders: Orders,
 }
 
-/// What one session is to be told.
+/// Directives that are ready to be sent to one session.
 pub(crate) struct Due {
     session: SessionId,
     directives: Arc<v1::Directives>,
     outline: Outline,
 }
 
-/// See the module.
+/// Worker sessions, unprocessed reports and failure detection for one leader term.
 pub(crate) struct Desk {
     term: u64,
     sessions: BTreeMap<SessionId, Session>,
-    /// The newest unread report of each session: reports repeat what matters, so it stands for
-    /// the ones before it.
+    /// The latest unprocessed report of each session. Reports carry the complete state, so a new
+    /// one replaces earlier ones.
     unread: BTreeMap<SessionId, Box<Report>>,
     obeyed: BTreeMap<SessionId, Obeyed>,
     detector: FailureDetector,
-    /// Workers that stopped in order: no lease to wait for.
+    /// Workers that shut down cleanly. Their work can be reassigned without waiting for leases to
+    /// expire.
     left: Vec<WorkerId>,
-    /// Processes that wait for another of their name, by incarnation: each is told of once.
+    /// Incarnations of workers that are waiting because their name is in use. Each is logged only
+    /// once.
     rivals: BTreeSet<u64>,
 }
 
@@ -102,7 +108,7 @@ impl Desk {
         }
     }
 
-    /// Takes in one message. A session of another term is dropped, which ends its stream.
+    /// Handles one session event. A session from another term is dropped, which closes its stream.
     pub fn hear(&mut self, said: Said, now: Millis) {
         match said {
             Said::Attached {
@@ -140,7 +146,7 @@ impl Desk {
         };
         let Some(worker) = gone.worker else { return };
         if self.sessions.values().any(|s| s.worker == Some(worker)) {
-            return; // It has come back by another stream already.
+            return; // The worker has already reconnected on another stream.
         }
         if unread.map_or(gone.stopping, |last| says_goodbye(&last)) {
             self.left.push(worker);
@@ -149,7 +155,8 @@ impl Desk {
         }
     }
 
-    /// Brings detector and view up to date, and turns reports into commands.
+    /// Updates the failure detector and the cluster view, and converts pending reports into
+    /// commands.
     pub fn read(
         &mut self,
         state: &State,
@@ -173,7 +180,8 @@ impl Desk {
             commands.extend(two_phase::intake(state, &report));
             match known {
                 Some(worker) => self.note(id, worker, &report, view, now),
-                // Its other words are read in the turn after its registration.
+                // Keep the report, and process the rest of it in the tick after the worker is
+                // registered.
                 None => {
                     self.unread.insert(id, report);
                 }
@@ -184,8 +192,8 @@ impl Desk {
         commands
     }
 
-    /// Two processes of one name would take each other's registration away for ever; the second
-    /// one waits until the first is gone.
+    /// Returns true if another live worker process has the same name. The new process must then
+    /// wait, or the two would replace each other's registration forever.
     fn is_name_taken(
         &mut self,
         id: SessionId,
@@ -228,7 +236,8 @@ impl Desk {
         view.see(worker, report);
     }
 
-    /// Health of every registered worker; the unregistered ones are forgotten.
+    /// Updates the health of every registered worker, and removes unregistered workers from the
+    /// view.
     fn refresh(&mut self, state: &State, view: &mut ClusterView, now: Millis, limits: &Limits) {
         let detector = &mut self.detector;
         view.paces
@@ -247,8 +256,8 @@ impl Desk {
         }
     }
 
-    /// The wanted set of each session where it changed or is due again, with what its limits are at
-    /// `time`.
+    /// Recomputes the throttling limits, and returns directives for each session whose directives
+    /// changed or whose heartbeat is due.
     pub fn due(
         &mut self,
         state: &State,
@@ -264,7 +273,7 @@ impl Desk {
                 continue;
             };
             if state.worker(worker).is_none() {
-                // Lost: its next report registers it anew.
+                // The worker was declared lost. Its next report registers it again.
                 session.worker = None;
                 continue;
             }
@@ -300,7 +309,7 @@ impl Desk {
         due
     }
 
-    /// Sends what is due.
+    /// Sends the pending directives to their sessions.
     pub fn send(&mut self, due: Vec<Due>) {
         let now = Instant::now();
         for due in due {
@@ -312,8 +321,8 @@ impl Desk {
     }
 }
 
-/// Whether its sender may be struck off as soon as its stream ends. With units still running it
-/// counts on [`Limits::keep_ms`] like any other worker.
+/// Returns true if the worker can be unregistered as soon as its stream closes. A worker that still
+/// runs work units keeps its leases for [`Limits::keep_ms`].
 fn says_goodbye(report: &Report) -> bool {
     report.draining && report.running.is_empty()
 }

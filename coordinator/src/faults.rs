@@ -1,4 +1,5 @@
-//! Acts at armed fault points. What is armed, and when it strikes, is decided in `common::fault`.
+//! Fault injection for tests: executes the actions that `STERNA_FAULT` configures for the
+//! coordinator's fault points.
 
 use std::path::Path;
 use std::sync::OnceLock;
@@ -6,12 +7,13 @@ use std::time::Duration;
 
 use common::fault::{Action, Armory, Fault};
 
-/// Whether a file that holds a point up is still there.
+/// Interval between checks for removal of the file that blocks a fault point.
 const LOOK: Duration = Duration::from_millis(10);
 
 static ARMORY: OnceLock<Armory> = OnceLock::new();
 
-/// Passes through a fault point. True: the caller is to lose the answer of what it just did.
+/// Runs the action configured for a fault point, if any. Returns true if the caller must simulate a
+/// lost response.
 pub(crate) async fn point(fault: Fault) -> bool {
     match ARMORY.get_or_init(read_environment).hit(fault) {
         None => false,
@@ -19,7 +21,7 @@ pub(crate) async fn point(fault: Fault) -> bool {
     }
 }
 
-/// Does what is armed. True: the caller is to lose the answer of what it just did.
+/// Executes a fault action. Returns true if the caller must simulate a lost response.
 pub(crate) async fn act(fault: Fault, action: Action) -> bool {
     match action {
         Action::LoseAnswer => {
@@ -40,7 +42,7 @@ pub(crate) async fn act(fault: Fault, action: Action) -> bool {
         }
         Action::Exit => {
             tracing::warn!(%fault, "fault point ends the process");
-            // As by kill -9: no destructor, no flush.
+            // Like kill -9: no destructors run and nothing is flushed.
             std::process::abort()
         }
     }

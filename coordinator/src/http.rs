@@ -1,4 +1,4 @@
-//! HTTP for machines that watch: metrics and health. Says nothing a secret could be in.
+//! HTTP endpoints for monitoring: metrics, liveness and readiness. Responses never contain secrets.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ struct Door {
     metrics: Arc<Metrics>,
 }
 
-/// All routes.
+/// Builds the router for all HTTP endpoints.
 pub(crate) fn router(shared: Shared) -> Router {
     let metrics = Arc::new(Metrics::new(shared.clone()));
     Router::new()
@@ -36,7 +36,8 @@ async fn healthz() -> &'static str {
     "ok\n"
 }
 
-/// Ready: somebody leads, and what is proposed here can be written down.
+/// Reports ready if a leader is known, the state directory is not full, and this coordinator is not
+/// stopping.
 async fn readyz(Extract(door): Extract<Door>) -> Response {
     let role = door.shared.role();
     let trouble = if door.shared.stop.is_cancelled() {

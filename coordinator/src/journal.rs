@@ -1,6 +1,7 @@
-//! The events of the state as a stream of JSON lines: the present ones, and with `follow` those
-//! to come. Read in small pieces, so that a long journal is neither copied at once nor keeps the
-//! state locked.
+//! Streams cluster events as JSON lines, optionally waiting for new events.
+//!
+//! Events are read in small batches, so that a long history is not copied at once and does not keep
+//! the state locked.
 
 use std::collections::VecDeque;
 
@@ -14,10 +15,10 @@ use tonic::Status;
 
 use crate::shared::Shared;
 
-/// Events read under one lock.
+/// Maximum number of events read while holding the state lock.
 const PIECE: usize = 256;
 
-/// Where one reader is.
+/// One client's cursor into the event history.
 pub(crate) struct Reader {
     shared: Shared,
     applied: watch::Receiver<u64>,
@@ -65,7 +66,7 @@ impl Reader {
         }
     }
 
-    /// Reads the next piece; false if there is none.
+    /// Reads the next batch of events. Returns false if there are no new events.
     fn fill(&mut self) -> bool {
         let (after, job) = (self.after, self.job);
         let (read, lines) = self.shared.consensus.with_state(|state: &State| {

@@ -1,7 +1,9 @@
-//! The only loop of a coordinator. While it leads: wait for a word of a worker, a change of the
-//! state or a tick; derive commands from state and view; propose them as one entry; tell the
-//! workers what is wanted of them. It keeps nothing between terms: everything it needs is in the
-//! state, and what workers say is said again.
+//! The leader loop, which is the coordinator's only control loop.
+//!
+//! Each tick starts on a worker report, a state change or a timer. It derives commands from the
+//! state and the cluster view, proposes them to Raft, and sends directives to the workers. Nothing
+//! is kept between terms: the replicated state holds everything durable, and workers repeat their
+//! reports.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -23,30 +25,30 @@ use crate::faults;
 use crate::raft::{ProposeError, Role};
 use crate::shared::Shared;
 
-/// Between two tries while the disk is full or the quorum silent.
+/// Delay before a rejected proposal is retried, for example while the disk is full.
 const SLOW: Duration = Duration::from_secs(1);
-/// Reports that are taken in before something is proposed. An entry waits for a disk however much is in
-/// it, so many are good; a thousand make a turn of 20 ms (both measured).
+/// Maximum number of reports processed before a proposal. Large batches share one disk sync, but
+/// 1,000 reports take 20 ms to process (both measured).
 const REPORTS_PER_TURN: usize = 512;
-/// A leader that proposed nothing for this long asks its followers whether it still leads.
+/// A leader that has proposed nothing for this long confirms its leadership with a quorum.
 const CONFIRM_EVERY: Duration = Duration::from_secs(1);
 
-/// See the module.
+/// The control loop that schedules work while this coordinator is the Raft leader.
 pub(crate) struct Leader {
     shared: Shared,
     inbox: mpsc::Receiver<Said>,
     role: watch::Receiver<Role>,
 }
 
-/// What came of a turn.
+/// The outcome of one iteration of the leader loop.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Turn {
     /// There was nothing to propose.
     Idle,
     Applied,
-    /// Try again, but not at once.
+    /// The proposal was rejected and should be retried after a delay.
     Refused,
-    /// Somebody else leads, or nobody.
+    /// This coordinator is no longer the leader.
     Lost,
 }
 
@@ -67,7 +69,7 @@ impl Leader {
             let role = self.role.borrow_and_update().clone();
             if role.leading {
                 tracing::info!(term = role.term, "became the leader");
-                // Whatever it was doing is derived from the state again, here or elsewhere.
+                // Cancelling is safe: the next leader derives any unfinished work from the state.
                 tokio::select! {
                     () = stop.cancelled() => {}
                     () = self.lead(role.term) => {}
@@ -77,7 +79,7 @@ impl Leader {
                     view.throttles = Throttles::default();
                 });
                 tracing::info!(term = role.term, "no longer the leader");
-                // While leadership is being handed over, proposals fail before the role changes.
+                // During a leadership transfer, proposals fail before the role changes.
                 tokio::select! {
                     () = stop.cancelled() => {}
                     () = sleep(Duration::from_millis(TICK_MS)) => {}
@@ -88,13 +90,14 @@ impl Leader {
                 biased;
                 () = stop.cancelled() => return,
                 changed = self.role.changed() => if changed.is_err() { return },
-                // A session that came too early or too late: dropping its sender ends it.
+                // The session connected outside a term of leadership. Dropping its sender closes
+                // it.
                 said = self.inbox.recv() => if said.is_none() { return },
             }
         }
     }
 
-    /// One term, with a fresh desk. Dropping the desk ends every session.
+    /// Runs one term as leader with a new [`Desk`]. Returning closes all worker sessions.
     async fn lead(&mut self, term: u64) {
         if !self.begin().await {
             return;
@@ -129,7 +132,8 @@ impl Leader {
                     sleep(SLOW).await;
                 }
                 Turn::Idle if confirmed_at.elapsed() >= CONFIRM_EVERY => {
-                    // Cut off from its followers it mustn't keep workers from their new leader.
+                    // A leader that has lost its quorum must release its workers so that they can
+                    // find the new leader.
                     if self.shared.confirm().await.is_err() {
                         return;
                     }
@@ -141,7 +145,8 @@ impl Leader {
         }
     }
 
-    /// The state must hold everything earlier leaders committed before anything is derived from it.
+    /// Confirms leadership and waits until the state includes everything that earlier leaders
+    /// committed. Returns false on failure.
     async fn begin(&mut self) -> bool {
         let lost = faults::point(Fault::LeaderBeforeBegin).await;
         let confirmed = !lost && self.shared.confirm().await.is_ok();
@@ -156,7 +161,7 @@ impl Leader {
         role.leading && role.term == term
     }
 
-    /// Turns until there is nothing more to propose, or until the inbox should be looked at.
+    /// Runs ticks until there is nothing left to propose or a proposal fails.
     async fn turns(&mut self, desk: &mut Desk) -> Turn {
         let mut outcome = Turn::Idle;
         loop {
@@ -172,7 +177,7 @@ impl Leader {
                 Turn::Applied => outcome = Turn::Applied,
                 other => return other,
             }
-            // Workers shouldn't wait for the rest of the work to be handed out.
+            // Send directives now, so that workers need not wait until all work is assigned.
             self.push(desk).await;
         }
     }
@@ -180,7 +185,7 @@ impl Leader {
     async fn turn(&mut self, desk: &mut Desk) -> Turn {
         let now = self.shared.clock.now();
         let shared = self.shared.clone();
-        // Of its own work, not of waiting for an entry that is being applied.
+        // Time only the computation, not the wait for the state lock.
         let derive = |state: &State| {
             let began = Instant::now();
             let commands = shared.with_view_mut(|view| {
@@ -217,7 +222,8 @@ impl Leader {
         Turn::Applied
     }
 
-    /// Workers that are given up because nothing is heard of them, not those that said goodbye.
+    /// Counts the workers that `commands` remove because their leases expired, excluding clean
+    /// shutdowns.
     fn expired(&self, commands: &[Command]) -> u64 {
         self.shared.with_view(|view| {
             let is_silent = |command: &&Command| match command {
@@ -281,7 +287,8 @@ impl Leader {
         Turn::Applied
     }
 
-    /// A silent quorum mustn't hold the loop, and with it the sessions, for longer than a lease.
+    /// Waits at most one lease period for a proposal, so that an unresponsive quorum cannot block
+    /// the loop and its sessions.
     async fn in_time<T>(
         &self,
         proposal: impl Future<Output = Result<T, ProposeError>>,
@@ -300,15 +307,15 @@ impl Leader {
                 .with_view_mut(|view| desk.due(state, view, now, limits))
         };
         let due = consensus.with_state(derive);
-        // Not sent, they are due again in the next turn.
+        // Directives that are not sent remain pending for the next tick.
         if !due.is_empty() && !faults::point(Fault::LeaderBeforeDirectives).await {
             desk.send(due);
         }
     }
 }
 
-/// Cuts a turn's commands into entries: mostly one. A catalog or a plan may be as large as an entry
-/// can be, so it goes alone.
+/// Groups a tick's commands into Raft entries, usually one. A catalog or plan can reach the maximum
+/// entry size, so each gets its own entry.
 fn entries(commands: Vec<Command>) -> Vec<Vec<Command>> {
     let (large, small): (Vec<_>, Vec<_>) = commands.into_iter().partition(is_large);
     let mut entries: Vec<Vec<Command>> = Vec::new();
@@ -330,7 +337,8 @@ fn is_large(command: &Command) -> bool {
     }
 }
 
-/// What stops the job of a command that no entry can hold.
+/// Returns a command that fails the job, to be proposed instead of a `command` that does not fit in
+/// a Raft entry.
 fn too_large(command: &Command, what: &str) -> Option<Command> {
     let failure = Failure::new(Code::JobFile, what).fix("increase bucket_bytes and partition_bytes");
     match command {

@@ -1,16 +1,7 @@
-//! One coordinator: a member of the Raft group that, while it leads, tells workers what to do.
-//! A shell around `common`: it waits, listens and writes down, and decides nothing itself. It
-//! opens no database and sees no password.
+//! The coordinator: a member of the Raft group that assigns work to workers while it is the leader.
 //!
-//! | module | does |
-//! |---|---|
-//! | [`raft`] | consensus and its store; the only place that knows openraft |
-//! | `leader`, `desk` | the only loop, and what it remembers of its workers |
-//! | `sessions` | one stream per worker |
-//! | `admin`, `route`, `journal` | answers for people and scripts |
-//! | `admission` | validates requests before they reach the log |
-//! | `owner` | whom one inside of `sterna clone` answers |
-//! | `http`, `metrics` | answers for machines that watch |
+//! This crate provides networking, timers and storage around the pure decision logic in `common`. A
+//! coordinator never connects to a source or target database and never receives a password.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -50,33 +41,35 @@ mod shared;
 use raft::{Consensus, RaftConfig, Role};
 use shared::{LogClock, Shared};
 
-/// How long a stopping coordinator waits for each of its parts.
+/// Maximum time to wait for each component during shutdown.
 const STOP_DEADLINE: Duration = Duration::from_secs(3);
-/// A peer that doesn't answer a ping is gone: well under a lease.
+/// HTTP/2 keepalive interval and timeout. It detects a dead peer well within one lease period.
 const KEEPALIVE: Duration = Duration::from_secs(2);
 
-/// How one coordinator runs.
+/// Configuration of one coordinator.
 #[derive(Clone, Debug)]
 pub struct CoordinatorConfig {
     pub name: String,
     pub data_dir: PathBuf,
-    /// `HOST:PORT` for gRPC; port 0 takes a free one.
+    /// `HOST:PORT` for gRPC. Port 0 selects a free port.
     pub listen: String,
-    /// The address others reach this one at; needed if `listen` is no address of its own.
+    /// Address at which other nodes reach this coordinator. Required if `listen` is a wildcard
+    /// address.
     pub advertise: Option<String>,
-    /// `HOST:PORT` for metrics and health; none = no HTTP.
+    /// `HOST:PORT` for the metrics and health endpoints. `None` disables HTTP.
     pub http: Option<String>,
-    /// Addresses of the others, and of this one.
+    /// Addresses of all coordinators, including this one.
     pub join: Vec<String>,
     pub bootstrap_expect: usize,
     pub limits: Limits,
-    /// Answer processes of the own user alone; only for a `listen` on the loopback.
+    /// Accept requests only from processes of the same operating system user or root. Requires a
+    /// loopback listen address.
     pub owner_only: bool,
-    /// Log entries between snapshots.
+    /// Number of Raft log entries between snapshots.
     pub snapshot_every: u64,
 }
 
-/// Why a coordinator didn't start.
+/// An error that prevents a coordinator from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error("cannot listen on {address}: {source}")]
@@ -91,7 +84,7 @@ pub enum StartError {
 }
 
 impl StartError {
-    /// As the user sees it.
+    /// Converts the error to a user-facing [`Failure`] with an error code.
     pub fn failure(&self) -> Failure {
         let code = match self {
             StartError::Listen { .. } | StartError::NoAdvertise(_) => Code::Usage,
@@ -116,11 +109,13 @@ pub struct Coordinator {
     http_address: Option<SocketAddr>,
     leader: JoinHandle<()>,
     servers: Vec<JoinHandle<()>>,
-    /// Ends the servers; after `shared.stop`, which ends what they serve.
+    /// Stops the gRPC and HTTP servers. Cancelled after the sessions and streams that they serve
+    /// have been stopped.
     close: CancellationToken,
 }
 
-/// Starts one coordinator. It serves at once; whether somebody leads is [`Coordinator::role`].
+/// Starts a coordinator. It accepts requests immediately; [`Coordinator::role`] reports when a
+/// leader is elected.
 pub async fn start(config: CoordinatorConfig) -> Result<Coordinator, StartError> {
     let (grpc, grpc_address) = listen(&config.listen).await?;
     let http = match &config.http {
@@ -184,7 +179,8 @@ async fn listen(address: &str) -> Result<(TcpListener, SocketAddr), StartError> 
     })
 }
 
-/// What others are told: as given, else the host that was asked for with the port that was got.
+/// Returns the configured advertise address, or else the listen host with the port that was
+/// actually bound.
 fn advertised(config: &CoordinatorConfig, bound: SocketAddr) -> Result<String, StartError> {
     if let Some(advertise) = &config.advertise {
         return Ok(advertise.clone());
@@ -226,8 +222,8 @@ async fn serve_grpc(
                 .max_decoding_message_size(MESSAGE_BYTES_MAX)
                 .max_encoding_message_size(MESSAGE_BYTES_MAX),
         );
-    // The builder's own setting is for listeners of its own. Without it each small answer may wait
-    // 40 ms for the acknowledgement of the one before.
+    // The builder's TCP_NODELAY setting applies only to listeners that it creates. Without it, each
+    // small response can wait 40 ms for a delayed ACK.
     let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
     let incoming = incoming.then(move |connection| {
         let owners = owners.clone();
@@ -252,7 +248,7 @@ async fn serve_http(router: axum::Router, listener: TcpListener, close: Cancella
 }
 
 impl Coordinator {
-    /// Where gRPC is served, with the real port.
+    /// Returns the address of the gRPC server, with the port that was actually bound.
     pub fn grpc_address(&self) -> SocketAddr {
         self.grpc_address
     }
@@ -261,12 +257,12 @@ impl Coordinator {
         self.http_address
     }
 
-    /// Who leads, as far as is known here.
+    /// Subscribes to this coordinator's view of the current leader and term.
     pub fn role(&self) -> tokio::sync::watch::Receiver<Role> {
         self.shared.consensus.role()
     }
 
-    /// Returns once the newest job of that name has ended, as far as is known here.
+    /// Waits until the locally applied state shows that the newest job with this name has ended.
     pub async fn ended(&self, name: &str) {
         let consensus = &self.shared.consensus;
         let mut applied = consensus.applied();
@@ -281,12 +277,14 @@ impl Coordinator {
         }
     }
 
-    /// Size of the replicated state as a snapshot holds it, in bytes. Serializes all of it.
+    /// Returns the size of the replicated state in bytes, as stored in a snapshot. Serializes the
+    /// entire state.
     pub fn state_bytes(&self) -> u64 {
         self.shared.consensus.state_bytes()
     }
 
-    /// Why it can't go on: its state directory failed. Only a new start can mend that.
+    /// Returns the storage failure that stopped this coordinator, if any. Recovery requires a
+    /// restart.
     pub fn failure(&self) -> Option<Failure> {
         let (code, what) = match self.shared.consensus.check_running() {
             Err(raft::ProposeError::StorageFull(what)) => (Code::StateDirFull, what),
@@ -296,7 +294,8 @@ impl Coordinator {
         Some(Failure::new(code, what))
     }
 
-    /// Hands leadership over, ends every stream, stops. Nothing is lost if it is killed instead.
+    /// Transfers leadership, closes all streams and stops the coordinator. Killing the process
+    /// instead also loses no data.
     pub async fn shutdown(self) {
         if self.shared.role().leading {
             let transfer = self.shared.consensus.transfer_leader(None);
@@ -322,7 +321,7 @@ impl Coordinator {
     }
 }
 
-/// Waits for a task, and ends it if it takes too long.
+/// Waits for a task to finish, and aborts it after [`STOP_DEADLINE`].
 async fn finish(what: &str, mut task: JoinHandle<()>) {
     match timeout(STOP_DEADLINE, &mut task).await {
         Ok(Ok(())) => {}

@@ -1,5 +1,7 @@
-//! Every metric of a coordinator, in one list. Figures are computed from the state when they are
-//! asked for; nothing here walks partitions. Labels are bounded: never a partition, a key or T.
+//! The coordinator's Prometheus metrics.
+//!
+//! Values are computed from the state at scrape time, without iterating over partitions. Label
+//! cardinality is bounded: no label contains a partition, key or transaction ID.
 
 use std::fmt;
 use std::sync::Arc;
@@ -19,10 +21,11 @@ use prometheus_client::registry::Registry;
 use crate::raft::RaftFigures;
 use crate::shared::Shared;
 
-/// Tables that get a series of their own; the rest is summed up as `other`.
+/// Maximum number of tables per job that get their own series. The remaining tables are summed
+/// under `other`.
 const TABLE_LABELS_MAX: usize = 500;
 
-/// The one histogram: name and help.
+/// Name and help text of the histogram of leader tick durations.
 const TICKS: (&str, &str) = (
     "sterna_leader_tick_seconds",
     "Time that the leader spent computing the commands of one scheduling tick",
@@ -30,15 +33,15 @@ const TICKS: (&str, &str) = (
 
 macro_rules! metrics {
     ($( $name:ident = $text:literal, $kind:ident: $help:literal; )*) => {
-        /// A metric.
+        /// A gauge or counter that the coordinator exports.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Metric { $( #[doc = $help] $name, )* }
 
         impl Metric {
-            /// All of them, in the order they are shown.
+            /// All metrics, in output order.
             pub const ALL: &'static [Metric] = &[$(Metric::$name),*];
 
-            /// The full name, as it is scraped.
+            /// Returns the full Prometheus name of the metric.
             pub fn as_str(self) -> &'static str {
                 match self { $(Metric::$name => $text),* }
             }
@@ -93,7 +96,7 @@ metrics! {
 type Labels = Vec<(&'static str, String)>;
 type Samples = Vec<(Labels, f64)>;
 
-/// The registry, with one collector that asks on each scrape.
+/// The Prometheus registry. Its collector computes the values at each scrape.
 pub(crate) struct Metrics {
     registry: Registry,
 }
@@ -107,7 +110,7 @@ impl Metrics {
         Metrics { registry }
     }
 
-    /// OpenMetrics text.
+    /// Renders all metrics in the OpenMetrics text format.
     pub fn text(&self) -> Result<String, fmt::Error> {
         let mut text = String::new();
         text::encode(&mut text, &self.registry)?;
@@ -214,7 +217,8 @@ impl Scrape {
         })
     }
 
-    /// What the leader hears of follow tasks.
+    /// Returns the samples of a CDC metric for all jobs. Empty unless this coordinator is the
+    /// leader.
     fn following(&self, metric: Metric) -> Samples {
         if !self.0.role().leading {
             return Samples::new();
@@ -312,7 +316,7 @@ fn of_following(metric: Metric, name: &str, follow: &FollowStatus) -> Samples {
         Metric::CdcLagBytes => one(follow.lag_bytes.map(|bytes| bytes as f64)),
         Metric::CdcHeadroomBytes => one(follow.headroom_bytes.map(|bytes| bytes as f64)),
         Metric::CdcHeadroomSeconds => one(seconds(follow.headroom_ms)),
-        // A task that says nothing yet has applied nothing that is known.
+        // Row counts are unknown until the CDC task has reported.
         _ if follow.lag_ms.is_none() => None,
         _ => {
             let applied = follow.applied;
@@ -329,7 +333,8 @@ fn of_following(metric: Metric, name: &str, follow: &FollowStatus) -> Samples {
     sample.into_iter().collect()
 }
 
-/// A name may be used again once its job has ended; two series of one name would be an error.
+/// Returns the newest job of each name. Names can be reused after a job ends, and duplicate series
+/// would be invalid.
 fn newest_of_each_name(state: &State) -> Vec<(common::id::JobId, &Job)> {
     let is_newest = |id, job: &Job| {
         state

@@ -1,6 +1,8 @@
-//! Whose process is at the other end of a connection over the loopback. A coordinator inside of
-//! `sterna clone` reads and writes with its user's rights: it answers that user's processes, and the
-//! administrator's, nobody else's.
+//! Restricts a coordinator on the loopback interface to clients run by the same operating system
+//! user or by root.
+//!
+//! The coordinator embedded in `sterna clone` acts with its user's permissions, so other local
+//! users must not be able to control it.
 
 mod socket;
 
@@ -13,11 +15,11 @@ use tokio::net::TcpStream;
 use tonic::transport::server::TcpConnectInfo;
 use tonic::{Code as Grpc, Request, Status};
 
-/// Every connection of this machine, with both of its ends if both are here.
+/// The kernel's table of TCP sockets. A loopback connection has one row for each endpoint.
 const TABLE: &str = "/proc/self/net/tcp";
 
-/// The other ends that may ask. Found out when a connection is accepted, and anew when its port comes
-/// again.
+/// The client addresses that may send requests. An address is checked whenever a connection from it
+/// is accepted, because ports are reused.
 #[derive(Clone, Default)]
 pub(crate) struct Owners(Arc<Mutex<HashSet<SocketAddr>>>);
 
@@ -35,7 +37,7 @@ impl Owners {
         };
     }
 
-    /// Lets a request pass that comes from one of them.
+    /// Accepts a request from an authorized client, and rejects any other with `PermissionDenied`.
     pub fn check(&self, request: Request<()>) -> Result<Request<()>, Status> {
         let ends = request.extensions().get::<TcpConnectInfo>();
         let theirs = ends.and_then(TcpConnectInfo::remote_addr);
@@ -48,17 +50,17 @@ impl Owners {
     }
 }
 
-/// Whether the other end is a process of this one's user, or of the administrator.
+/// Returns true if the client socket belongs to this process's user or to root.
 async fn may_ask(ours: Option<SocketAddr>, theirs: SocketAddr) -> bool {
     let (Some(SocketAddr::V4(ours)), SocketAddr::V4(theirs)) = (ours, theirs) else {
         return false;
     };
     let (us, them) = match socket::user(ours, theirs) {
         Some(us) => (Some(us), socket::user(theirs, ours)),
-        // The kernel can't be asked about one.
+        // sock_diag is unavailable, so fall back to /proc.
         None => match tokio::fs::read_to_string(TABLE).await {
             Ok(table) => (user(&table, ours, theirs), user(&table, theirs, ours)),
-            // Where there is no such table there are no other users either: a sandbox.
+            // A system without this file is assumed to be a single-user sandbox.
             Err(_) => return true,
         },
     };
@@ -72,8 +74,8 @@ fn refusal() -> Status {
     proto::status_of(Grpc::PermissionDenied, &failure)
 }
 
-/// Who owns the end at `own` of an open connection. One that is being closed may have no owner any
-/// more, which would look like the administrator.
+/// Returns the uid that owns the socket `own` of an established connection. Closing sockets are
+/// ignored, because they may have no owner and would appear to belong to root.
 fn user(table: &str, own: SocketAddrV4, other: SocketAddrV4) -> Option<u32> {
     const OPEN: &str = "01";
     let (own, other) = (written(own), written(other));
@@ -85,7 +87,7 @@ fn user(table: &str, own: SocketAddrV4, other: SocketAddrV4) -> Option<u32> {
     })
 }
 
-/// As the kernel writes it: the address as a number of this machine, in hexadecimal digits.
+/// Formats an address as in `/proc/net/tcp`: hexadecimal, with the IP address in native byte order.
 fn written(address: SocketAddrV4) -> String {
     let ip = u32::from_ne_bytes(address.ip().octets());
     format!("{ip:08X}:{:04X}", address.port())
@@ -114,11 +116,11 @@ mod tests {
         let us = user(&read(), at, from);
         assert!(us.is_some());
         assert_eq!(user(&read(), from, at), us);
-        // Some kernels have the table alone.
+        // Some kernels do not support sock_diag.
         let asked = socket::user(at, from);
         assert!(asked.is_none() || asked == us);
         assert_eq!(socket::user(from, at), asked);
-        // The kernel answers with the listener where there is no such connection.
+        // If the connection does not exist, the kernel returns the listening socket.
         assert_eq!(socket::user(at, at), None);
         drop(theirs);
         assert_eq!(

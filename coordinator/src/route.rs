@@ -1,5 +1,5 @@
-//! Where a request is answered: here if this coordinator leads, else at the leader, one hop at
-//! most. Waits a little for a leader, because clients call while one is being elected.
+//! Routes requests to the leader, with at most one forwarding hop. Waits briefly for a leader,
+//! because clients also send requests during elections.
 
 use std::future::Future;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,13 +14,13 @@ use tonic::{Code as Grpc, Request, Status};
 use crate::raft::Role;
 use crate::shared::{Shared, no_leader};
 
-/// How long a client waits for a leader to be found.
+/// Maximum time that a request waits for a leader.
 const LEADER_DEADLINE: Duration = Duration::from_secs(3);
 const RETRY: Duration = Duration::from_millis(100);
-/// A forwarded request's own deadline: longer than a proposal's.
+/// Timeout for a forwarded request. It is longer than the proposal timeout.
 const FORWARD_DEADLINE: Duration = Duration::from_secs(20);
 
-/// Keeps the one connection to the present leader.
+/// Forwards requests to the current leader over one cached connection.
 #[derive(Clone)]
 pub(crate) struct Route {
     shared: Shared,
@@ -35,8 +35,9 @@ impl Route {
         }
     }
 
-    /// Answers `request` by `here` on the leader, by `there` elsewhere. A try that ended because
-    /// leadership moved is repeated: every request may be repeated.
+    /// Handles `request` with `here` if this coordinator is the leader, and otherwise forwards it
+    /// with `there`. Retries after a leader change, which is safe because all requests are
+    /// idempotent.
     pub async fn answer<Q, A, Here, There>(
         &self,
         request: Request<Q>,
@@ -82,7 +83,7 @@ impl Route {
         }
     }
 
-    /// A connection to the leader, made when it is first used.
+    /// Returns a channel to the leader that connects on first use.
     fn channel(&self, role: &Role) -> Result<Channel, Status> {
         let Some(leader) = &role.leader else {
             return Err(no_leader("this coordinator does not know of a leader"));
@@ -103,7 +104,8 @@ impl Route {
     }
 }
 
-/// The leader is gone, or was none: no word about the request itself.
+/// Returns true if a request failed because no leader was available, rather than because it was
+/// rejected.
 fn moved(status: &Status) -> bool {
     status.code() == Grpc::Unavailable
 }

@@ -1,6 +1,8 @@
-//! The worker's side door: a stream of reports in, a stream of directives out, and the job's
-//! context on demand. Carries words between the wire and the leader's loop, decides nothing.
-//! Directives are latest-wins: a worker that reads slowly costs no memory.
+//! The gRPC service for workers: receives their reports, streams directives back, and serves job
+//! contexts.
+//!
+//! It only relays messages to and from the leader loop. Only the latest directives are kept, so a
+//! slow worker causes no buffering.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -24,7 +26,8 @@ use crate::raft::Role;
 use crate::route::Route;
 use crate::shared::{Shared, no_leader, no_such_job};
 
-/// A loop that takes no word for this long is stuck behind a silent quorum.
+/// Maximum wait for the leader loop to accept a session. A longer wait means that the loop is
+/// blocked by an unresponsive quorum.
 const ATTACH_DEADLINE: Duration = Duration::from_secs(3);
 
 type DirectivesStream = Pin<Box<dyn Stream<Item = Result<v1::Directives, Status>> + Send>>;
@@ -87,7 +90,7 @@ impl v1::worker_server::Worker for Sessions {
         &self,
         request: Request<v1::FetchJobRequest>,
     ) -> Result<Response<v1::FetchJobReply>, Status> {
-        // A plan never changes once it is there: any coordinator that has it may answer.
+        // A plan does not change once it exists, so any coordinator that has it can respond.
         if let Some(context) = context(&self.shared, request.get_ref())
             && context.plan.is_some()
         {
@@ -141,7 +144,7 @@ fn reply(context: &JobContext) -> Response<v1::FetchJobReply> {
     })
 }
 
-/// "Not I": with the leader's address, if it is known.
+/// Returns a "not the leader" error that carries the leader's address, if known.
 fn not_leading(role: &Role) -> Status {
     let mut status = Status::failed_precondition("this coordinator is not the leader");
     if let Some(leader) = role.leader.as_ref().filter(|_| !role.leading)
@@ -152,7 +155,7 @@ fn not_leading(role: &Role) -> Status {
     status
 }
 
-/// The incoming half of one session.
+/// The inbound half of a worker session, which passes reports to the leader loop.
 struct Ear {
     shared: Shared,
     inbox: mpsc::Sender<Said>,
@@ -160,7 +163,7 @@ struct Ear {
 }
 
 impl Ear {
-    /// Until the worker is gone, the term is over, or the coordinator stops.
+    /// Forwards reports until the worker disconnects, the term ends or the coordinator stops.
     async fn listen(self, mut reports: Streaming<v1::Report>) {
         let session = self.session;
         let mut role = self.shared.consensus.role();
@@ -200,13 +203,14 @@ impl Ear {
         }
         tokio::select! {
             () = self.shared.stop.cancelled() => {}
-            // No receiver: the loop has ended, and forgotten every session.
+            // A send error means that the leader loop has exited and dropped all sessions.
             _ = self.inbox.send(Said::Gone { session }) => {}
         }
     }
 }
 
-/// The outgoing half: the newest directives, until the leader's loop lets go of the session.
+/// Returns the outbound half of a worker session: a stream of the latest directives, which ends
+/// when the leader loop drops the session.
 fn speak(
     wanted: watch::Receiver<Option<Arc<v1::Directives>>>,
     shared: Shared,

@@ -1,4 +1,5 @@
-//! What the parts of one coordinator share: consensus, the leader's view, counters, the stop signal.
+//! State shared by all components of a coordinator: the Raft handle, the cluster view, counters,
+//! the clock and the stop signal. Also converts proposal errors to gRPC statuses.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
@@ -17,16 +18,17 @@ use tonic::{Code as Grpc, Status};
 use crate::admission;
 use crate::raft::{Consensus, ProposeError, Role};
 
-/// How long a client's answer waits for the quorum, half of what an entry may take: what was proposed may still
-/// be applied.
+/// Maximum time that a client request waits for the quorum. It is half the proposal timeout, so a
+/// request that times out may still be applied.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(5);
 
-/// Cheap to clone; every service has one.
+/// Handles that the coordinator's services and its leader loop share. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Shared {
     pub consensus: Consensus,
     pub limits: Limits,
-    /// Written by the leader's loop alone. Lock order: the state, then the view.
+    /// The leader's view of the workers, written only by the leader loop. Always lock the
+    /// replicated state before the view.
     pub view: Arc<RwLock<ClusterView>>,
     pub tally: Arc<Tally>,
     pub clock: LogClock,
@@ -35,21 +37,21 @@ pub(crate) struct Shared {
     pub tasks: TaskTracker,
 }
 
-/// Counts of this process.
+/// Counters of this coordinator process, exported as metrics.
 #[derive(Debug)]
 pub(crate) struct Tally {
-    /// Seconds that the leader took to derive what is to be done, one observation a turn.
+    /// Seconds that the leader spent computing commands, with one observation per tick.
     pub ticks: Histogram,
-    /// The last proposal was refused because the disk is full.
+    /// True if the last proposal failed because the disk is full.
     pub storage_full: AtomicBool,
-    /// Workers whose leases were taken away because they fell silent.
+    /// Number of workers whose leases expired because they stopped reporting.
     pub lease_expirations: AtomicU64,
     pub commands_applied: AtomicU64,
     pub commands_rejected: AtomicU64,
 }
 
 impl Shared {
-    /// Reads the leader's view.
+    /// Runs `read` on the leader's view of the workers.
     pub fn with_view<T>(&self, read: impl FnOnce(&ClusterView) -> T) -> T {
         read(&self.view.read().unwrap_or_else(PoisonError::into_inner))
     }
@@ -62,7 +64,8 @@ impl Shared {
         self.consensus.role().borrow().clone()
     }
 
-    /// The state is as new as any answer given so far; an error if this coordinator can't know.
+    /// Confirms leadership, so that a following read of the state sees all acknowledged writes.
+    /// Fails if this coordinator is not the leader.
     pub async fn confirm(&self) -> Result<(), Status> {
         self.consensus.confirm_leadership().await.map_err(refusal)
     }
@@ -89,19 +92,22 @@ impl Shared {
     }
 }
 
-/// The time of a leader's log entries. Begins where the log's time stands, if this machine's clock
-/// is behind it, and then only runs: after a clock that was set an hour ahead and back again, work
-/// that was put off "until in a second" would otherwise wait for an hour.
+/// The monotonic clock that timestamps a leader's log entries.
+///
+/// Each term starts at the later of the wall clock and the last entry's time. Otherwise, after the
+/// system clock was set an hour ahead and back again, a retry due in one second would wait for an
+/// hour.
 #[derive(Clone, Default)]
 pub(crate) struct LogClock(Arc<Mutex<Option<(Millis, Instant)>>>);
 
 impl LogClock {
-    /// A term begins; `log` is the time of the newest entry.
+    /// Starts the clock for a new term. `log` is the timestamp of the newest entry.
     pub fn begin(&self, log: Millis) {
         *self.base() = Some((wall_clock().max(log), Instant::now()));
     }
 
-    /// The wall clock as long as this coordinator has led no term.
+    /// Returns the current time. Uses the wall clock until this coordinator first becomes the
+    /// leader.
     pub fn now(&self) -> Millis {
         match *self.base() {
             Some((base, since)) => base.plus(since.elapsed().as_millis() as u64),
@@ -132,7 +138,7 @@ pub(crate) fn no_such_job(name: &str) -> Status {
     proto::status_of(Grpc::NotFound, &Failure::new(Code::NoSuchJob, what))
 }
 
-/// A proposal that wasn't taken.
+/// Converts a failed Raft proposal to a gRPC status.
 pub(crate) fn refusal(error: ProposeError) -> Status {
     match error {
         ProposeError::NotLeader(Some(_)) => no_leader("this coordinator is not the leader"),
@@ -149,7 +155,7 @@ pub(crate) fn refusal(error: ProposeError) -> Status {
     }
 }
 
-/// A command that was refused by the state.
+/// Converts the state machine's rejection of a command to a gRPC status.
 fn rejection(rejected: &Rejected) -> Status {
     let (grpc, code) = match rejected {
         Rejected::JobExists(_) => (Grpc::AlreadyExists, Code::JobExists),

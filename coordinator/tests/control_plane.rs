@@ -1,4 +1,4 @@
-//! The control plane from end to end over real gRPC, without a database.
+//! End-to-end tests of the control plane over real gRPC, without databases.
 
 mod support;
 

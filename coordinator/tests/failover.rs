@@ -1,4 +1,5 @@
-//! Three coordinators in one process: any of them answers, and a leader that goes costs no work.
+//! Failover tests with three coordinators in one process. Any coordinator serves requests, and
+//! losing the leader loses no work.
 
 #[path = "../../tests/harness/ports.rs"]
 mod ports;
@@ -34,7 +35,7 @@ impl Cluster {
                 listen: address.clone(),
                 join: addresses.clone(),
                 bootstrap_expect: 3,
-                // None of these tests loses a worker, however late it is heard.
+                // Use long timeouts, so that late reports never cause a worker to be declared lost.
                 limits: Limits {
                     lease_ms: 10_000,
                     reconnect_ms: 10_000,
@@ -57,7 +58,7 @@ impl Cluster {
         members.filter_map(|(n, member)| Some((n, member.as_ref()?)))
     }
 
-    /// The one that leads, once every one of them knows it.
+    /// Waits until all running coordinators know a leader, and returns the leader's index.
     async fn leader(&self) -> usize {
         let deadline = Instant::now() + DEADLINE;
         loop {
@@ -141,7 +142,7 @@ async fn leadership_moves_where_the_operator_wants_it_and_a_lost_quorum_is_said(
     let request = v1::PeerRequest {
         name: format!("c{}", target + 1),
     };
-    // Again, if the machine was too busy for it.
+    // Retry, because the transfer can fail on a busy machine.
     let deadline = Instant::now() + DEADLINE;
     while cluster.leader().await != target {
         let asked = anyone.transfer_leader(request.clone()).await;

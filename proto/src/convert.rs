@@ -1,5 +1,7 @@
-//! All conversions between the wire and the core, in one place. A message that lacks a part is an
-//! error with the part's name, never a default.
+//! Conversions between protobuf messages and the types of the `common` crate, including the
+//! throttling data that messages carry as JSON.
+//!
+//! A missing required field is an error that names the field; it is never replaced by a default.
 
 use common::digest::Digest;
 use common::directive::{Ack, Busy, Directive, Directives, Order, Outcome, Progress, Report};
@@ -13,7 +15,7 @@ use serde::de::DeserializeOwned;
 
 use crate::v1;
 
-/// A message that doesn't say what it must.
+/// A required field of a protobuf message is missing or invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum ConvertError {
     #[error("the gRPC message lacks the required field {0}")]
@@ -30,12 +32,12 @@ impl From<ConvertError> for tonic::Status {
 
 type Result<T> = std::result::Result<T, ConvertError>;
 
-/// JSON bytes of a core type.
+/// Serializes a value as JSON, for a `bytes` field of a protobuf message.
 pub fn to_json<T: Serialize>(value: &T) -> Vec<u8> {
     serde_json::to_vec(value).expect("protocol types have only string map keys, so they can be serialized as JSON")
 }
 
-/// A core type from JSON bytes.
+/// Deserializes a value from JSON. `what` names the field in the error message.
 pub fn from_json<T: DeserializeOwned>(what: &'static str, bytes: &[u8]) -> Result<T> {
     serde_json::from_slice(bytes).map_err(|error| ConvertError::Invalid(what, error.to_string()))
 }
@@ -77,7 +79,7 @@ impl TryFrom<v1::Lease> for Lease {
     }
 }
 
-/// T of a partition's lease.
+/// Builds the ID of the transaction that loads the lease's partition in `epoch`.
 fn txn(lease: Lease, job: &JobUid, epoch: Epoch) -> v1::TxnId {
     let partition = match lease.unit {
         Unit::Partition(no) => no.0,
@@ -169,7 +171,8 @@ impl TryFrom<v1::Loaded> for Loaded {
     }
 }
 
-/// `resource` is V: the job's target, without a password.
+/// Converts a directive to its protobuf form. `resource` is the job's target URL, without a
+/// password.
 pub(crate) fn directive(directive: Directive, resource: &str) -> v1::Directive {
     use v1::directive::Order as Wire;
     let Directive {
@@ -207,7 +210,7 @@ pub(crate) fn directive(directive: Directive, resource: &str) -> v1::Directive {
 }
 
 impl v1::Directives {
-    /// The wire form; `resource_of` gives V of a job.
+    /// Converts directives to their protobuf form. `resource_of` returns the target URL of a job.
     pub fn pack(directives: Directives, resource_of: impl Fn(JobId) -> String) -> v1::Directives {
         let wanted = directives.wanted.into_iter().map(|wanted| {
             let resource = resource_of(wanted.lease.job);
@@ -264,7 +267,7 @@ impl TryFrom<v1::Directives> for Directives {
     }
 }
 
-/// An acknowledgement as a worker sends it: `job` and `resource` are T's job and V.
+/// A worker's acknowledgement, with the job uid and target URL that its protobuf form needs.
 pub struct AckParts<'a> {
     pub ack: Ack,
     pub job: &'a JobUid,
@@ -363,7 +366,7 @@ impl TryFrom<v1::Progress> for Progress {
 }
 
 impl v1::Report {
-    /// The wire form; `job_of` gives T's job and V of a lease's job.
+    /// Converts a report to its protobuf form. `job_of` returns the uid and target URL of a job.
     pub fn pack(report: Report, job_of: impl Fn(JobId) -> (JobUid, String)) -> v1::Report {
         let acks = report.acks.into_iter().map(|ack| {
             let (job, resource) = job_of(ack.lease.job);

@@ -1,5 +1,7 @@
-//! The wire. Message types are generated from `sterna/v1/*.proto`; `convert` turns the messages of
-//! the data path into the core's types and back. Nobody else knows prost.
+//! The gRPC protocol between coordinators, workers and clients.
+//!
+//! Message types are generated from `sterna/v1/*.proto` and converted to and from the types of
+//! `common`. No other crate depends on prost.
 
 mod convert;
 mod limits;
@@ -12,14 +14,14 @@ pub mod v1 {
     tonic::include_proto!("sterna.v1");
 }
 
-/// Metadata key under which a follower names the leader's address.
+/// gRPC metadata key in which a follower returns the leader's address.
 pub const LEADER_KEY: &str = "sterna-leader";
-/// Metadata key of a JSON `common::code::Failure`.
+/// gRPC metadata key that holds a `Failure` as JSON.
 pub const FAILURE_KEY: &str = "sterna-failure-bin";
-/// Metadata key of a request that was forwarded once already.
+/// gRPC metadata key that marks a request as already forwarded, so that it is not forwarded again.
 pub const FORWARDED_KEY: &str = "sterna-forwarded";
 
-/// Puts a failure into a status, for the client to unpack with [`failure_of`].
+/// Builds a gRPC status that carries `failure`. Clients extract it with [`failure_of`].
 pub fn status_of(code: tonic::Code, failure: &common::code::Failure) -> tonic::Status {
     let mut status = tonic::Status::new(code, failure.to_string());
     let value = tonic::metadata::MetadataValue::from_bytes(&to_json(failure));
@@ -27,7 +29,7 @@ pub fn status_of(code: tonic::Code, failure: &common::code::Failure) -> tonic::S
     status
 }
 
-/// The failure inside a status, if there is one.
+/// Extracts the failure that a gRPC status carries, if any.
 pub fn failure_of(status: &tonic::Status) -> Option<common::code::Failure> {
     let value = status.metadata().get_bin(FAILURE_KEY)?;
     from_json("failure", &value.to_bytes().ok()?).ok()

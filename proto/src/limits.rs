@@ -1,4 +1,4 @@
-//! Limits travel in the messages of directives and reports, beside what these are about.
+//! Encodes and decodes the throttling data that directives and reports carry as JSON.
 
 use common::throttle::{Obeyed, Orders};
 
@@ -13,7 +13,8 @@ impl v1::Directives {
         self
     }
 
-    /// None at all, where the leader is an older one.
+    /// Decodes the throttle directives. Returns no limits if the field is empty, as it is from
+    /// older leaders.
     pub fn orders(&self) -> Result<Orders, ConvertError> {
         if self.throttle.is_empty() {
             Ok(Orders::default())
@@ -29,7 +30,7 @@ impl v1::Report {
         self
     }
 
-    /// None = an older worker.
+    /// Decodes the throttle report. Returns `None` for older workers, which send none.
     pub fn obeyed(&self) -> Result<Option<Obeyed>, ConvertError> {
         if self.throttle.is_empty() {
             Ok(None)

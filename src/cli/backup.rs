@@ -1,4 +1,4 @@
-//! Options of archives: `backup` and `restore`. What an archive is stands in docs/archive.md.
+//! Command-line options of `sterna backup` and `sterna restore`.
 
 use std::time::Duration;
 
@@ -11,15 +11,15 @@ use super::prove::parse_percent;
 
 #[derive(Debug, Subcommand)]
 pub enum BackupCommand {
-    /// Copy a database into an archive, as a new backup
+    /// Back up a database to an archive
     Create(Box<BackupCreateArgs>),
-    /// List the backups of an archive
+    /// List the backups in an archive
     List(ArchiveArgs),
-    /// Show one backup: its tables, and the moment of the source that it holds
+    /// Show a backup's tables and the source position at which it is consistent
     Show(BackupArgs),
-    /// Look whether backups are as they were written
+    /// Check backups for missing or corrupt files
     Check(BackupCheckArgs),
-    /// Remove old backups by rules, and what was never finished
+    /// Remove expired backups according to retention rules, and abandoned unfinished backups
     Prune(PruneArgs),
 }
 
@@ -44,10 +44,12 @@ Examples:
 pub struct BackupCreateArgs {
     #[command(flatten)]
     pub clone: CloneArgs,
-    /// Keep only what changed since this backup, as `sterna backup list` names it, or since the `latest`
+    /// Create an incremental backup of the changes since BACKUP, which is a name from
+    /// `sterna backup list` or `latest`
     #[arg(long, value_name = "BACKUP")]
     pub since: Option<String>,
-    /// Have the source go on keeping its log, so that backups with --since can go on from this one
+    /// Retain the source's change log after this backup, so that incremental backups (--since) can
+    /// build on it
     #[arg(long, conflicts_with = "since")]
     pub keep_log: bool,
 }
@@ -55,7 +57,7 @@ pub struct BackupCreateArgs {
 #[derive(Clone, Debug, Args)]
 #[command(mut_args(hide_what_backups_refuse))]
 #[command(mut_arg("source", |arg| arg.value_name("ARCHIVE").help("URL of the archive, or of one backup in it")))]
-// What is changed goes behind the others: this one stays the second.
+// `mut_arg` moves an argument to the end, so move the target as well to keep it second.
 #[command(mut_arg("target", |arg| arg))]
 #[command(after_help = "Equivalent to `sterna clone ARCHIVE TARGET`, and accepts the same options.
 The target can use a different engine than the backup's source. Without
@@ -70,19 +72,20 @@ Examples:
 pub struct RestoreArgs {
     #[command(flatten)]
     pub clone: CloneArgs,
-    /// Which backup, as `sterna backup list` names it [default: the newest whole one]
+    /// Restore this backup, as named by `sterna backup list` [default: the newest complete backup]
     #[arg(long, value_name = "BACKUP")]
     pub backup: Option<String>,
-    /// The source as it was then, by incremental backups: 2026-12-18T17:00:00Z, or by this machine's clock
-    /// '2026-12-18 17:00'
+    /// Restore to a point in time using incremental backups, such as 2026-12-18T17:00:00Z, or
+    /// '2026-12-18 17:00' in local time
     #[arg(long, value_name = "TIME", conflicts_with = "to_position")]
     pub to_time: Option<String>,
-    /// The same, up to a position of the source's log, as `sterna backup show` prints it
+    /// Restore up to a position in the source's change log, in the format that `sterna backup show`
+    /// prints
     #[arg(long, value_name = "POSITION")]
     pub to_position: Option<String>,
 }
 
-/// They are about a source that goes on or a target that is a database: refused by name.
+/// Hides the CDC options from the help of backup commands, which reject them.
 fn hide_what_backups_refuse(arg: clap::Arg) -> clap::Arg {
     match arg.get_id().as_str() {
         "follow" | "no_replay" | "drift" | "dropped" | "complete" | "reload" => arg.hide(true),
@@ -90,7 +93,7 @@ fn hide_what_backups_refuse(arg: clap::Arg) -> clap::Arg {
     }
 }
 
-/// An archive, and no more.
+/// Arguments of a command that takes only an archive URL.
 #[derive(Clone, Debug, Args)]
 pub struct ArchiveArgs {
     /// URL of the archive
@@ -101,7 +104,7 @@ pub struct ArchiveArgs {
 pub struct BackupArgs {
     /// URL of the archive
     pub archive: String,
-    /// As `sterna backup list` names it [default: the newest whole one]
+    /// Name of the backup, as shown by `sterna backup list` [default: the newest complete backup]
     pub backup: Option<String>,
 }
 
@@ -117,9 +120,9 @@ Examples:
 pub struct BackupCheckArgs {
     /// URL of the archive
     pub archive: String,
-    /// Only this backup [default: all of them]
+    /// Check only this backup and those that it is based on [default: all backups]
     pub backup: Option<String>,
-    /// Read so much of the data too and compare it with its digests
+    /// Also read this percentage of the data and verify its checksums
     #[arg(long, value_name = "PERCENT", value_parser = parse_percent)]
     pub read_data: Option<u32>,
 }
@@ -145,34 +148,35 @@ Examples:
 pub struct PruneArgs {
     /// URL of the archive
     pub archive: String,
-    /// Keep the newest N
+    /// Keep the newest N backups
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     pub keep_last: u32,
-    /// Keep one for each of the latest N hours that have one
+    /// Keep one backup for each of the last N hours that have a backup
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     pub keep_hourly: u32,
-    /// … of the latest N days
+    /// Keep one backup for each of the last N days that have a backup
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     pub keep_daily: u32,
-    /// … of the latest N weeks, which begin on Monday
+    /// Keep one backup for each of the last N weeks that have a backup; weeks start on Monday
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     pub keep_weekly: u32,
-    /// … of the latest N months
+    /// Keep one backup for each of the last N months that have a backup
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     pub keep_monthly: u32,
-    /// … of the latest N years
+    /// Keep one backup for each of the last N years that have a backup
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     pub keep_yearly: u32,
-    /// Keep all that are no older than this before the newest one, as in 30d or 6months (6m is 6 minutes)
+    /// Keep all backups taken within this time of the newest one, such as 30d or 6months (6m is 6
+    /// minutes)
     #[arg(long, value_name = "DURATION", value_parser = parse_keep_within)]
     pub keep_within: Option<KeepWithin>,
     /// Verify the checksums of every kept backup before removing any
     #[arg(long)]
     pub verify_all: bool,
-    /// Show what would go, remove nothing
+    /// Show what would be removed without removing anything
     #[arg(short = 'n', long)]
     pub dry_run: bool,
-    /// A backup that isn't finished goes when nothing of it was written for so long
+    /// Remove an unfinished backup that has not been written to for this long
     #[arg(long, value_name = "DURATION", default_value = ABANDONED, value_parser = parse_duration)]
     pub unfinished_after: Duration,
 }
@@ -181,7 +185,7 @@ pub struct PruneArgs {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct KeepWithin {
     pub duration: Duration,
-    /// Written with the unit `m`, which means minutes here and months in restic.
+    /// True if the duration uses the unit `m`, which means minutes here but months in restic.
     pub is_ambiguous: bool,
 }
 

@@ -1,4 +1,5 @@
-//! Options of the commands for a job that follows its source: `reload`, `cutover`, `reverse`, `complete`.
+//! Command-line options of `sterna cutover`, `reverse`, `complete` and `reload`, which act on a
+//! running CDC job.
 
 use clap::{Args, ValueEnum};
 
@@ -25,21 +26,21 @@ Examples:
 pub struct CutoverArgs {
     #[command(flatten)]
     pub job: JobArg,
-    /// What to do instead of beginning one
+    /// Inspect or control a cutover instead of starting one
     #[arg(value_enum, conflicts_with_all = ["dry_run", "yes", "wait"])]
     pub action: Option<CutoverAction>,
     #[command(flatten)]
     pub how: How,
 }
 
-/// See [`CutoverArgs::action`].
+/// An operation on an existing cutover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum CutoverAction {
-    /// Say where applications write, and where the last cutover stands
+    /// Show the active side and the state of the latest cutover
     Status,
-    /// Give up the one that is under way, if it isn't past its commit point
+    /// Abort the running cutover, unless it has passed its commit point
     Abort,
-    /// All who write at the source have been stopped by hand: go on
+    /// Confirm that all writers on the source were stopped manually, and continue the cutover
     Stopped,
 }
 
@@ -51,16 +52,16 @@ pub struct ReverseArgs {
     pub how: How,
 }
 
-/// How the authority is moved.
+/// Options shared by `sterna cutover` and `sterna reverse`.
 #[derive(Clone, Debug, Args)]
 pub struct How {
-    /// Change nothing: say what is in the way, and how long writes would stand still
+    /// List blocking problems and estimate the write downtime without changing anything
     #[arg(long)]
     pub dry_run: bool,
-    /// Don't ask; without a terminal nobody is asked
+    /// Skip the confirmation prompt, which is shown only on a terminal
     #[arg(short, long)]
     pub yes: bool,
-    /// Wait until it is over
+    /// Wait until the cutover has finished or has been rolled back
     #[arg(long)]
     pub wait: bool,
 }
@@ -69,11 +70,11 @@ pub struct How {
 pub struct CompleteArgs {
     #[command(flatten)]
     pub job: JobArg,
-    /// Of a job that was cut over: let applications write at the other side too, whose data stands still
-    /// from then on
+    /// After a cutover, also remove the write block from the inactive side, which no longer
+    /// receives changes
     #[arg(long)]
     pub lift: bool,
-    /// Don't ask; without a terminal nobody is asked
+    /// Skip the confirmation prompt, which is shown only on a terminal
     #[arg(short, long)]
     pub yes: bool,
 }
@@ -90,7 +91,7 @@ Examples:
 pub struct ReloadArgs {
     #[command(flatten)]
     pub job: JobArg,
-    /// Tables to copy again, by name or pattern; more than once, or with commas
+    /// Reload the tables that match this name or pattern (may be repeated or comma-separated)
     #[arg(
         short,
         long = "table",

@@ -1,5 +1,5 @@
-//! Options that describe one migration, of `clone` and `plan` alike. What they make of a job is in
-//! `crate::job`.
+//! Command-line options that define a migration job, and the arguments of `sterna clone`, `follow`
+//! and `plan`.
 
 use std::path::PathBuf;
 
@@ -7,61 +7,61 @@ use clap::{Args, ValueEnum};
 use common::fidelity::Acceptance;
 use common::rules::TypeCast;
 
-/// A migration: two URLs and options, or a job file and what to add to it.
+/// Options that define a migration, given with two URLs or with a job file.
 #[derive(Clone, Debug, Args)]
 pub struct JobArgs {
-    /// URL of the source database, which is only read
+    /// URL of the source database
     #[arg(required_unless_present = "file", conflicts_with = "file")]
     pub source: Option<String>,
     /// URL of the target database
     #[arg(required_unless_present = "file", conflicts_with = "file")]
     pub target: Option<String>,
-    /// Read URLs, rules and all else from a job file, as `sterna apply` does; options given beside
-    /// it add to what it says, or stand in for it
+    /// Read the job from a job file, as `sterna apply` does; command-line options extend or
+    /// override the file
     #[arg(short, long, value_name = "FILE")]
     pub file: Option<PathBuf>,
-    /// Only tables that match (may be repeated)
+    /// Include only tables that match this pattern (may be repeated)
     #[arg(short = 't', long = "table", value_name = "GLOB")]
     pub tables: Vec<String>,
-    /// No tables that match, or objects by kind and name: 'view old_*' (may be repeated)
+    /// Exclude tables that match this pattern, or other objects by kind and name, such as 'view
+    /// old_*' (may be repeated)
     #[arg(short = 'x', long = "exclude", value_name = "GLOB")]
     pub exclude: Vec<String>,
-    /// Accept a loss for the columns that match, as in zero-date:orders.placed or 'nul-in-text:*'
-    /// (may be repeated); `sterna explain` lists the codes
+    /// Accept a lossy conversion for matching columns, such as zero-date:orders.placed or
+    /// 'nul-in-text:*' (may be repeated); `sterna explain` lists the codes
     #[arg(long, value_name = "CODE:TABLE.COLUMN")]
     pub accept: Vec<Acceptance>,
-    /// Make columns of a source's type another type of the target, as in 'tinyint(1)=boolean'
-    /// (may be repeated)
+    /// Map a source column type to a target type, such as 'tinyint(1)=boolean' (may be repeated)
     #[arg(long = "cast", value_name = "FROM=TO")]
     pub casts: Vec<TypeCast>,
-    /// What a schema (MySQL: a database) of the source is called in the target (may be repeated)
+    /// Rename a source schema (in MySQL, a database) on the target (may be repeated)
     #[arg(long = "map-schema", value_name = "FROM=TO", value_parser = parse_schema)]
     pub schemas: Vec<(String, String)>,
-    /// Copy PostgreSQL's large objects too
+    /// Also copy PostgreSQL large objects
     #[arg(long)]
     pub large_objects: bool,
-    /// Make the accounts that have rights in the source's database at the target too, with their
-    /// passwords and rights (between servers of one engine)
+    /// Also copy the accounts that have privileges on the source database, with their passwords and
+    /// privileges (same engine only)
     #[arg(long)]
     pub grants: bool,
-    /// What to do with tables that are at the target already [default: require-empty]
+    /// Choose how to handle tables that already exist on the target [default: require-empty]
     #[arg(long, value_enum)]
     pub target_mode: Option<Mode>,
     /// Allow recreate and truncate on a target that a cutover made the active side; rows written there
     /// since the cutover are lost
     #[arg(long)]
     pub overwrite_active_target: bool,
-    /// How the result is proven [default: full]
+    /// Choose how the copy is verified [default: full]
     #[arg(long, value_enum)]
     pub verify: Option<Verify>,
-    /// Accept that the source is written to meanwhile: the copy then shows no single moment
+    /// Allow writes to the source during the copy, even though the copy may then be inconsistent
     #[arg(long)]
     pub allow_changing_source: bool,
-    /// Go on when all is copied: apply the source's changes as they happen, until the job is
-    /// completed
+    /// After the initial copy, replicate changes continuously (CDC) until the job is completed
     #[arg(long)]
     pub follow: bool,
-    /// Copy only, though the source's log could be replayed: the source must stand still then
+    /// Do not replay changes made during the copy, even if the binlog or WAL is available; the
+    /// source must not be written to
     #[arg(long, conflicts_with = "follow")]
     pub no_replay: bool,
     /// Read one consistent snapshot even if the binlog or WAL could be replayed
@@ -71,36 +71,38 @@ pub struct JobArgs {
     /// its snapshot
     #[arg(long)]
     pub snapshot_lock: bool,
-    /// What to do when a table of the source is altered while it is followed [default: stop]
+    /// Choose how to handle schema changes on the source during CDC [default: stop]
     #[arg(long, value_enum)]
     pub drift: Option<Drift>,
-    /// What becomes of a table of the target that the source drops while it is followed [default: keep]
+    /// Choose what happens to a target table when its source table is dropped during CDC [default:
+    /// keep]
     #[arg(long, value_enum)]
     pub dropped: Option<Dropped>,
-    /// Have tables of PostgreSQL without a primary key log whole rows (REPLICA IDENTITY FULL) while the job
-    /// needs their changes, and put back what they logged before
+    /// Set REPLICA IDENTITY FULL on PostgreSQL tables without a primary key while the job needs
+    /// their changes, and restore the previous setting afterwards
     #[arg(long)]
     pub set_replica_identity: bool,
-    /// Size of a partition, the unit of commit and of retry [default: 64MiB]
+    /// Set the size of a partition, the unit in which rows are committed and retried [default:
+    /// 64MiB]
     #[arg(long, value_name = "SIZE")]
     #[arg(value_parser = common::size::parse_bytes)]
     pub partition_size: Option<u64>,
-    /// Most work at the source at once, a connection each [default: as many as there are slots]
+    /// Limit concurrent work on the source to N connections [default: the number of worker slots]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(2..))]
     pub max_source_connections: Option<u32>,
-    /// Most work at the target at once, a connection each [default: as many as there are slots]
+    /// Limit concurrent work on the target to N connections [default: the number of worker slots]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(2..))]
     pub max_target_connections: Option<u32>,
-    /// Set any key of a job file, as in throttle.max_rate.rows=50k/s (may be repeated)
+    /// Set a job-file key, such as throttle.max_rate.rows=50k/s (may be repeated)
     #[arg(long = "set", value_name = "KEY=VALUE")]
     pub set: Vec<String>,
-    /// Full speed, also where others work at the source and feel it
+    /// Disable automatic throttling, even if the job slows other queries on the source
     #[arg(long)]
     pub no_governor: bool,
-    /// Workers in this process
+    /// Run this many workers in this process
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
     pub workers: u32,
-    /// Partitions (or ranges) one worker works on at a time
+    /// Process up to this many partitions or key ranges concurrently in each worker
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=256))]
     pub slots: u32,
 }
@@ -134,15 +136,15 @@ Examples:
 pub struct CloneArgs {
     #[command(flatten)]
     pub job: JobArgs,
-    /// Where the progress is kept [default: a directory of its own for each source and target
-    /// below $XDG_STATE_HOME/sterna]
+    /// Store the job's progress in this directory [default: one directory per source and target
+    /// under $XDG_STATE_HOME/sterna]
     #[arg(long, value_name = "DIR")]
     pub state_dir: Option<PathBuf>,
-    /// With --follow: end the job, once what the source's log holds now is applied and proven
+    /// Finish a --follow job: apply the changes logged so far and verify the target
     #[arg(long)]
     pub complete: bool,
-    /// Going on with a job that follows, copy these tables again, alone, by name or pattern: what one of
-    /// them has stopped goes on with that
+    /// Copy the matching tables again when resuming a CDC job; this also resumes a job that failed
+    /// because of them
     #[arg(
         long,
         value_name = "GLOB",
@@ -150,19 +152,20 @@ pub struct CloneArgs {
         conflicts_with = "cancel"
     )]
     pub reload: Vec<String>,
-    /// Give up the job of these two databases that was stopped or has failed: its transactions are
-    /// ended, and what the source keeps for it is released. Rows that were committed stay
+    /// Cancel the stopped or failed job for this source and target: resolve its open transactions
+    /// and remove its replication slot or triggers, keeping committed rows
     #[arg(long, conflicts_with = "complete")]
     pub cancel: bool,
-    /// Don't ask before tables of the target are dropped or emptied; without a terminal nobody is asked
+    /// Skip the confirmation prompt before target tables are dropped or truncated, which is shown
+    /// only on a terminal
     #[arg(short, long)]
     pub yes: bool,
-    /// How progress is shown on stderr
+    /// Choose how progress is shown on stderr
     #[arg(long, value_enum, default_value_t = ProgressMode::Auto)]
     pub progress: ProgressMode,
 }
 
-/// `sterna follow`: no copy, only changes.
+/// Arguments of `sterna follow`, which replicates changes without an initial copy.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "The target must already contain the tables and rows that the source had at
 the given position. They can be copied with another tool or with
@@ -181,7 +184,7 @@ Example:
 pub struct FollowArgs {
     #[command(flatten)]
     pub clone: CloneArgs,
-    /// Where to begin: everything up to it is in the target
+    /// Start replicating from this position; the target must contain all changes up to it
     #[arg(long, value_name = "POSITION")]
     pub from: String,
 }
@@ -206,62 +209,64 @@ Examples:
 pub struct PlanArgs {
     #[command(flatten)]
     pub job: JobArgs,
-    /// Print nothing but the statements that would be run at the target
+    /// Print only the DDL statements that would run on the target
     #[arg(long)]
     pub ddl: bool,
-    /// List every column, also those that are exact
+    /// List all columns, including those with an exact type mapping
     #[arg(long)]
     pub all_columns: bool,
 }
 
-/// [`common::job::TargetMode`] on the command line.
+/// Values of `--target-mode`, which controls the handling of existing target tables.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Mode {
-    /// Refuse if one of them is there
+    /// Fail if any of the tables already exists on the target
     RequireEmpty,
-    /// Add rows to them
+    /// Add rows to the existing tables
     Append,
-    /// Empty them first
+    /// Delete all rows from the existing tables before copying
     Truncate,
-    /// Drop and create them
+    /// Drop the existing tables and create them again
     Recreate,
 }
 
-/// [`common::change::DriftMode`] on the command line.
+/// Values of `--drift`, which controls the handling of schema changes during CDC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Drift {
-    /// Stop the job, by name, and keep the position
+    /// Stop the job with an error that names the change, and keep the replication position
     Stop,
-    /// Alter the target's table, or copy it again as it is then, alone, and new tables too, while the others are followed
+    /// Alter or reload the target table, and copy new tables, while the other tables keep
+    /// replicating
     Apply,
 }
 
-/// [`common::job::Dropped`] on the command line.
+/// Values of `--dropped`, which controls the handling of tables dropped on the source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Dropped {
-    /// It stays as it was, and the report names it
+    /// Leave the target table unchanged and list it in the report
     Keep,
-    /// It goes when the job is completed, once all others are proven; on a terminal that asks first
+    /// Drop the target table when the job completes, after all other tables are verified; asks for
+    /// confirmation on a terminal
     Drop,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Verify {
-    /// Read every row of the target back and compare
+    /// Read back every target row and compare it
     Full,
-    /// Don't; the report says so
+    /// Skip verification and state that in the report
     None,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum ProgressMode {
-    /// bar in a terminal, else plain
+    /// Use bar on a terminal, and plain otherwise
     Auto,
-    /// A bar for each running table
+    /// Show a progress bar for each table being copied
     Bar,
-    /// A line every few seconds
+    /// Print a line every few seconds
     Plain,
-    /// A JSON object every second
+    /// Print a JSON object every second
     Json,
     None,
 }

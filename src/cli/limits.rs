@@ -1,4 +1,5 @@
-//! Options of what spares the databases of a job that runs.
+//! Command-line options for throttling: the arguments of `sterna set` and the related worker
+//! options.
 
 use clap::Args;
 use clap::builder::BoolishValueParser;
@@ -30,22 +31,22 @@ Examples:
 pub struct SetArgs {
     #[command(flatten)]
     pub job: JobArg,
-    /// KEY=VALUE sets, KEY=? shows
+    /// Change a setting with KEY=VALUE, or show it with KEY=?
     #[arg(value_name = "KEY=VALUE")]
     pub settings: Vec<String>,
-    /// Take a key and all below it back (may be repeated)
+    /// Remove a setting and all keys under it (may be repeated)
     #[arg(long, value_name = "KEY")]
     pub unset: Vec<String>,
 }
 
-/// What a worker may ask on behalf of jobs.
+/// Options that control which commands and load probes a worker runs for jobs.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct AsksArgs {
-    /// Run commands that jobs name, in `throttle.command` and as hooks of a cutover: whoever may submit a
-    /// job decides then what runs here
+    /// Run the commands that jobs specify in `throttle.command` and cutover hooks; anyone who can
+    /// submit a job can then run commands on this worker
     #[arg(long, env = "STERNA_ALLOW_COMMANDS", value_parser = BoolishValueParser::new())]
     pub allow_commands: bool,
-    /// Full speed for all jobs, also where others work at their sources
+    /// Disable automatic throttling for all jobs, even if they slow other queries on their sources
     #[arg(long, env = "STERNA_NO_GOVERNOR", value_parser = BoolishValueParser::new())]
     pub no_governor: bool,
 }

@@ -1,4 +1,4 @@
-//! Options of what comes before and after a migration: `check`, `verify`, `repair`.
+//! Command-line options of `sterna check`, `sterna verify` and `sterna repair`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -19,13 +19,13 @@ Examples:
 pub struct CheckArgs {
     #[command(flatten)]
     pub job: JobArgs,
-    /// Only checks whose name matches (may be repeated)
+    /// Include only checks whose name matches this pattern (may be repeated)
     #[arg(long = "include-check", alias = "include", value_name = "GLOB")]
     pub include: Vec<String>,
-    /// No checks whose name matches (may be repeated)
+    /// Exclude checks whose name matches this pattern (may be repeated)
     #[arg(long = "exclude-check", value_name = "GLOB")]
     pub skip: Vec<String>,
-    /// Write a report that needs nothing else to be read
+    /// Write a self-contained HTML report to this file
     #[arg(long, value_name = "FILE")]
     pub html: Option<PathBuf>,
 }
@@ -33,7 +33,7 @@ pub struct CheckArgs {
 #[derive(Clone, Debug, Args)]
 #[command(mut_arg("source", |arg| arg.required_unless_present("of")))]
 #[command(mut_arg("target", |arg| arg.required_unless_present("of")))]
-// They say how to copy, which `verify` refuses.
+// Hide the copy options, which `sterna verify` rejects.
 #[command(mut_args(|arg| match arg.get_id().as_str() {
     "snapshot" | "snapshot_lock" => arg.hide(true),
     "follow" | "no_replay" | "drift" | "dropped" | "target_mode" | "verify" | "allow_changing_source" => {
@@ -52,33 +52,33 @@ Examples:
 pub struct VerifyArgs {
     #[command(flatten)]
     pub job: JobArgs,
-    /// Verify what this job of the cluster copied, with the cluster's workers
+    /// Verify the tables of this cluster job, using the cluster's workers
     #[arg(short = 'j', long = "job", value_name = "JOB", conflicts_with_all = ["source", "target", "file"])]
     pub of: Option<String>,
-    /// Compare only these columns, and the keys (may be repeated)
+    /// Compare only these columns and the key columns (may be repeated)
     #[arg(long = "columns", value_name = "TABLE.COLUMN", value_parser = parse_column)]
     pub columns: Vec<String>,
-    /// Compare only so much of each table, in whole key ranges, as in 5%
+    /// Compare only this percentage of each table's key ranges, such as 5%
     #[arg(long, value_name = "PERCENT", value_parser = parse_percent)]
     pub sample: Option<u32>,
-    /// Let servers of one engine fold the rows themselves; rows travel only where they differ
+    /// Compute checksums on the servers and transfer rows only where they differ (same engine only)
     #[arg(long)]
     pub fast: bool,
-    /// At most so many rows a second over both ends, as in 200k
+    /// Limit the rows read per second from source and target combined, such as 200k
     #[arg(long, value_name = "ROWS", value_parser = parse_rate)]
     pub rate: Option<u64>,
-    /// Write a plan for `sterna repair`
+    /// Write a repair plan for `sterna repair` to this file
     #[arg(long, value_name = "FILE")]
     pub plan: Option<PathBuf>,
-    /// Write a report that needs nothing else to be read
+    /// Write a self-contained HTML report to this file
     #[arg(long, value_name = "FILE")]
     pub html: Option<PathBuf>,
-    /// Where the progress is kept: the same command again goes on there
+    /// Store progress in this directory, from which the same command resumes
     #[arg(long, value_name = "DIR", env = "STERNA_STATE_DIR")]
     pub state_dir: Option<PathBuf>,
     #[arg(long, value_enum, default_value_t = ProgressMode::Auto)]
     pub progress: ProgressMode,
-    /// With -j: wait at most so long
+    /// Stop waiting for the cluster after this long (with -j)
     #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = parse_duration)]
     pub timeout: Duration,
 }
@@ -92,28 +92,28 @@ Examples:
   sterna repair --plan repair.json --dry-run
   sterna repair --plan repair.json --only missing")]
 pub struct RepairArgs {
-    /// The plan that `sterna verify --plan` wrote
+    /// Read the repair plan that `sterna verify --plan` wrote
     #[arg(long, value_name = "FILE")]
     pub plan: PathBuf,
-    /// Say what would be done, change nothing
+    /// Show what would be repaired without changing anything
     #[arg(long)]
     pub dry_run: bool,
-    /// Mend only rows of this class (may be repeated)
+    /// Repair only this class of differences (may be repeated)
     #[arg(long, value_name = "CLASS", value_parser = ["missing", "extra", "different"])]
     pub only: Vec<String>,
-    /// Workers and their slots in this process
+    /// Run this many workers in this process
     #[arg(long, default_value_t = 1)]
     pub workers: u32,
     #[arg(long, default_value_t = 4)]
     pub slots: u32,
-    /// Where the progress is kept: the same command again goes on there
+    /// Store progress in this directory, from which the same command resumes
     #[arg(long, value_name = "DIR", env = "STERNA_STATE_DIR")]
     pub state_dir: Option<PathBuf>,
     #[arg(long, value_enum, default_value_t = ProgressMode::Auto)]
     pub progress: ProgressMode,
 }
 
-/// A pattern over `table.column`.
+/// Parses a `TABLE.COLUMN` pattern.
 fn parse_column(text: &str) -> Result<String, String> {
     if text.contains('.') {
         Ok(text.to_owned())
@@ -122,7 +122,7 @@ fn parse_column(text: &str) -> Result<String, String> {
     }
 }
 
-/// `5%`, `0.5%`, `5` in thousandths.
+/// Parses a percentage such as `5%`, `0.5%` or `5` into thousandths.
 pub fn parse_percent(text: &str) -> Result<u32, String> {
     let number = text.strip_suffix('%').unwrap_or(text);
     match number.parse::<f64>() {
@@ -133,7 +133,7 @@ pub fn parse_percent(text: &str) -> Result<u32, String> {
     }
 }
 
-/// `500`, `200k`, `1.5M`.
+/// Parses a number of rows per second, such as `500`, `200k` or `1.5M`.
 fn parse_rate(text: &str) -> Result<u64, String> {
     let (number, unit) = match text.as_bytes().last() {
         Some(b'k' | b'K') => (&text[..text.len() - 1], 1e3),

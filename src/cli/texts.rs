@@ -1,4 +1,4 @@
-//! Longer texts of the command line.
+//! Help text for the exit codes and the top-level examples.
 
 /// Exit statuses, as `sterna help exit-codes` shows them.
 pub const EXIT_CODES: &str = "Exit codes (never reassigned; treat any unknown nonzero code as a failure):

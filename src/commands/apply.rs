@@ -1,6 +1,7 @@
-//! `sterna apply`: submits a job file, or brings its job in line with what has changed in it. The same
-//! file again changes nothing, so that a timer may apply it. A job of that name between other databases
-//! is an error: two people may have had the same idea.
+//! `sterna apply`: submits a job file, or updates the existing job to match it.
+//!
+//! Applying an unchanged file has no effect, so the command can run on a schedule. An existing job
+//! with the same name but different databases is an error, because it may belong to another user.
 
 use common::code::{Code, Failure};
 use common::job::{Change, JobSpec, changes, is_one_migration};
@@ -14,7 +15,7 @@ use crate::error::Result;
 use crate::signals::Signals;
 use crate::{files, output};
 
-/// What was done, and what may come next.
+/// The result of applying a job file, with a hint for the next command.
 struct Done {
     answer: Value,
     said: String,
@@ -34,7 +35,7 @@ pub async fn run(
         Some((job, known)) => bring(client, &spec, (&job, &known), args.again).await?,
     };
     match (global.output, args.wait_for) {
-        // With --wait-for the answer is the status at the end: one JSON document on stdout.
+        // With --wait-for, print only the final status, so that stdout holds one JSON document.
         (Output::Json, Some(_)) => {}
         (Output::Json, None) => output::json(&done.answer)?,
         (Output::Table, waits) => {
@@ -50,8 +51,8 @@ pub async fn run(
     }
 }
 
-/// The job of that name, if this file describes it, and its options. Of any other one the
-/// cluster says what it thinks.
+/// Returns the status and options of the job with the same name, if it is the same migration and is
+/// not cancelled. The cluster reports other name conflicts on submission.
 async fn before(client: &Client, spec: &JobSpec) -> Result<Option<(JobStatus, SpecStatus)>> {
     let Some(job) = client.find_job(&spec.name).await? else {
         return Ok(None);
@@ -83,7 +84,8 @@ fn url_conflict(existing: &JobSpec, wanted: &JobSpec) -> Failure {
         .fix("to start a separate job, choose a different name")
 }
 
-/// What changed in the file since it was last applied. Limits from `sterna set` are no change of the file.
+/// Returns the options that changed in the file since it was last applied, ignoring overrides from
+/// `sterna set`.
 fn file_changes(known: &SpecStatus, spec: &JobSpec) -> Vec<Change> {
     let mut declared = known.spec.clone();
     if let Some(throttle) = &known.declared_throttle {
@@ -92,7 +94,8 @@ fn file_changes(known: &SpecStatus, spec: &JobSpec) -> Vec<Change> {
     changes(&declared, spec)
 }
 
-/// Gives the job the file's options. Limits from `sterna set` stay until the file's own limits change.
+/// Updates the job with the file's options. Overrides from `sterna set` remain until the file's
+/// throttling settings change.
 async fn amend(client: &Client, known: &SpecStatus, spec: &JobSpec) -> Result<JobStatus> {
     if known.declared_throttle.as_ref() != Some(&spec.throttle) {
         return client.amend(&spec.name, spec).await;
@@ -126,7 +129,7 @@ async fn bring(
     let changed = file_changes(known, spec);
     let names: Vec<String> = changed.iter().map(ToString::to_string).collect();
     let names = names.join(", ");
-    // How something is copied says nothing about what is there by now.
+    // Options that affect only how rows are copied do not invalidate a completed copy.
     let as_copied = changed.iter().all(|change| change.at_any_time);
     if job.phase == Phase::Completed && again {
         return submit(client, spec, "submitted again").await;

@@ -1,4 +1,5 @@
-//! `sterna check`: named checks of both ends, in this process. Changes nothing, keeps nothing.
+//! `sterna check`: runs the preflight checks on source and target in this process and prints the
+//! results. Changes nothing and stores no state.
 
 use common::check::{Check, Grade};
 use common::code::{Code, Failure};

@@ -1,5 +1,5 @@
-//! `sterna clone`: one migration in one process. How it runs, resumes and stops is in
-//! [`crate::run`].
+//! `sterna clone` and `sterna follow`: run one migration on an embedded cluster in this process,
+//! and print its report.
 
 use common::archive::is_archive;
 use common::change::FollowMode;
@@ -27,7 +27,7 @@ pub async fn run(
     copy(args, asked, global, signals).await
 }
 
-/// The same for a job that was made of the arguments.
+/// Runs or cancels a job that was already built from the arguments, and prints the result.
 pub async fn copy(
     args: CloneArgs,
     (spec, secrets): (JobSpec, Secrets),
@@ -81,7 +81,8 @@ pub async fn copy(
     }
 }
 
-/// `made`: the backup that it is, of a copy into an archive; and what changed since another.
+/// Prints the final report and returns the exit status. For a copy into an archive, the tuple holds
+/// the backup's name and, if it is incremental, its summary.
 fn finished(
     status: &JobStatus,
     spec: &JobSpec,
@@ -98,8 +99,8 @@ fn finished(
         }
         failure
     })?;
-    // Never exit 0 for a proof that was asked for and isn't there; where nobody can prove it,
-    // because the source goes on being written to, the report says so.
+    // Never exit with 0 if the requested verification is missing. The exception is a table that is
+    // still being written to on the source, which the report mentions.
     let unproven = |table: &&TableStatus| !table.verified && !table.written_since && !table.gone;
     let tables = status.tables.iter().filter(unproven);
     if spec.verify == VerifyMode::Full && tables.clone().next().is_some() {

@@ -1,5 +1,5 @@
-//! `sterna complete`: the end of a job that follows. One that was cut over says first what it removes at
-//! both ends, and what it leaves there.
+//! `sterna complete`: finishes a CDC job. After a cutover, first lists what will be removed and
+//! kept on each side, and asks for confirmation.
 
 use common::state::Phase;
 use common::status::JobStatus;
@@ -20,7 +20,7 @@ pub async fn run(args: CompleteArgs, client: &Client, global: &Global) -> Result
         }
         return intent::run(job, "complete", client, global).await;
     }
-    // Once more: an end that doesn't answer is given up.
+    // Repeating the command abandons the cleanup on a side that is unreachable.
     let again = { status.follow.as_ref() }.is_some_and(|follow| follow.completing);
     let text = if again {
         what_stays(&status)

@@ -1,4 +1,4 @@
-//! `sterna completions` and `sterna man`.
+//! `sterna completions` and `sterna man`: generate shell completion scripts and man pages.
 
 use std::path::Path;
 
@@ -15,7 +15,7 @@ pub fn script(shell: clap_complete::Shell) -> Result<u8> {
     print(&text)
 }
 
-/// The page of `sterna` itself on stdout, or one page a command into `dir`.
+/// Prints the main man page on stdout, or writes one page per command into `dir`.
 pub fn man(dir: Option<&Path>) -> Result<u8> {
     let unwritable = |shown: std::path::Display<'_>, error| io(Code::Usage, shown, &error);
     match dir {

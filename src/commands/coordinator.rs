@@ -1,4 +1,4 @@
-//! `sterna coordinator`: one member of the cluster, until a signal.
+//! `sterna coordinator`: runs one coordinator until it receives a signal or its storage fails.
 
 use common::code::{Code, Failure};
 use common::limits::Limits;
@@ -18,10 +18,11 @@ pub async fn run(args: CoordinatorArgs, mut signals: Signals) -> Result<u8> {
     output::line(&listening(Some(grpc), http))?;
     let end = tokio::select! {
         status = signals.stop_or_stdin(exit_with_stdin) => Ok(status),
-        // Whoever started it can make space and start it again; the others go on without it.
+        // Exit so that the operator can free disk space and restart. The other coordinators
+        // continue.
         failure = embedded::failed(&coordinator) => Err(failure),
     };
-    // Leadership is handed over first: no election has to time out.
+    // Shutdown transfers leadership first, which avoids waiting for an election timeout.
     coordinator.shutdown().await;
     end
 }
@@ -51,7 +52,7 @@ fn config(args: CoordinatorArgs) -> Result<CoordinatorConfig> {
     })
 }
 
-/// The line that scripts read: `listening grpc=HOST:PORT http=HOST:PORT`.
+/// Formats the startup line that scripts parse: `listening grpc=HOST:PORT http=HOST:PORT`.
 pub fn listening(grpc: Option<String>, http: Option<String>) -> String {
     let mut line = "listening".to_owned();
     for (name, address) in [("grpc", grpc), ("http", http)] {

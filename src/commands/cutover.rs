@@ -1,5 +1,7 @@
-//! `sterna cutover` and `sterna reverse`: the applications are led to the other end of a job. The steps are
-//! the cluster's; here they are asked for, watched and told.
+//! `sterna cutover` and `sterna reverse`: switch applications to the other side of a CDC job.
+//!
+//! The cluster performs the steps. This module requests the cutover, polls its progress and prints
+//! the result.
 
 use std::time::Duration;
 
@@ -57,7 +59,8 @@ pub async fn run(
     }
 }
 
-/// To the end `to`.
+/// Starts a cutover, or its dry run, that makes `to` the active side. Waits for the result if
+/// `--wait` is set.
 pub async fn lead(
     job: &str,
     to: Side,
@@ -107,7 +110,7 @@ pub async fn lead(
     show(&status, global)
 }
 
-/// What is refused first may not be all that is in the way: a dry run finds the rest.
+/// Extends a cutover refusal with all other blocking problems, which it finds with a dry run.
 async fn with_the_rest(first: Failure, job: &str, to: Side, client: &Client) -> Failure {
     if first.code != Code::CutoverRefused {
         return first;
@@ -129,7 +132,7 @@ fn is_in_the_way(cutover: &CutoverStatus) -> bool {
     checks.any(|check| check.grade == Grade::Failed)
 }
 
-/// Tells of each step when it is over, and why one is tried again.
+/// Returns a callback that prints each finished step, new warning, manual action and retry once.
 fn telling(quiet: bool) -> impl FnMut(&CutoverStatus) {
     let (mut told, mut warned, mut again, mut by_hand) = (0, Vec::new(), None, None);
     move |cutover: &CutoverStatus| {
@@ -158,7 +161,7 @@ fn telling(quiet: bool) -> impl FnMut(&CutoverStatus) {
     }
 }
 
-/// Why, and what can be done about it.
+/// Formats the error and remedies of a step that is being retried.
 fn tried_again(failure: &Failure) -> Vec<String> {
     let fixes = failure.fixes.iter().map(|fix| format!("            {fix}"));
     let why = format!("retrying    {failure}");
@@ -173,7 +176,7 @@ fn show(status: &JobStatus, global: &Global) -> Result<u8> {
     Ok(0)
 }
 
-/// What is in nobody's way, and should be known.
+/// Formats the checks that produced a warning but do not block the cutover.
 fn warnings(cutover: &CutoverStatus) -> Vec<String> {
     let checks = cutover.checks.iter();
     let warnings = checks.filter(|check| check.grade == Grade::Warning);
@@ -181,7 +184,8 @@ fn warnings(cutover: &CutoverStatus) -> Vec<String> {
     warnings.map(line).collect()
 }
 
-/// Asks both ends, and says what was found; 13 if something is in the way.
+/// Runs the cutover checks on both sides and prints the results. Returns exit status 13 if a check
+/// blocks the cutover.
 async fn look(job: &str, to: Side, client: &Client, global: &Global) -> Result<u8> {
     let status = looked(job, to, client).await?;
     let Some(cutover) = &status.cutover else {
@@ -247,7 +251,7 @@ fn findings(status: &JobStatus, cutover: &CutoverStatus) -> String {
     lines.join("\n")
 }
 
-/// Waits for the round's end, either way.
+/// Polls until the cutover attempt has finished or has been rolled back.
 async fn until_over(
     job: &str,
     client: &Client,
@@ -268,7 +272,8 @@ async fn until_over(
     }
 }
 
-/// Nobody answers who knows where applications write.
+/// Converts an error about an unreachable or leaderless cluster into one stating that the active
+/// side is unknown.
 fn unknown(job: &str, failure: Failure) -> Failure {
     if !matches!(failure.code, Code::NoLeader | Code::NoCoordinator) {
         return failure;
@@ -280,13 +285,13 @@ fn unknown(job: &str, failure: Failure) -> Failure {
     unknown
 }
 
-/// Who has the authority, and what the last round came to.
+/// Returns status lines for the active side, the latest cutover attempt and reverse replication.
 pub fn lines(status: &JobStatus) -> Vec<String> {
     let (Some(authority), Some(cutover)) = (status.authority, &status.cutover) else {
         return Vec::new();
     };
     let mut lines = vec![format!("active side {authority}: applications write there")];
-    // Who only looked was told what there is.
+    // A finished dry run has already printed its results, so show the last real attempt.
     let cutover = match &cutover.last {
         Some(last) if cutover.step.is_over() => &**last,
         _ => cutover,

@@ -1,4 +1,5 @@
-//! `sterna events`: what happened. A partition's lines, read in order, are its two-phase commit.
+//! `sterna events`: prints the cluster's event history. The events of one partition show the steps
+//! of its two-phase commit.
 
 use std::time::Duration;
 
@@ -35,7 +36,8 @@ async fn print(args: EventsArgs, client: &Client, global: &Global) -> Result<()>
         match end {
             Ok(()) if !args.follow => return Ok(()),
             Ok(()) => {}
-            // Another coordinator has the same events: go on after the last one seen.
+            // All coordinators have the same events, so reconnect and continue after the last one
+            // printed.
             Err(failure) if failure.code == Code::NoCoordinator && args.follow => {}
             Err(failure) => return Err(failure),
         }
@@ -56,14 +58,15 @@ async fn pass(request: &mut EventsRequest, client: &Client, global: &Global) -> 
             request.after = request.after.max(seq);
         }
         match global.output {
-            // One object a line, for jq and friends.
+            // Print one object per line, for tools such as jq.
             Output::Json => output::plain(&event.to_string())?,
             Output::Table => output::line(&line(&event))?,
         }
     }
 }
 
-/// `2026-12-01T12:01:02.345Z  shop  p17  prepared  epoch=3 rows=120 …`
+/// Formats an event as one line: time, job, work unit, event name, and the remaining fields as
+/// `key=value`.
 fn line(event: &Value) -> String {
     let at = event["at_ms"].as_u64().or_else(|| event["at"].as_u64());
     let unit = ["partition", "task", "unit", "worker"];
@@ -97,7 +100,8 @@ fn line(event: &Value) -> String {
     text.trim_end().to_owned()
 }
 
-/// Ids are numbers in JSON and have a letter for people; workers have names.
+/// Formats one field of an event. Numeric IDs get a prefix (`p`, `t` or `w`), and workers are shown
+/// by name if it is known.
 fn named(event: &Value, key: &str) -> String {
     let value = &event[key];
     let letter = match (key, value.is_number()) {

@@ -1,4 +1,4 @@
-//! `sterna explain`: what an error code, or the code of a loss, means.
+//! `sterna explain`: describes an error code or a data loss code, or lists all codes.
 
 use common::code::{Code, Failure};
 use common::fidelity::Loss;

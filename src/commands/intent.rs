@@ -1,4 +1,5 @@
-//! `sterna pause`, `resume`, `complete` and `cancel`: what the user wants of a job.
+//! `sterna pause`, `sterna resume` and `sterna cancel`: set the desired state (the intent) of a
+//! job. `sterna complete` also sends its request through this module.
 
 use crate::cli::{Global, Output};
 use crate::client::Client;

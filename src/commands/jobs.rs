@@ -1,4 +1,4 @@
-//! `sterna jobs`: all jobs, the newest last.
+//! `sterna jobs`: lists all jobs of the cluster, newest last.
 
 use serde_json::Value;
 

@@ -1,4 +1,4 @@
-//! One file per verb.
+//! Implementations of the CLI commands, grouped by task, and the dispatcher that runs them.
 
 mod apply;
 mod backup;
@@ -35,7 +35,7 @@ use crate::error::Result;
 use crate::output;
 use crate::signals::Signals;
 
-/// Runs the command; its exit status.
+/// Runs the parsed command and returns its exit status.
 pub async fn run(cli: Cli, signals: Signals) -> Result<u8> {
     let Cli { global, command } = cli;
     let client = || Client::new(&global.cluster);

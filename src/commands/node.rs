@@ -1,4 +1,4 @@
-//! `sterna node`: the workers.
+//! `sterna node`: lists, drains and undrains the cluster's workers.
 
 use proto::v1;
 use serde_json::Value;

@@ -1,4 +1,5 @@
-//! `sterna operator`: the coordinators among themselves, and transactions in doubt.
+//! `sterna operator raft` and `sterna operator txn`: manage the Raft membership and list unfinished
+//! prepared transactions.
 
 use proto::v1;
 use serde_json::Value;
@@ -12,7 +13,7 @@ pub async fn run(command: OperatorCommand, client: &Client, global: &Global) -> 
     match command {
         OperatorCommand::Raft(command) => raft(command, client, global).await?,
         OperatorCommand::Txn(TxnCommand::List) => transactions(client, global).await?,
-        // It needs no cluster, see `super::slot`.
+        // Replication slot commands need no cluster and are dispatched separately.
         OperatorCommand::Slot(_) => {}
     }
     Ok(0)
@@ -80,7 +81,7 @@ async fn peers(client: &Client, global: &Global) -> Result<()> {
     Ok(())
 }
 
-/// How many more coordinators may be lost.
+/// Describes how many more coordinators can fail before the quorum is lost.
 fn tolerance(peers: &[Value]) -> String {
     let voters = peers.iter().filter(|peer| peer["voter"] == true);
     let away = |peer: &&Value| peer["state"] == "unreachable" || peer["state"] == "stopped";
@@ -126,7 +127,7 @@ async fn transactions(client: &Client, global: &Global) -> Result<()> {
     output::line(&list(&found, &columns))
 }
 
-/// A table of JSON objects: (header, key).
+/// Renders JSON objects as a table. Each column is a pair of header and JSON key.
 pub fn list(rows: &[Value], columns: &[(&str, &str)]) -> String {
     let headers: Vec<&str> = columns.iter().map(|(header, _)| *header).collect();
     let row = |row: &Value| columns.iter().map(|(_, key)| cell(row, key)).collect();

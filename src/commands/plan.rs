@@ -1,5 +1,5 @@
-//! `sterna plan`: what a job would do, made in this process from both ends and shown. Changes
-//! nothing, keeps nothing, needs no cluster.
+//! `sterna plan`: inspects source and target, and prints what a job would do. Changes nothing,
+//! stores no state and needs no cluster.
 
 mod estimate;
 mod outcome;
@@ -35,14 +35,15 @@ pub async fn run(args: PlanArgs, global: &Global, mut signals: Signals) -> Resul
 fn show(outcome: &Outcome, spec: &JobSpec, args: &PlanArgs, global: &Global) -> Result<()> {
     match (global.output, args.ddl) {
         (Output::Json, _) => output::json(&shape::json(outcome, spec)),
-        // A script is run from its first line to its last: half a one is none.
+        // Print the DDL only if the plan has no problems, because a partial script must not be run.
         (Output::Table, true) if outcome.problems.is_empty() => output::script(&text::ddl(outcome)),
         (Output::Table, true) => Ok(()),
         (Output::Table, false) => output::line(&text::text(outcome, spec, args.all_columns)),
     }
 }
 
-/// Says on stderr what stands in the way; the exit status. As JSON it is part of the plan.
+/// Prints the plan's blocking problems on stderr and returns the exit status. JSON output already
+/// includes them in the plan.
 fn refuse(outcome: &Outcome, global: &Global) -> u8 {
     let Some(failure) = outcome.refusal() else {
         return 0;

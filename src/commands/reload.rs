@@ -1,4 +1,5 @@
-//! `sterna reload`: tables of a job that follows are copied again, alone.
+//! `sterna reload`: copies selected tables of a CDC job again while the other tables keep
+//! replicating.
 
 use crate::cli::{Global, Output, ReloadArgs};
 use crate::client::Client;

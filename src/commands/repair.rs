@@ -1,4 +1,5 @@
-//! `sterna repair`: the target made equal where `sterna verify` found differences.
+//! `sterna repair`: makes the target match the source in the key ranges where `sterna verify` found
+//! differences.
 
 use common::code::{Code, Failure};
 use common::job::{JobSpec, Purpose, SecretRef, TargetMode};
@@ -56,13 +57,14 @@ fn as_repair(plan: RepairPlan, args: &RepairArgs) -> JobSpec {
     };
     JobSpec {
         purpose: Purpose::Repair(options),
-        // The tables are there and stay.
+        // The target tables already exist and must be kept.
         target_mode: TargetMode::Append,
         ..plan.spec
     }
 }
 
-/// Passwords that were given to the verifying process are not in the plan.
+/// Looks up the passwords again, because a repair plan does not store those that were given to
+/// `sterna verify`.
 fn secrets(spec: &JobSpec) -> Result<Secrets> {
     let mut secrets = Secrets::default();
     for end in [&spec.source, &spec.target] {

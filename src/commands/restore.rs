@@ -1,4 +1,4 @@
-//! `sterna restore`: a copy whose source is a backup.
+//! `sterna restore`: runs a copy job whose source is a backup, optionally up to a point in time.
 
 use common::code::{Code, Failure};
 use common::engine::archive::{self, Until};
@@ -11,7 +11,7 @@ use crate::signals::Signals;
 
 pub async fn run(mut args: RestoreArgs, global: &Global, signals: Signals) -> Result<u8> {
     checked_archive(args.clone.job.source.as_deref())?;
-    // As restic has it.
+    // As in restic, "latest" selects the newest backup.
     let asked = args.backup.as_deref().filter(|name| *name != "latest");
     let until = until(&args)?;
     if asked.is_some() || until.is_some() {
@@ -31,7 +31,7 @@ pub async fn run(mut args: RestoreArgs, global: &Global, signals: Signals) -> Re
     Box::pin(clone::run(args.clone, None, global, signals)).await
 }
 
-/// As of when the archive is to be read; None = as it is.
+/// Returns the time or position to restore to, or `None` to restore the whole backup.
 fn until(args: &RestoreArgs) -> Result<Option<Until>> {
     match (&args.to_time, &args.to_position) {
         (Some(text), _) => {
@@ -45,7 +45,7 @@ fn until(args: &RestoreArgs) -> Result<Option<Until>> {
     }
 }
 
-/// The time zone of this machine's clock; empty = it can't be told.
+/// Returns the name of the local time zone, or an empty string if it cannot be determined.
 fn zone() -> String {
     if let Ok(zone) = std::env::var("TZ") {
         let zone = zone.trim_start_matches(':');
@@ -61,7 +61,7 @@ fn zone() -> String {
     }
 }
 
-/// The URL of one backup in an archive.
+/// Returns the URL of the backup `name` within the archive at `url`.
 fn of_backup(url: &str, name: &str) -> String {
     let (place, options) = url.split_at(url.find('?').unwrap_or(url.len()));
     format!("{}/{name}{options}", place.trim_end_matches('/'))

@@ -1,4 +1,4 @@
-//! `sterna set`: how a job spares its databases, shown and changed while it runs.
+//! `sterna set`: shows or changes the throttling settings of a running job.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use crate::client::Client;
 use crate::error::Result;
 use crate::{output, settings};
 
-/// As often somebody else may change the same job in between.
+/// Maximum number of attempts when another client changes the same job concurrently.
 const ATTEMPTS: u32 = 4;
 
 const OTHERS: &str = "to change options other than throttling, edit the job file and run `sterna apply`";
@@ -54,7 +54,7 @@ pub async fn run(args: &SetArgs, client: &Client, global: &Global) -> Result<u8>
     Ok(0)
 }
 
-/// The job as it is to be.
+/// Returns the job's options with the requested changes applied and validated.
 fn changed(known: &JobSpec, args: &SetArgs) -> Result<JobSpec> {
     let mut root = tree(&known.throttle);
     for key in &args.unset {
@@ -89,7 +89,8 @@ fn changed(known: &JobSpec, args: &SetArgs) -> Result<JobSpec> {
     ))
 }
 
-/// A key with a slip would be told as one that isn't set, and what was to be taken back would stay.
+/// Rejects an unknown key. Otherwise a misspelled key would be shown as "not set", and `--unset`
+/// would silently do nothing.
 fn check(key: &str) -> Result<()> {
     let nodes = settings::parse_all(&[format!("{key}=0")])?;
     let unknown: Vec<_> = nodes.iter().flat_map(unknown_keys).collect();
@@ -104,7 +105,8 @@ fn is_question(setting: &str) -> bool {
     settings::split(setting).is_some_and(|(_, value)| value == "?")
 }
 
-/// The keys to tell of: those that were asked for, and what has changed; all where nothing was said.
+/// Returns the keys to print: those that were named or changed, or all keys if the command has no
+/// arguments.
 fn asked(args: &SetArgs, before: &Settings, after: &Settings) -> Result<BTreeSet<String>> {
     let all: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
     if args.settings.is_empty() && args.unset.is_empty() {
@@ -147,7 +149,7 @@ fn told(key: &str, before: &Settings, after: &Settings) -> serde_json::Value {
     serde_json::json!({"was": before.get(key), "is": after.get(key)})
 }
 
-/// `throttle.max_rate.rows  20k/s -> 50k/s`
+/// Formats a setting and its change, such as `throttle.max_rate.rows  20k/s -> 50k/s`.
 fn line(key: &str, before: Option<&String>, after: Option<&String>) -> String {
     let shown = |value: Option<&String>| value.map_or("not set", String::as_str).to_owned();
     if before == after {

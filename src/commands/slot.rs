@@ -1,6 +1,7 @@
-//! `sterna operator slot`: what following keeps at a source. Asks the source itself, for when the job is gone
-//! and its slot isn't. A job that has stopped and can go on is looked for where it may be: in this user's
-//! state directories, and in a cluster if one is named.
+//! `sterna operator slot`: lists and drops Sterna's replication slots on a source.
+//!
+//! The command connects directly to the source, so it works for orphaned slots. It refuses to drop
+//! the slot of a resumable job found in this user's state directories or in the specified cluster.
 
 use common::code::{Code, Failure};
 use common::state::Phase;
@@ -27,7 +28,7 @@ pub async fn run(command: SlotCommand, global: &Global) -> Result<u8> {
     Ok(0)
 }
 
-/// An error that names the job which needs the slot to go on.
+/// Returns an error that names the job if a resumable job still needs the replication slot.
 async fn refuse_owned(name: &str, global: &Global) -> Result<()> {
     let uid = name.trim_start_matches("sterna_");
     let refused = |owner: String, give_up: String| {
@@ -36,7 +37,7 @@ async fn refuse_owned(name: &str, global: &Global) -> Result<()> {
         Err(Failure::new(Code::WrongState, what).fix(given_up))
     };
     let of_job = state_dir::of_job(uid);
-    // One that has ended well left it to backups that go on from it.
+    // A completed job no longer needs its slot; it left the slot for incremental backups.
     let is_over = |known: &Identity| known.submitted.as_ref().is_some_and(|job| job.reported);
     if let Some((dir, known)) = of_job.filter(|(_, known)| !is_over(known)) {
         let (source, target) = (&known.source, &known.target);
@@ -48,7 +49,7 @@ async fn refuse_owned(name: &str, global: &Global) -> Result<()> {
         return refused.map_err(|failure| failure.fix(lost));
     }
     if global.cluster == [CLUSTER] {
-        // Nobody has named it.
+        // The user did not specify a cluster.
         return Ok(());
     }
     let client = Client::new(&global.cluster)?;

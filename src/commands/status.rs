@@ -1,4 +1,4 @@
-//! `sterna status`: one job on one screen.
+//! `sterna status`: prints the phase, progress, replication state and errors of one job.
 
 use std::time::Duration;
 
@@ -39,7 +39,7 @@ pub async fn run(
     }
 }
 
-/// The status for people.
+/// Renders a job's status as text.
 fn text(status: &JobStatus) -> String {
     let mut lines = vec![
         format!("job         {}  ({})", status.job, status.id),
@@ -83,7 +83,7 @@ fn text(status: &JobStatus) -> String {
     lines.join("\n")
 }
 
-/// What was set, by its keys.
+/// Returns the status line that lists the job's throttling settings, if any are set.
 fn limits(status: &JobStatus) -> Option<String> {
     let settings = &status.throttle.as_ref()?.settings;
     let set =
@@ -94,7 +94,7 @@ fn limits(status: &JobStatus) -> Option<String> {
     (!set.is_empty()).then(|| format!("limits      {}", set.join(", ")))
 }
 
-/// What is in the target so far.
+/// Returns the status lines for the partitions and rows copied so far.
 fn copied(status: &JobStatus) -> [String; 2] {
     let counts = status.partitions;
     [
@@ -159,7 +159,7 @@ fn tables(status: &JobStatus) -> String {
 fn next(status: &JobStatus) -> Option<String> {
     let job = &status.job;
     match status.phase {
-        // The whole report, and a plan to repair by.
+        // This prints the full report and can write a repair plan.
         Phase::Completed if status.verify.is_some() => Some(format!("sterna verify -j {job}")),
         Phase::Completed => None,
         Phase::Failed => Some(format!("fix the cause, then: sterna resume -j {job}")),

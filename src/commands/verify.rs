@@ -1,5 +1,5 @@
-//! `sterna verify`: two databases compared row by row, in this process as `clone` runs or by the
-//! workers of a cluster. What is told of it is in [`crate::prove`].
+//! `sterna verify`: compares two databases row by row, in this process or on a cluster, and writes
+//! the reports.
 
 mod cluster;
 
@@ -18,7 +18,7 @@ use crate::{html, job, output, repair_plan};
 
 pub async fn run(args: VerifyArgs, global: &Global, signals: Signals) -> Result<u8> {
     refuse_options_of_a_copy(&args)?;
-    // Told now, not after hours of reading.
+    // Report an unwritable output file now, rather than after hours of comparing.
     for path in [&args.plan, &args.html].into_iter().flatten() {
         html::writable(path)?;
     }
@@ -56,7 +56,7 @@ pub async fn run(args: VerifyArgs, global: &Global, signals: Signals) -> Result<
 fn options(args: &VerifyArgs) -> VerifyOptions {
     VerifyOptions {
         columns: args.columns.clone(),
-        // Of a thousand ranges all of them are no sample.
+        // A 100% sample is a full comparison.
         sample_permille: args.sample.filter(|permille| *permille < 1_000),
         fast: args.fast,
         rows_per_second: args.rate,
@@ -65,7 +65,8 @@ fn options(args: &VerifyArgs) -> VerifyOptions {
     }
 }
 
-/// The job that compares what `spec` copies: how to copy it is of no interest.
+/// Converts a job into the verification job for the same tables, resetting the options that apply
+/// only to copying.
 fn as_verify(spec: JobSpec, options: VerifyOptions) -> JobSpec {
     JobSpec {
         purpose: Purpose::Verify(options),
@@ -101,7 +102,7 @@ fn valid(spec: &JobSpec) -> Result<()> {
     }
 }
 
-/// An option that would do nothing is refused, so that nobody relies on it.
+/// Rejects options that apply only to copying, rather than silently ignoring them.
 fn refuse_options_of_a_copy(args: &VerifyArgs) -> Result<()> {
     let job = &args.job;
     let given = [
@@ -129,7 +130,7 @@ fn refuse_options_of_a_copy(args: &VerifyArgs) -> Result<()> {
     Err(Failure::new(Code::Usage, what).fix("remove these options"))
 }
 
-/// Writes and prints the reports of a completed job; the exit status.
+/// Writes and prints the reports of a completed verification, and returns the exit status.
 fn finished(status: &JobStatus, spec: &JobSpec, args: &VerifyArgs, global: &Global) -> Result<u8> {
     let proof = Proof::of(status, args.plan.as_deref())?;
     if let Some(path) = &args.plan {
@@ -143,7 +144,7 @@ fn finished(status: &JobStatus, spec: &JobSpec, args: &VerifyArgs, global: &Glob
         Output::Table => output::line(&prove::text(&proof))?,
     }
     if let Some(failure) = proof.failure() {
-        // On stderr alone: the report on stdout holds it already.
+        // Print to stderr only, because the report on stdout already contains the result.
         error::lines(&failure, crate::telemetry::color(global));
     }
     Ok(proof.exit())

@@ -1,4 +1,5 @@
-//! `sterna wait`: until a job is in a phase, can't get there any more, or the time is over.
+//! `sterna wait`: waits until a job reaches a phase, can no longer reach it, or the timeout
+//! expires.
 
 use std::time::Duration;
 
@@ -28,7 +29,7 @@ pub async fn run(args: WaitArgs, client: &Client, global: &Global, signals: Sign
     .await
 }
 
-/// Waits; prints where the job stands at the end.
+/// Waits for a job to reach `phase`, prints its status and returns the exit status.
 pub async fn until(
     job: &str,
     phase: Phase,
@@ -64,7 +65,7 @@ async fn reach(job: &str, phase: Phase, timeout: Duration, client: &Client) -> R
                 }
                 last = Some(status);
             }
-            // A cluster that was there may be electing a leader or restarting.
+            // The cluster was reachable before, so it may be electing a leader or restarting.
             Err(failure) if last.is_some() && lost(&failure) => {}
             Err(failure) => return Err(failure),
         }
@@ -81,8 +82,8 @@ fn lost(failure: &Failure) -> bool {
     matches!(failure.code, Code::NoLeader | Code::NoCoordinator)
 }
 
-/// Whether applications write at the target, and are led there. `Some(None)` = go on waiting; None = the job
-/// has ended otherwise.
+/// Checks whether a cutover to the target has finished. Returns `Some(None)` to keep waiting, and
+/// `None` if the general phase rules apply, as for a failed job.
 fn judge_cutover(status: &JobStatus) -> Option<Option<Result<()>>> {
     let led = status.authority == Some(Side::Target);
     match (status.phase, &status.cutover) {
@@ -97,7 +98,7 @@ fn judge_cutover(status: &JobStatus) -> Option<Option<Result<()>>> {
     }
 }
 
-/// None = go on waiting.
+/// Returns the result of waiting for phase `wanted`, or `None` to keep waiting.
 fn judge(status: &JobStatus, wanted: Phase) -> Option<Result<()>> {
     let phase = status.phase;
     if wanted == Phase::CutOver

@@ -1,4 +1,5 @@
-//! `sterna worker`: one worker of the cluster, until a signal, which drains it.
+//! `sterna worker`: runs one worker, with its metrics and health endpoints, until a signal drains
+//! it.
 
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use crate::error::Result;
 use crate::output;
 use crate::signals::Signals;
 
-/// What OpenMetrics text is served as.
+/// The HTTP content type of OpenMetrics text.
 const METRICS_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 pub async fn run(args: WorkerArgs, mut signals: Signals) -> Result<u8> {
@@ -63,7 +64,8 @@ async fn listen(address: &str) -> Result<TcpListener> {
     })
 }
 
-/// Unique on this machine; a name that outlives the process needs --name.
+/// Builds a worker name from the host name and process ID. A name that is stable across restarts
+/// requires `--name`.
 fn default_name() -> String {
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let host = match host.trim() {
@@ -87,7 +89,7 @@ async fn metrics(
     std::future::ready(([("content-type", METRICS_TYPE)], worker.metrics_text())).await
 }
 
-/// Ready = registered with a leader.
+/// Handles `/readyz`. The worker is ready once it is registered with a leader.
 async fn ready(State(worker): State<Arc<WorkerHandle>>) -> (StatusCode, &'static str) {
     std::future::ready(match worker.id() {
         Some(_) => (StatusCode::OK, "ok\n"),

@@ -10,20 +10,21 @@ use serde::de::{Deserialize, Deserializer, Error as _, MapAccess, SeqAccess, Vis
 use serde_saphyr::Spanned;
 use toml::de::{DeTable, DeValue};
 
-/// Twice the nesting of the deepest valid key. Parsing and dropping a tree recurse once for each level.
+/// Maximum nesting depth, twice that of the deepest valid key. Parsing and dropping a tree recurse
+/// once for each level.
 const DEPTH_MAX: usize = 16;
 
 /// Parses `text` in the syntax that the extension of `path` names.
 pub fn tree(path: &Path, text: &str) -> Result<Node, Vec<FileProblem>> {
     let extension = path.extension().unwrap_or_default();
-    // Windows' tools write it as they like.
+    // Ignore case, because Windows tools may write the extension in upper case.
     match extension.to_ascii_lowercase().to_str() {
         Some("toml") => from_toml(text),
         Some("yaml" | "yml") => from_yaml(text),
         Some("json") => {
             let strict: Result<serde::de::IgnoredAny, _> = serde_json::from_str(text);
             match strict {
-                // YAML has JSON in it, and its reader knows the lines.
+                // JSON is a subset of YAML, and the YAML parser tracks line numbers.
                 Ok(_) => from_yaml(text),
                 Err(error) => Err(vec![syntax(error.line() as u32, &error)]),
             }
@@ -53,7 +54,8 @@ pub fn from_toml(text: &str) -> Result<Node, Vec<FileProblem>> {
             let line = error.span().map_or(1, |span| line_at(span.start));
             syntax(line, &error.message())
         });
-        // After one mistake in a line the reader finds more in the same place.
+        // Keep one error per line, because the parser reports follow-up errors at the same
+        // position.
         let mut problems: Vec<FileProblem> = problems.collect();
         problems.sort_by_key(|problem| problem.line);
         problems.dedup_by_key(|problem| problem.line);
@@ -85,7 +87,7 @@ fn toml_value(value: &DeValue<'_>, depth: usize, line_at: &impl Fn(usize) -> u32
         DeValue::Integer(number) => {
             match i64::from_str_radix(number.as_str(), number.radix()) {
                 Ok(number) => Value::Int(number),
-                // Too large for any key of a job file: its check says so.
+                // The number is too large for any job-file key, which validation then reports.
                 Err(_) => Value::Float(f64::INFINITY),
             }
         }
@@ -134,7 +136,7 @@ fn node(spanned: Spanned<Yaml>) -> Node {
     Node { line, value }
 }
 
-/// A value before its lines are read off.
+/// A parsed YAML value whose children still carry their source locations.
 enum Yaml {
     Plain(Value),
     List(Vec<Spanned<Yaml>>),

@@ -1,4 +1,4 @@
-//! Job files in three syntaxes: what is read, and every problem with its line.
+//! Tests of reading job files in TOML, YAML and JSON, including the line numbers of errors.
 
 use super::*;
 

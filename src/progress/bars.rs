@@ -1,4 +1,5 @@
-//! Bars in a terminal: one for each running table, some at most, and a line for the whole.
+//! Terminal progress bars: one for each table being copied, up to a limit, and one for the whole
+//! job.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,10 +12,10 @@ use super::rate::{Meter, eta_text, is_copied, table_share, total_share};
 use crate::cli::Global;
 use crate::{hint, output};
 
-/// More than a screen of bars helps nobody.
+/// Maximum number of table bars, so that all bars fit on one screen.
 const TABLE_BARS_MAX: usize = 12;
 
-/// The bars of one job.
+/// The progress bars of one job.
 pub struct Bars {
     all: MultiProgress,
     tables: BTreeMap<String, (ProgressBar, Meter)>,
@@ -43,7 +44,7 @@ impl Bars {
     }
 
     pub fn say(&self, text: &str) {
-        // A line that can't be shown is lost with the terminal.
+        // Ignore the error, which means that the terminal is gone.
         let _ = self.all.println(output::printable(&hint::typed(text)));
     }
 
@@ -56,7 +57,7 @@ impl Bars {
         let _ = self.all.clear();
     }
 
-    /// Shows `status`, seen at `at` since the start.
+    /// Updates the bars from `status`. `at` is the time since progress reporting started.
     pub fn update(&mut self, at: Duration, status: &JobStatus, meter: &Meter) {
         for table in &status.tables {
             self.update_table(at, table, status.phase);
@@ -71,7 +72,7 @@ impl Bars {
         } else if !follows {
             parts = super::facts(status, meter, short);
         }
-        // Where changes are applied it is among the parts.
+        // The CDC fields already include the bottleneck.
         if compared.is_some() || !follows {
             parts.extend(super::limit(status));
         }
@@ -133,7 +134,7 @@ impl Bars {
     }
 }
 
-/// Bars have little room.
+/// Formats a count compactly, to fit next to a bar.
 fn short(number: u64) -> String {
     output::short(number as f64)
 }

@@ -1,5 +1,5 @@
-//! Progress on stderr: bars in a terminal, a line every few seconds elsewhere, JSON lines, or
-//! nothing. Shows a [`JobStatus`]; asks nobody for it.
+//! Shows a job's progress on stderr as terminal bars, periodic text lines or JSON lines. The caller
+//! supplies each [`JobStatus`].
 
 mod bars;
 mod rate;
@@ -21,10 +21,10 @@ use rate::{Meter, eta_text, is_copied, row_bytes, total_share};
 
 const PLAIN_INTERVAL: Duration = Duration::from_secs(5);
 const JSON_INTERVAL: Duration = Duration::from_secs(1);
-/// What was said already needn't be said again before that.
+/// Minimum interval before an unchanged progress line is printed again.
 const AGAIN_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Where and how progress is shown.
+/// Displays the progress of one job in the format chosen with `--progress`.
 pub struct Progress {
     form: Form,
     started: Instant,
@@ -33,7 +33,7 @@ pub struct Progress {
     phase: Option<Phase>,
     waits_for: Option<String>,
     held_by: Vec<Kind>,
-    /// The last line.
+    /// The progress line that was printed last.
     said: String,
 }
 
@@ -67,7 +67,7 @@ impl Progress {
         }
     }
 
-    /// Shows where the job stands.
+    /// Updates the display from the job's current status. Lines are printed only when one is due.
     pub fn update(&mut self, status: &JobStatus) {
         let now = Instant::now();
         let copied = status.rows_copied + status.rows_in_flight;
@@ -104,11 +104,12 @@ impl Progress {
         }
         self.printed = Some(now);
         self.said.clone_from(&line);
-        // Nobody is left to tell when stderr itself is gone.
+        // A failure to write to stderr cannot be reported anywhere.
         let _ = writeln!(std::io::stderr(), "{line}");
     }
 
-    /// A line above the bars.
+    /// Prints a message above the bars or between text lines. Prints nothing if progress is JSON or
+    /// disabled.
     pub fn say(&self, text: &str) {
         match &self.form {
             Form::Bars(bars) => bars.say(text),
@@ -117,7 +118,7 @@ impl Progress {
         }
     }
 
-    /// Leaves the terminal as it was.
+    /// Removes the progress bars from the terminal.
     pub fn finish(&mut self) {
         if let Form::Bars(bars) = &mut self.form {
             bars.clear();
@@ -125,7 +126,7 @@ impl Progress {
     }
 }
 
-/// `Copying 44 % · 12 345 of ~71 000 rows · 318 k/s · ETA 5–6 min · 3 of 48 tables · limited by: …`
+/// Formats a text progress line: phase, percentage, rows, rate, ETA, tables and bottleneck.
 fn plain_line(status: &JobStatus, meter: &Meter) -> String {
     let mut parts = vec![status.phase.to_string()];
     let applied = following::parts(status);
@@ -153,20 +154,21 @@ fn plain_line(status: &JobStatus, meter: &Meter) -> String {
     parts.join(" · ")
 }
 
-/// ` · waits for session 4711 of clerk …`
+/// Describes what blocks the job, prefixed with the separator `before`. Empty if nothing does.
 fn waits(status: &JobStatus, before: &str) -> String {
     let who = status.waits_for.as_ref();
     who.map_or_else(String::new, |who| format!("{before}waiting for {who}"))
 }
 
-/// Rows compared, rate and time left.
+/// Returns the progress fields of a verification: rows compared, rate and ETA.
 fn comparison(status: &JobStatus, meter: &Meter, number: fn(u64) -> String) -> Vec<String> {
     let Some(done) = prove::compared(status) else {
         return Vec::new();
     };
     // `~` because the number of rows is the source's estimate.
     let of = status.rows_estimated.max(done);
-    // The estimate is of whole tables: a sample and a repair read less of them.
+    // The estimate covers whole tables, but a sampled verification or a repair reads only part of
+    // them.
     let reads_less = status.verify.as_ref().is_some_and(|v| v.sampled)
         || matches!(status.phase, Phase::Repairing | Phase::Completed);
     let mut parts = vec![if reads_less {
@@ -183,7 +185,7 @@ fn comparison(status: &JobStatus, meter: &Meter, number: fn(u64) -> String) -> V
     parts
 }
 
-/// Rows, rate and time left.
+/// Returns the progress fields of a copy: rows, rate, ETA and retried partitions.
 fn facts(status: &JobStatus, meter: &Meter, number: fn(u64) -> String) -> Vec<String> {
     let mut parts = Vec::new();
     let share = total_share(status);
@@ -220,7 +222,8 @@ fn facts(status: &JobStatus, meter: &Meter, number: fn(u64) -> String) -> Vec<St
     parts
 }
 
-/// How long `rows` more will take, with the rates and pauses ahead.
+/// Estimates the shortest and longest time for `rows` more rows, allowing for scheduled rate limits
+/// and pauses.
 fn eta(status: &JobStatus, meter: &Meter, rows: u64) -> Option<(Duration, Duration)> {
     let (fast, slow) = meter.eta(rows)?;
     let ahead = status
@@ -239,7 +242,8 @@ fn eta(status: &JobStatus, meter: &Meter, rows: u64) -> Option<(Duration, Durati
     Some((by_clock(fast)?, by_clock(slow)?))
 }
 
-/// While copying, or when a limit holds it back: before, a cluster is still coming together.
+/// Returns the "limited by" field while the job is copying or throttled. Before copying, workers
+/// may still be joining, which is not a bottleneck.
 fn limit(status: &JobStatus) -> Option<String> {
     let reason = status.limited_by.as_ref();
     let held = { status.throttle.as_ref() }.is_some_and(|throttle| !throttle.reasons.is_empty());

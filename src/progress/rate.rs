@@ -1,5 +1,7 @@
-//! How fast a job goes and how long it will take: arithmetic over what was seen, no clock and no
-//! terminal. Never claims more than 100 %: an estimate that was passed is raised and marked.
+//! Computes throughput, percentage and ETA from progress samples, without I/O or a clock.
+//!
+//! The percentage never exceeds 100: a row estimate that turns out too low is raised and marked as
+//! adjusted.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -7,12 +9,12 @@ use std::time::Duration;
 use common::state::Phase;
 use common::status::{JobStatus, TableStatus};
 
-/// Rows per second over the last moments.
+/// The period over which the current rate is measured.
 const WINDOW: Duration = Duration::from_secs(15);
-/// Faster samples tell nothing.
+/// Maximum number of samples kept. More would not improve the rate.
 const SAMPLES_MAX: usize = 128;
 
-/// What was seen of one number that grows.
+/// Measures the rate of a growing row count.
 #[derive(Debug, Default)]
 pub struct Meter {
     samples: VecDeque<(Duration, u64)>,
@@ -20,10 +22,11 @@ pub struct Meter {
 }
 
 impl Meter {
-    /// `at` is the time since any fixed moment.
+    /// Records the row count at time `at`, measured from any fixed starting point.
     pub fn see(&mut self, at: Duration, rows: u64) {
         self.first.get_or_insert((at, rows));
-        // Rows in flight can be lost with a worker: a fall starts the window anew.
+        // The count drops when a worker fails with uncommitted rows. Restart the window in that
+        // case.
         if self.samples.back().is_some_and(|(_, last)| *last > rows) {
             self.samples.clear();
         }
@@ -35,17 +38,18 @@ impl Meter {
         }
     }
 
-    /// Rows per second lately.
+    /// Returns the rows per second over the recent samples.
     pub fn rate(&self) -> Option<f64> {
         per_second(*self.samples.front()?, *self.samples.back()?)
     }
 
-    /// Rows per second since the first sample.
+    /// Returns the rows per second since the first sample.
     fn mean(&self) -> Option<f64> {
         per_second(self.first?, *self.samples.back()?)
     }
 
-    /// How long `rows` more will take: by the slower and by the faster of both rates.
+    /// Estimates the shortest and longest time for `rows` more rows, from the recent rate and the
+    /// overall rate.
     pub fn eta(&self, rows: u64) -> Option<(Duration, Duration)> {
         let (a, b) = (self.rate()?, self.mean()?);
         let (slow, fast) = (a.min(b), a.max(b));
@@ -62,7 +66,7 @@ fn per_second(from: (Duration, u64), until: (Duration, u64)) -> Option<f64> {
     (time >= 0.2 && until.1 >= from.1).then(|| (until.1 - from.1) as f64 / time)
 }
 
-/// `~5m`, `4m10s–6m00s`: a band when both ends differ.
+/// Formats an ETA as one value, such as `~9 s`, or as a range if its bounds differ.
 pub fn eta_text((low, high): (Duration, Duration)) -> String {
     let text = |time: Duration| match time.as_secs() {
         seconds @ 0..60 => format!("{} s", seconds.max(1)),
@@ -78,13 +82,13 @@ pub fn eta_text((low, high): (Duration, Duration)) -> String {
     }
 }
 
-/// How far a copy is.
+/// The number of rows copied, out of an estimated total.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Share {
     pub done: u64,
-    /// At least `done`.
+    /// Estimated total number of rows. Never less than `done`.
     pub of: u64,
-    /// The estimate was passed, or there is none.
+    /// True if the source's row estimate was missing or too low and has been raised.
     pub rebased: bool,
     pub finished: bool,
 }
@@ -94,7 +98,7 @@ impl Share {
         let rebased = !finished && done >= estimate;
         let of = match (finished, rebased) {
             (true, _) => done,
-            // Something is left, else it would be finished: say 5 % of what was found.
+            // The copy is unfinished, so some rows remain. Assume 5% of those copied so far.
             (_, true) => done + done / 20 + 1,
             _ => estimate,
         };
@@ -106,7 +110,7 @@ impl Share {
         }
     }
 
-    /// 100 only when it is finished.
+    /// Returns the percentage copied, which reaches 100 only when the copy has finished.
     pub fn percent(&self) -> u64 {
         if self.finished {
             100
@@ -120,19 +124,20 @@ impl Share {
     }
 }
 
-/// One table.
+/// Returns the copy progress of one table.
 pub fn table_share(table: &TableStatus) -> Share {
     let finished = is_copied(table);
     let done = table.rows_copied + if finished { 0 } else { table.rows_in_flight };
     Share::new(done, table.rows_estimated, finished)
 }
 
-/// All of its partitions are committed.
+/// Returns true if all partitions of the table are committed.
 pub fn is_copied(table: &TableStatus) -> bool {
     table.partitions_committed >= table.partitions
 }
 
-/// All tables: the sum of the tables' shares, so that one wrong estimate doesn't spoil it.
+/// Returns the copy progress of the whole job. It is summed per table, so that one wrong estimate
+/// does not distort the others.
 pub fn total_share(status: &JobStatus) -> Share {
     let shares = status.tables.iter().map(table_share);
     let zero = Share {
@@ -149,8 +154,8 @@ pub fn total_share(status: &JobStatus) -> Share {
     })
 }
 
-/// Bytes of a row that is still to be copied; of any row, where all are. By what was copied of its table, and
-/// before that by the source's estimate.
+/// Returns the mean size of the rows that remain to be copied, or of all rows if the copy is
+/// complete. Uses each table's copied rows if there are any, and otherwise the source's estimate.
 pub fn row_bytes(tables: &[TableStatus]) -> f64 {
     let all_copied = tables.iter().all(is_copied);
     let (mut rows, mut bytes) = (0.0, 0.0);

@@ -1,5 +1,5 @@
-//! The report of a comparison for scripts. Fields are added, never changed or removed, within one
-//! `api_version`; docs/verify.md describes them.
+//! JSON report of `sterna verify`. Within one `api_version`, fields may be added but are never
+//! changed or removed.
 
 use common::status::API_VERSION;
 use common::verify::Difference;
@@ -8,7 +8,7 @@ use serde_json::{Value, json as object};
 use super::{Outcome, Proof};
 use crate::error;
 
-/// The report as one object.
+/// Renders the verification report as one JSON object.
 pub fn json(proof: &Proof<'_>) -> Value {
     let (status, verify) = (proof.status, proof.verify);
     let (at_source, at_target) = proof.rows();
@@ -65,7 +65,8 @@ fn tables(proof: &Proof<'_>) -> Vec<Value> {
     tables.collect()
 }
 
-/// The key and the columns as lists: their order is the table's.
+/// Renders one differing row. The key and the columns are arrays, which preserves the table's
+/// column order.
 fn difference(table: &str, one: &Difference) -> Value {
     let key = { one.key.iter() }.map(|(column, value)| object!({"column": column, "value": value}));
     object!({

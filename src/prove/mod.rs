@@ -1,5 +1,5 @@
-//! What a finished comparison is told as: for people, for scripts, and as a page of its own. Reads
-//! a [`JobStatus`]; what is a difference was decided by the job.
+//! The report of a verification, in text, JSON and HTML. Derives the overall outcome, exit status
+//! and next steps from the differences that the job found.
 
 mod json;
 mod page;
@@ -21,26 +21,26 @@ use crate::endpoint;
 use crate::error::Result;
 use crate::output::{self, plural};
 
-/// A comparison that has ended, and where its repair plan was written to.
+/// The results of a finished verification, and the path of its repair plan if one was written.
 pub struct Proof<'a> {
     pub status: &'a JobStatus,
     pub verify: &'a VerifyStatus,
     pub plan: Option<&'a Path>,
 }
 
-/// What a comparison came to.
+/// The overall result of a verification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     Equal,
-    /// Rows differ, or rows and the schema.
+    /// Rows differ. The schema may differ as well.
     Rows,
     Schema,
-    /// Neither is proven.
+    /// No difference was found, but some rows kept changing or some key ranges were not compared.
     Open,
 }
 
 impl<'a> Proof<'a> {
-    /// None = the answering coordinator knows of no comparison.
+    /// Creates the report. Fails if the job's status contains no verification results.
     pub fn of(status: &'a JobStatus, plan: Option<&'a Path>) -> Result<Proof<'a>> {
         let Some(verify) = &status.verify else {
             let what = format!("the coordinator returned no verification results for job {}", status.job);
@@ -55,7 +55,7 @@ impl<'a> Proof<'a> {
 
     pub fn outcome(&self) -> Outcome {
         let counts = self.counts();
-        // A difference is certain whatever else is open.
+        // A confirmed difference takes precedence over inconclusive rows.
         match (counts.differing(), self.verify.schema.len()) {
             (1.., _) => Outcome::Rows,
             (0, 1..) => Outcome::Schema,
@@ -64,7 +64,7 @@ impl<'a> Proof<'a> {
         }
     }
 
-    /// The exit status: the job's own, and never 0 for what isn't proven.
+    /// Returns the job's exit status, but never 0 unless source and target were found equal.
     pub fn exit(&self) -> u8 {
         match (self.status.exit_code, self.outcome()) {
             (0, Outcome::Equal) => 0,
@@ -78,7 +78,7 @@ impl<'a> Proof<'a> {
         total(self.verify)
     }
 
-    /// Rows read at the source and at the target.
+    /// Returns the numbers of rows read from the source and from the target.
     pub fn rows(&self) -> (u64, u64) {
         let tables = || self.verify.tables.iter();
         (
@@ -97,7 +97,7 @@ impl<'a> Proof<'a> {
         Duration::from_millis(end.since(self.status.submitted_at_ms))
     }
 
-    /// Every difference that is told, with its table's name.
+    /// Returns every listed row difference with its table name.
     fn listed(&self) -> impl Iterator<Item = (&'a str, &'a Difference)> + use<'a> {
         let of_range = |range: &'a DifferingStatus| {
             let table = range.range.table.as_str();
@@ -106,7 +106,7 @@ impl<'a> Proof<'a> {
         self.verify.differing.iter().flat_map(of_range)
     }
 
-    /// The error that stands for the outcome; None = equal.
+    /// Returns the error that corresponds to the outcome, or `None` if source and target are equal.
     pub fn failure(&self) -> Option<Failure> {
         let code = match self.outcome() {
             Outcome::Equal => return None,
@@ -118,7 +118,7 @@ impl<'a> Proof<'a> {
         Some(self.next().into_iter().fold(failure, Failure::fix))
     }
 
-    /// The outcome in one sentence.
+    /// Summarizes the outcome in one sentence.
     pub fn sentence(&self) -> String {
         let counts = self.counts();
         let (rows, tables) = (output::count(self.rows().0), self.verify.tables.len());
@@ -165,7 +165,7 @@ impl<'a> Proof<'a> {
         }
     }
 
-    /// What to do next, each a command or, where none can do it, a sentence.
+    /// Returns the recommended next steps, as commands where possible.
     pub fn next(&self) -> Vec<String> {
         let mut steps = Vec::new();
         let outcome = self.outcome();
@@ -194,7 +194,8 @@ impl<'a> Proof<'a> {
         steps
     }
 
-    /// The command that makes a plan: what was typed if it was `verify`, else a reprint of the job.
+    /// Returns a command that repeats this report: the current command line if it is
+    /// `sterna verify`, otherwise `sterna verify -j JOB`.
     fn again(&self) -> String {
         let verify = std::env::args().any(|word| word == "verify");
         if verify {
@@ -205,7 +206,7 @@ impl<'a> Proof<'a> {
     }
 }
 
-/// Rows by class, of all tables.
+/// Sums the row counts of each class of difference over all tables.
 pub fn total(verify: &VerifyStatus) -> Counts {
     let mut sum = Counts::default();
     for table in &verify.tables {

@@ -1,4 +1,5 @@
-//! The report of a comparison as a page: counts on top, then tables, then every difference told.
+//! HTML report of `sterna verify`: summary counts, results per table, and the listed schema and row
+//! differences.
 
 use common::verify::{Class, Difference};
 
@@ -7,7 +8,7 @@ use crate::html::{self, Cell};
 use crate::notes;
 use crate::output;
 
-/// What the words mean, on the page itself: it is read by others than who made it.
+/// Legend of the classes of difference, for readers who did not run the verification themselves.
 const WORDS: &str = "<h2>Legend</h2>\n<dl>\n<dt>missing</dt><dd>the row exists only on the \
      source</dd>\n<dt>extra</dt><dd>the row exists only on the \
      target</dd>\n<dt>different</dt><dd>the key exists on both sides, but column values \
@@ -16,7 +17,7 @@ const WORDS: &str = "<h2>Legend</h2>\n<dl>\n<dt>missing</dt><dd>the row exists o
      flight</dt><dd>the row kept changing during the comparison, so the result is \
      inconclusive</dd>\n</dl>\n";
 
-/// The whole page.
+/// Renders the verification report as a complete HTML document.
 pub fn page(proof: &Proof<'_>) -> String {
     let mut body = String::new();
     let class = match proof.outcome() {
@@ -200,7 +201,7 @@ fn of_row(table: &str, one: &Difference) -> Vec<Vec<Cell>> {
     columns.collect()
 }
 
-/// `2026-11-23 04:09:05 UTC` of milliseconds of Unix time.
+/// Formats Unix milliseconds as in `2026-11-23 04:09:05 UTC`.
 fn moment(ms: u64) -> String {
     let time = std::time::UNIX_EPOCH + std::time::Duration::from_millis(ms);
     let text = humantime::format_rfc3339_seconds(time).to_string();

@@ -1,4 +1,5 @@
-//! A comparison that runs or has ended: rows, ranges and what was found so far.
+//! Progress of a verification or repair: rows and key ranges compared, and differences found so
+//! far.
 
 use common::state::Phase;
 use common::status::{JobStatus, VerifyStatus};
@@ -6,21 +7,21 @@ use common::status::{JobStatus, VerifyStatus};
 use super::total;
 use crate::output;
 
-/// Rows that were compared, counted once though they are read at both ends; None = the job
-/// compares nothing now.
+/// Returns the number of rows compared, counting each row once although both sides are read. `None`
+/// if no comparison has started.
 pub fn compared(status: &JobStatus) -> Option<u64> {
     let verify = begun(status)?;
     let rows = { verify.tables.iter() }.map(|t| t.at_source.rows.max(t.at_target.rows));
     Some(rows.sum())
 }
 
-/// Ranges that are done, of 100; None = the job compares nothing now.
+/// Returns the percentage of key ranges compared. `None` if no comparison has started.
 pub fn percent(status: &JobStatus) -> Option<u64> {
     let (done, all) = ranges(begun(status)?);
     Some((done * 100).checked_div(all).unwrap_or(0))
 }
 
-/// `12 of 40 ranges`, `3 rows differ`.
+/// Returns the fields of a progress line, such as `12 of 40 ranges` and `3 rows differ`.
 pub fn parts(status: &JobStatus) -> Option<Vec<String>> {
     let verify = begun(status)?;
     let (done, all) = ranges(verify);

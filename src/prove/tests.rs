@@ -1,4 +1,4 @@
-//! Reports of comparisons made by hand.
+//! Tests of the verification reports, using constructed job statuses.
 
 use common::digest::Digest;
 use common::id::{JobId, Millis};
@@ -260,7 +260,7 @@ fn scripts_find_the_documented_fields() {
         serde_json::Value::Null
     );
     assert_eq!(json["next_steps"].as_array().map(Vec::len), Some(3));
-    // Documented, each of them.
+    // Every field must be documented.
     let docs = include_str!("../../docs/verify.md");
     for field in json.as_object().expect("an object").keys() {
         assert!(

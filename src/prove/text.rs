@@ -1,4 +1,4 @@
-//! The report of a comparison for people.
+//! Text report of `sterna verify`, and the verification section of `sterna status`.
 
 use common::status::{JobStatus, VerifyStatus};
 use common::verify::{Class, Difference};
@@ -8,12 +8,13 @@ use crate::html::is_hidden;
 use crate::notes;
 use crate::output;
 
-/// More on a terminal helps nobody: the other reports list them all.
+/// Maximum number of differing rows in the text report. The JSON and HTML reports show all listed
+/// rows.
 const LISTED_MAX: usize = 40;
-/// Characters of a value.
+/// Maximum number of characters shown for one value.
 const VALUE_CHARS: usize = 40;
 
-/// The whole report: tables, schema, differences, then the outcome.
+/// Renders the report as text: tables, schema differences, row differences and the outcome.
 pub fn text(proof: &Proof<'_>) -> String {
     let mut lines = vec![tables(proof.status, proof.verify)];
     if !proof.verify.schema.is_empty() {
@@ -57,11 +58,11 @@ pub fn text(proof: &Proof<'_>) -> String {
         lines.push(format!("plan      {}", plan.display()));
     }
     lines.push(proof.sentence());
-    // The error on stderr says the steps where something is wrong.
+    // The next steps are part of the error on stderr.
     lines.join("\n")
 }
 
-/// What was compared and found, a line each table.
+/// Renders the row counts and difference counts, with one line per table.
 pub fn tables(status: &JobStatus, verify: &VerifyStatus) -> String {
     let headers = [
         "TABLE",
@@ -110,7 +111,8 @@ fn schema(verify: &VerifyStatus) -> String {
     output::table(&headers, rows.collect())
 }
 
-/// One line a column that differs, so that they can be read against each other.
+/// Renders the differing rows, with one line per column that shows the source and target values
+/// side by side.
 fn differences(proof: &Proof<'_>) -> Vec<String> {
     let headers = ["TABLE", "KEY", "CLASS", "COLUMN", "SOURCE", "TARGET"];
     let listed = proof.listed().take(LISTED_MAX);
@@ -159,7 +161,7 @@ fn rows(table: &str, one: &Difference) -> Vec<Vec<String>> {
     columns.collect()
 }
 
-/// `id=7, part=x`, each value of at most so many characters.
+/// Formats a row's key as in `id=7, part=x`, truncating each value to `chars` characters.
 pub fn key(one: &Difference, chars: usize) -> String {
     let parts = { one.key.iter() }.map(|(column, text)| {
         let value = value(text.as_deref(), chars);
@@ -168,8 +170,8 @@ pub fn key(one: &Difference, chars: usize) -> String {
     parts.collect::<Vec<_>>().join(", ")
 }
 
-/// A value as it can be told from every other: text that could be taken for NULL, or whose ends
-/// can't be seen, in quotes; what can't be printed as `0x` and its bytes.
+/// Formats a column value unambiguously. Quotes text that is empty, reads `NULL` or has surrounding
+/// whitespace, and shows unprintable text in hexadecimal.
 fn value(text: Option<&str>, chars: usize) -> String {
     let Some(text) = text else {
         return "NULL".to_owned();
@@ -182,7 +184,8 @@ fn value(text: Option<&str>, chars: usize) -> String {
     }
 }
 
-/// At most so many characters, none of which moves the terminal's cursor.
+/// Truncates `text` to `chars` characters. Text that contains control characters is shown in
+/// hexadecimal.
 fn shown(text: &str, chars: usize) -> String {
     let printable = if text.chars().any(is_hidden) {
         let bytes = text.bytes().map(|byte| format!("{byte:02x}"));
@@ -197,7 +200,7 @@ fn shown(text: &str, chars: usize) -> String {
     format!("{kept}…")
 }
 
-/// The comparison in short, for `sterna status`.
+/// Returns the verification summary lines of `sterna status`.
 pub fn lines(verify: &VerifyStatus) -> Vec<String> {
     let counts = total(verify);
     let done = |table: &&common::verify::TableVerdict| table.ranges_done >= table.ranges;

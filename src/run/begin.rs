@@ -1,5 +1,5 @@
-//! What a run does about the job that an earlier one left in the state directory: goes on with it, by
-//! the options as they are now, or ends it and begins anew.
+//! Decides what to do with the job that a previous run left in the state directory: resume it,
+//! change its options, or cancel it and start a new job.
 
 use std::time::Duration;
 
@@ -16,7 +16,8 @@ use crate::progress::Progress;
 use crate::state_dir::{StateDir, Submitted};
 
 const POLL: Duration = Duration::from_millis(150);
-/// To end an older job, whose transactions must be resolved in the target.
+/// Maximum wait for cancelling the previous job, which includes resolving its transactions on the
+/// target.
 const CANCEL_DEADLINE: Duration = Duration::from_secs(120);
 
 #[derive(Debug, PartialEq)]
@@ -24,15 +25,15 @@ enum Next {
     Submit,
     Continue,
     Resume,
-    /// Go on by other options, if it takes them.
+    /// Resume the previous job with changed options, if they can still be changed.
     Amend,
-    /// Cancel it, then submit.
+    /// Cancel the previous job, then submit a new one.
     Replace,
     Refuse(Failure),
 }
 
-/// What is asked for, as a job that has begun can be asked: whoever goes on needn't say again what to
-/// do with tables that were there before it.
+/// Returns the options with which to resume a job. If `--target-mode` is omitted, the original
+/// value is kept.
 fn wanted(known: &JobSpec, spec: &JobSpec) -> JobSpec {
     let mut wanted = spec.clone();
     if spec.target_mode == TargetMode::default() {
@@ -41,7 +42,8 @@ fn wanted(known: &JobSpec, spec: &JobSpec) -> JobSpec {
     wanted
 }
 
-/// `known`: with which options the job was submitted from here.
+/// Chooses how to start, given the status of the previous job and the options (`known`) with which
+/// it was submitted from this state directory.
 fn decide(before: Option<&JobStatus>, known: Option<&JobSpec>, spec: &JobSpec) -> Next {
     let Some(before) = before else {
         return Next::Submit;
@@ -50,22 +52,25 @@ fn decide(before: Option<&JobStatus>, known: Option<&JobSpec>, spec: &JobSpec) -
         return Next::Submit;
     }
     let same = known.is_some_and(|known| changes(known, &wanted(known, spec)).is_empty());
-    // The plan comes with the change to Creating: without one the target is untouched.
+    // A job gets its plan when it enters Creating, so a job without tables has not changed the
+    // target.
     let untouched = before.tables.is_empty();
     let failure = { before.failure.as_ref() }.filter(|_| before.phase == Phase::Failed);
     let spoiled = failure.is_some_and(|failure| spec.is_spoiled_by(failure));
-    // Nothing is lost with it, and the source may have been changed for the target's sake.
+    // No committed work is lost by starting over, and the user may have changed the source to fix
+    // the error.
     let unfilled = before.partitions.committed == 0
         && failure.is_some_and(|failure| {
             matches!(failure.code, Code::TargetRejected | Code::ArchiveDamaged)
         });
-    // What another comparison or repair has done is of no harm to the next.
+    // A verification or repair can always be restarted safely.
     let compares = !spec.purpose.is_migration();
     let other_mode = known.is_none_or(|known| known.target_mode != spec.target_mode);
     match (before.phase, before.intent) {
-        // A cancelling job can't be continued: it ends first.
+        // A job that is being cancelled cannot be resumed.
         (_, Intent::Cancel) => Next::Replace,
-        // A few changes of a backup's source, which the next one has too, planned by its tables of then.
+        // Restart an incremental backup: the new job captures the same changes and is planned from
+        // the current tables.
         _ if known.is_some_and(|known| {
             let is_over = before.phase == Phase::Failed || known.chain != spec.chain;
             known.since().is_some() && is_over
@@ -79,7 +84,7 @@ fn decide(before: Option<&JobStatus>, known: Option<&JobSpec>, spec: &JobSpec) -
         _ if unfilled && spec.is_destructive() => Next::Replace,
         (Phase::Failed, _) | (_, Intent::Pause) if same => Next::Resume,
         _ if same => Next::Continue,
-        // To start over is asked for by this option.
+        // Newly specifying a destructive target mode is a request to start over.
         _ if spec.is_destructive() && other_mode => Next::Replace,
         _ if known.is_none() => Next::Refuse(unknown_options(before)),
         _ => Next::Amend,
@@ -102,14 +107,15 @@ pub async fn begin(
     progress: &Progress,
 ) -> Result<()> {
     let spec = ask.spec;
-    // Ours from here on: the coordinator holds the directory's lock.
+    // Writing is safe now, because the embedded coordinator holds the directory's lock.
     dir.remember(None)?;
-    // An earlier run of these two databases may have had another name, from a job file.
+    // The previous job for this source and target may have had a different name, from a job file.
     let earlier = dir.submitted().map_or(&spec.name, |s| &s.spec.name);
     let before = client.find_job(earlier).await?;
     let submitted = dir.submitted().cloned();
     let submitted = submitted.filter(|s| before.as_ref().is_some_and(|job| job.uid == s.uid));
-    // Killed between the job's end and its report: what is left to do is to report.
+    // The previous run was killed after the job completed but before it printed the report, so only
+    // report.
     let untold = { submitted.as_ref() }.is_some_and(|s| !s.reported && s.spec == *spec);
     if untold && { before.as_ref() }.is_some_and(|job| job.phase == Phase::Completed) {
         return Ok(());
@@ -158,8 +164,8 @@ pub async fn begin(
     client.submit(spec, &uid).await.map(|_| ())
 }
 
-/// Gives the job the options as they are now; where it can't take them any more, whoever lets tables go
-/// begins anew.
+/// Applies changed options to the previous job. If they can no longer be changed, chooses to start
+/// over when the target mode is destructive, and to refuse otherwise.
 async fn amend(
     client: &Client,
     dir: &mut StateDir,
@@ -190,7 +196,8 @@ async fn amend(
     }
 }
 
-/// Also goes on with a job that has failed, without what it failed at.
+/// Requests a reload of the `--reload` tables, if any. This also resumes a job that failed because
+/// of them.
 async fn reload(client: &Client, ask: &Ask<'_>) -> Result<()> {
     if ask.reload.is_empty() {
         return Ok(());
@@ -204,7 +211,7 @@ async fn resume(client: &Client, name: &str) -> Result<()> {
     once_stopped(going_on).await.map(drop)
 }
 
-/// A job that is still stopping takes nothing yet.
+/// Retries a request while the job rejects it because it is still stopping.
 async fn once_stopped<T>(ask: impl AsyncFn() -> Result<T>) -> Result<T> {
     let deadline = Instant::now() + STOP_DEADLINE;
     loop {

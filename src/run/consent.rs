@@ -1,5 +1,5 @@
-//! Asks before tables of the target go, with what is in them. Only where somebody is there to answer:
-//! scripts say `--yes`, or have no terminal.
+//! Confirmation prompts before destructive actions, such as dropping or truncating target tables.
+//! Prompts appear only on a terminal, and `--yes` skips them.
 
 use std::io::{BufRead as _, IsTerminal as _};
 
@@ -14,7 +14,8 @@ use crate::output;
 
 const TABLES_SHOWN_MAX: usize = 20;
 
-/// An error unless the answer is yes, or there is nothing to ask.
+/// Lists the target tables that the job will drop or truncate, and asks for confirmation. Returns
+/// an error if the user declines.
 pub async fn ask(spec: &JobSpec, secrets: &Secrets) -> Result<()> {
     if !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
         return Ok(());
@@ -59,7 +60,8 @@ fn question(spec: &JobSpec, doomed: &[Doomed]) -> String {
     text
 }
 
-/// The same before a job is completed that lets tables go because the source has dropped them.
+/// Asks for confirmation if completing the job will drop target tables that no longer exist on the
+/// source.
 pub async fn to_complete(status: &JobStatus) -> Result<()> {
     let Some(question) = dropped(status) else {
         return Ok(());
@@ -83,7 +85,8 @@ fn dropped(status: &JobStatus) -> Option<String> {
     })
 }
 
-/// An error unless the answer is yes; without a terminal nobody is asked.
+/// Prints `question` and returns an error unless the user answers yes. Succeeds without asking if
+/// there is no terminal.
 pub async fn agreed(question: &str) -> Result<()> {
     if !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
         return Ok(());
@@ -101,10 +104,10 @@ fn is_yes(answer: &str) -> bool {
     ["y", "yes"].contains(&answer.trim().to_lowercase().as_str())
 }
 
-/// A line of the terminal; empty at its end.
+/// Reads one line from stdin. Returns an empty string at the end of input.
 async fn answer() -> String {
     let (said, answer) = tokio::sync::oneshot::channel();
-    // A thread of its own: a read that nobody answers must not hold up the runtime's end.
+    // Use a detached thread, so that a blocked read does not delay the runtime's shutdown.
     std::thread::spawn(move || {
         let mut line = String::new();
         let read = std::io::stdin().lock().read_line(&mut line);

@@ -1,11 +1,12 @@
-//! The files of the databases' own clients, as texts: PostgreSQL's passwords and services, MySQL's options.
-//! What counts in them, and in which order, is what these clients go by.
+//! Parses the client configuration files `.pgpass`, `pg_service.conf` and `my.cnf`, with the same
+//! syntax and precedence as `psql` and `mysql`.
 
 use std::collections::BTreeMap;
 
 pub type Settings = BTreeMap<String, String>;
 
-/// `~/.pgpass`: the password in the first line whose host, port, database and user fit.
+/// Returns the password from the first `.pgpass` line that matches the host, port, database and
+/// user in `wanted`.
 pub fn password(text: &str, wanted: [&str; 4]) -> Option<String> {
     let lines = text.lines().map(|line| line.trim_end_matches('\r'));
     let mut lines = lines.filter(|line| !line.starts_with('#'));
@@ -22,7 +23,7 @@ pub fn password(text: &str, wanted: [&str; 4]) -> Option<String> {
     Some(password)
 }
 
-/// What follows the first field, if it is the wanted one.
+/// Returns the rest of a `.pgpass` line if its first field is `wanted` or `*`.
 fn after<'a>(line: &'a str, wanted: &str) -> Option<&'a str> {
     if let Some(rest) = line.strip_prefix("*:") {
         return Some(rest);
@@ -44,7 +45,8 @@ fn after<'a>(line: &'a str, wanted: &str) -> Option<&'a str> {
     None
 }
 
-/// `pg_service.conf`: what is said of a service; None = it isn't there. The first word counts.
+/// Returns the settings of a service in `pg_service.conf`, or `None` if it is not defined. The
+/// first value of a repeated key wins.
 pub fn service(text: &str, name: &str) -> Option<Settings> {
     let mut found: Option<Settings> = None;
     for line in text.lines().map(str::trim) {
@@ -66,7 +68,7 @@ pub fn service(text: &str, name: &str) -> Option<Settings> {
     found
 }
 
-/// The groups that the `mysql` and `mariadb` clients read.
+/// The option-file groups that the `mysql` and `mariadb` clients read.
 const CLIENT_GROUPS: [&str; 5] = [
     "client",
     "client-server",
@@ -75,7 +77,8 @@ const CLIENT_GROUPS: [&str; 5] = [
     "mariadb-client",
 ];
 
-/// `~/.my.cnf`: what all clients of MySQL and MariaDB go by. The last word counts.
+/// Returns the client options in a MySQL or MariaDB option file. The last value of a repeated key
+/// wins.
 pub fn client(text: &str) -> Settings {
     let mut settings = Settings::new();
     let mut is_ours = false;
@@ -102,7 +105,8 @@ pub fn client(text: &str) -> Settings {
     settings
 }
 
-/// Of a setting that needs no value; None = nothing is said.
+/// Returns the value of a Boolean option, or `None` if it is not set. An option without a value is
+/// true.
 fn is_on(client: &Settings, key: &str) -> Option<bool> {
     client.get(key).map(|value| is_true(value))
 }
@@ -111,12 +115,13 @@ fn is_true(value: &str) -> bool {
     ["", "1", "on", "true"].contains(&value.to_ascii_lowercase().as_str())
 }
 
-/// Whether [`client`] takes back what it says of certificates.
+/// Returns true if the option file disables TLS, which overrides its certificate options.
 pub fn is_tls_off(client: &Settings) -> bool {
     is_on(client, "ssl") == Some(false)
 }
 
-/// What [`client`] says of TLS, as options of a URL. MariaDB's client has other words for it than MySQL's.
+/// Converts the TLS settings of an option file to URL options. Accepts both the MySQL and the
+/// MariaDB option names.
 pub fn tls(client: &Settings, url_names_ca: bool) -> Vec<(&'static str, String)> {
     let is_off = is_tls_off(client);
     let verifies = is_on(client, "ssl-verify-server-cert") == Some(true) && !is_off;
@@ -135,7 +140,7 @@ pub fn tls(client: &Settings, url_names_ca: bool) -> Vec<(&'static str, String)>
         .collect()
 }
 
-/// A `#` outside of quotes begins a comment.
+/// Removes a trailing comment, which starts with `#` outside quotes.
 fn without_comment(line: &str) -> &str {
     let (mut quote, mut escaped) = (None, false);
     for (at, character) in line.char_indices() {

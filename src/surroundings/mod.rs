@@ -1,6 +1,8 @@
-//! What a URL leaves out, as `psql` and `mysql` find it on this machine: their variables, services and
-//! password files. For commands that connect from here; the workers of a cluster have references in the job
-//! file. Passwords are kept apart from URLs.
+//! Fills in the connection settings that a URL omits, as `psql` and `mysql` do: from environment
+//! variables, service files, option files and password files.
+//!
+//! This applies only to commands that connect from this process; cluster workers use the job file's
+//! password references. Passwords are never added to URLs.
 
 mod files;
 mod unsupported;
@@ -18,7 +20,7 @@ use self::files::Settings;
 use crate::endpoint::decode;
 use crate::output;
 
-/// The variables that count.
+/// Environment variables that affect connection settings.
 const VARIABLES: &[&str] = &[
     "HOME",
     "USER",
@@ -49,13 +51,13 @@ const VARIABLES: &[&str] = &[
     "MYSQL_UNIX_PORT",
     "MYSQL_PWD",
 ];
-/// Where packages have PostgreSQL's services of the machine.
+/// Directories in which distribution packages install the system-wide `pg_service.conf`.
 const SERVICE_FOLDERS: [&str; 2] = ["/etc/postgresql-common", "/etc/sysconfig/pgsql"];
-/// What MySQL's and MariaDB's clients read before the user's own file.
+/// System-wide option files that MySQL and MariaDB clients read before `~/.my.cnf`.
 const MYSQL_FILES: &[&str] = &["/etc/my.cnf", "/etc/mysql/my.cnf"];
-/// Files that include each other.
+/// Maximum depth of `!include` directives, which stops include cycles.
 const INCLUDES_MAX: u32 = 8;
-/// Where servers of this machine listen, as packages have them.
+/// Default Unix socket locations of packaged PostgreSQL and MySQL servers.
 const POSTGRES_SOCKETS: [&str; 2] = ["/var/run/postgresql", "/tmp"];
 const MYSQL_SOCKETS: [&str; 3] = [
     "/run/mysqld/mysqld.sock",
@@ -63,21 +65,22 @@ const MYSQL_SOCKETS: [&str; 3] = [
     "/tmp/mysql.sock",
 ];
 
-/// See the module. Holds passwords, so it has no Debug.
+/// The environment variables and client files that supply default connection settings. Does not
+/// implement `Debug`, because it holds passwords.
 #[derive(Clone, Default)]
 pub struct Surroundings {
     variables: BTreeMap<&'static str, String>,
-    /// See [`MYSQL_FILES`].
+    /// Paths of the system-wide MySQL option files.
     mysql_files: &'static [&'static str],
 }
 
-/// A URL with all its parts, and the password that a service has for it.
+/// A URL with all defaults filled in, and the password from its PostgreSQL service, if any.
 pub struct Completed {
     pub url: String,
     pub password: Option<String>,
 }
 
-/// What is known of a connection.
+/// Connection parameters found in the environment and in client files.
 #[derive(Default)]
 struct Known {
     host: Option<String>,
@@ -109,7 +112,8 @@ impl Surroundings {
             .map(|home| Path::new(&home).join(file))
     }
 
-    /// The URL with what it leaves out. One that can't be read stays as it is.
+    /// Fills in the parts that `url` omits. A URL that cannot be parsed reliably is returned
+    /// unchanged.
     pub fn complete(&self, url: &str) -> Result<Completed, String> {
         let as_typed = || Completed {
             url: url.to_owned(),
@@ -222,7 +226,8 @@ impl Surroundings {
             let socket = find("socket", "MYSQL_UNIX_PORT").or_else(usual);
             known.options.extend(socket.map(|path| ("socket", path)));
         }
-        // As its password, what the file says of TLS belongs to the server that it is about.
+        // Like the password, the option file's TLS settings apply only to the host that the file
+        // names, if it names one.
         let named = typed
             .host
             .rsplit_once(':')
@@ -248,7 +253,8 @@ impl Surroundings {
         Ok(known)
     }
 
-    /// What PostgreSQL's service files say of one: the user's own, then the system's.
+    /// Returns the settings of a PostgreSQL service, from the user's service file or else the
+    /// system's.
     fn service(&self, name: &str) -> Result<Settings, String> {
         let own = self.variable("PGSERVICEFILE").map(PathBuf::from);
         let own = own.or_else(|| self.home(".pg_service.conf"));
@@ -265,7 +271,7 @@ impl Surroundings {
         found.ok_or_else(|| format!("refers to service {name:?}, which is not defined in any pg_service.conf"))
     }
 
-    /// What MySQL's and MariaDB's clients go by: the user's own file has the last word.
+    /// Reads the MySQL and MariaDB client options. `~/.my.cnf` overrides the system-wide files.
     fn client(&self) -> Settings {
         let machine = self.mysql_files.iter().map(PathBuf::from);
         let all = machine.chain(self.home(".my.cnf"));
@@ -273,7 +279,7 @@ impl Surroundings {
         files::client(&texts.concat())
     }
 
-    /// The password that the server's own client would use for a URL, which has none.
+    /// Returns the password that `psql` or `mysql` would use for a URL that has none.
     pub fn password(&self, url: &str) -> Option<String> {
         let url = Url::parse(url).ok()?;
         let option = |name: &str| {
@@ -285,14 +291,14 @@ impl Surroundings {
         let host = host.trim_matches(['[', ']']);
         if ["mysql", "mariadb"].contains(&url.scheme()) {
             let client = self.client();
-            // It belongs to whom the file is about.
+            // Use the option file's password only for the user and host that the file names.
             let is_of = |key: &str, said: &str| client.get(key).is_none_or(|of| of == said);
             let own = client.get("password").cloned();
             let own = own.filter(|_| is_of("user", &user) && is_of("host", host));
             let own = own.filter(|password| is_intact(password, "my.cnf"));
             return own.or_else(|| self.variable("MYSQL_PWD"));
         }
-        // What is kept for one engine's client is sent to no server of another.
+        // Never send a PostgreSQL password to a server of another engine.
         if !["postgres", "postgresql"].contains(&url.scheme()) {
             return None;
         }
@@ -302,8 +308,8 @@ impl Surroundings {
         let file = self.variable("PGPASSFILE").map(PathBuf::from);
         let file = file.or_else(|| self.home(".pgpass"))?;
         let text = guarded(&file, 0o077, "it has group or world access; run chmod 600 on it")?;
-        // A socket in its usual place is called so. Its folder may stand where a host does, too:
-        // `postgres://%2Fvar%2Frun%2Fpostgresql/d`.
+        // In `.pgpass`, "localhost" matches a socket in a default directory. The directory can also
+        // appear as the URL's host: `postgres://%2Fvar%2Frun%2Fpostgresql/d`.
         let place = option("host").unwrap_or_else(|| host.to_owned());
         let host = if POSTGRES_SOCKETS.contains(&place.as_str()) {
             "localhost"
@@ -317,7 +323,8 @@ impl Surroundings {
     }
 }
 
-/// A file's text; one with these rights is passed over, as its own client does, with a word.
+/// Reads a client file, unless it has any of the permission bits in `rights`. Like the native
+/// clients, skips such a file with a warning.
 fn guarded(path: &Path, rights: u32, why: &str) -> Option<String> {
     let found = std::fs::metadata(path)
         .ok()
@@ -329,13 +336,14 @@ fn guarded(path: &Path, rights: u32, why: &str) -> Option<String> {
     read_text(path)
 }
 
-/// The clients read their files as bytes, so invalid UTF-8 must affect only the value that contains it.
+/// Reads a file, replacing invalid UTF-8. The native clients read bytes, so an invalid byte must
+/// affect only the value that contains it.
 fn read_text(path: &Path) -> Option<String> {
     let bytes = std::fs::read(path).ok()?;
     Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// Whether [`read_text`] preserved a password from `file`. Warns if it did not.
+/// Returns true if a password from `file` was valid UTF-8. Prints a warning otherwise.
 fn is_intact(password: &str, file: &str) -> bool {
     let is_damaged = password.contains(char::REPLACEMENT_CHARACTER);
     if is_damaged {
@@ -346,7 +354,8 @@ fn is_intact(password: &str, file: &str) -> bool {
     !is_damaged
 }
 
-/// Password files are read for each connection, but each warning is printed once.
+/// Prints a warning unless it was already printed. Password files are read again for each
+/// connection.
 fn warn_once(message: String) {
     static PRINTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     let mut printed = PRINTED.lock().unwrap_or_else(PoisonError::into_inner);
@@ -355,7 +364,8 @@ fn warn_once(message: String) {
     }
 }
 
-/// The TLS options that the URL lacks. `find` looks up a service key, then an environment variable.
+/// Returns the PostgreSQL TLS options that the URL lacks. `find` looks up a service key, then an
+/// environment variable.
 fn postgres_tls(
     typed: &Typed,
     find: &dyn Fn(&str, &str) -> Option<String>,
@@ -382,12 +392,13 @@ fn postgres_tls(
         .collect())
 }
 
-/// An option file, with those that it includes in their places. The clients read none that everybody may write to.
+/// Reads a MySQL option file and expands its include directives. Like the native clients, skips
+/// world-writable files.
 fn with_included(file: &Path, depth: u32) -> String {
     let Some(text) = guarded(file, 0o002, "it is world-writable") else {
         return String::new();
     };
-    // Each file begins outside of all groups.
+    // Each file starts outside any option group.
     let (mut whole, mut group) = ("[]\n".to_owned(), "[]");
     for line in text.lines().map(str::trim) {
         if line.starts_with('[') {
@@ -402,7 +413,7 @@ fn with_included(file: &Path, depth: u32) -> String {
     whole
 }
 
-/// The files that a line of an option file is about.
+/// Returns the files that an `!include` or `!includedir` line refers to.
 fn included(line: &str) -> Vec<PathBuf> {
     if let Some(file) = line.strip_prefix("!include ") {
         return vec![PathBuf::from(file.trim())];
@@ -419,12 +430,12 @@ fn included(line: &str) -> Vec<PathBuf> {
     files
 }
 
-/// What follows `://`, as it was typed.
+/// The components of a URL after `://`, exactly as the user wrote them.
 struct Typed {
     info: String,
-    /// With its port.
+    /// The host, including the port if one was given.
     host: String,
-    /// Of a URL without a host.
+    /// The port, if the URL has a port but no host.
     port: String,
     database: String,
     options: Vec<String>,
@@ -449,7 +460,8 @@ impl Typed {
         }
     }
 
-    /// A password may have been typed without its escapes: then nothing is certain.
+    /// Returns true if the URL may contain an unescaped password, in which case its components are
+    /// unreliable.
     fn is_doubtful(&self) -> bool {
         let parts = [&self.info, &self.database];
         let options = self.options.iter().any(|option| !option.contains('='));
@@ -468,7 +480,7 @@ impl Typed {
         decode(&value[start.len()..]).ok()
     }
 
-    /// Whether it names neither a host nor a socket.
+    /// Returns true if the URL specifies neither a host nor a socket.
     fn is_placeless(&self) -> bool {
         self.host.is_empty() && !self.has("host") && !self.has("socket")
     }
@@ -514,8 +526,8 @@ impl Typed {
     }
 }
 
-/// The `options` for the `files` of a client's certificate and its key, unless the URL has its own. Files that are of
-/// no use are no reason to stay away from a server that may ask for none.
+/// Returns URL options for the client certificate and key in `files`, unless the URL sets its own.
+/// Unusable files cause only a warning, because the server may not require a certificate.
 fn own_certificate(
     typed: &Typed,
     options: [&'static str; 2],

@@ -1,4 +1,4 @@
-//! URLs that leave something out, beside a home with files and variables.
+//! Tests of completing URLs from environment variables and client configuration files.
 
 use super::*;
 
@@ -116,7 +116,7 @@ fn passwords_are_found_where_the_clients_look() {
     );
     let said = around(home.path(), &[("PGPASSWORD", "said")]);
     assert_eq!(said.password("postgres://u@h/d").as_deref(), Some("said"));
-    // As its own client does.
+    // Like psql, ignore a password file that other users can read.
     write(home.path(), ".pgpass", "*:*:*:*:p\n", 0o644);
     assert_eq!(known.password("postgres://u@h/d"), None);
 }

@@ -3,7 +3,8 @@
 
 use super::files::Settings;
 
-/// Service key, environment variable, and the values that every connection satisfies.
+/// PostgreSQL security settings that Sterna cannot enforce: the service key, the environment
+/// variable, and the values that every connection satisfies anyway.
 const POSTGRES: [(&str, &str, &[&str]); 5] = [
     ("sslcrl", "PGSSLCRL", &[]),
     ("sslcrldir", "PGSSLCRLDIR", &[]),
@@ -16,7 +17,8 @@ const POSTGRES: [(&str, &str, &[&str]); 5] = [
     ),
 ];
 
-/// `find` looks up a service key, then an environment variable.
+/// Rejects PostgreSQL security settings that Sterna cannot enforce. `find` looks up a service key,
+/// then an environment variable.
 pub fn postgres(find: &dyn Fn(&str, &str) -> Option<String>) -> Result<(), String> {
     for (key, variable, satisfied) in POSTGRES {
         let value = find(key, variable).unwrap_or_default().to_ascii_lowercase();
@@ -42,7 +44,7 @@ pub fn mysql(client: &Settings) -> Result<(), String> {
     }
 }
 
-/// Continues a sentence that begins with "the source's URL".
+/// Formats the error for an unsupported setting, to follow "the source URL" or "the target URL".
 fn rejection(setting: &str, mode_option: &str) -> String {
     format!(
         "inherits {setting}, which Sterna cannot enforce: remove that setting, or set {mode_option} in the URL to connect without it"

@@ -1,5 +1,7 @@
-//! A forge in Go. Written by hand after Gitea's definitions of repositories and logins, shortened, in xorm's
-//! spelling; neither was run for it. Booleans are numbers in SQLite, moments are seconds since 1970.
+//! Schema and queries modeled on the repository and login tables of Gitea, a Git hosting service
+//! written in Go. The definitions are shortened and imitate the DDL of xorm; they were not recorded
+//! from either program. Booleans are integers in SQLite, and timestamps are seconds since the Unix
+//! epoch.
 
 use super::Step::{Done, Refused, Yes};
 use super::{App, all};

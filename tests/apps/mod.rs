@@ -1,8 +1,11 @@
-//! Applications go on with a copy: the schemas of five, and their queries, which source and target answer alike.
-//! Three are `recorded` from their frameworks; two are written by hand, after Gitea's and Nextcloud's definitions.
-//! To a server of the same kind the whole schema is copied; to another one rows go into the tables that each
-//! application's own migrations made there, and into tables of Sterna's making.
-//! All share one database, as a copy's beginning and end take longer than their rows.
+//! Tests that five applications keep working after a migration: their queries must give the same
+//! results on the source and the target. Three workloads are recorded from frameworks; two are
+//! modeled on the definitions of Gitea and Nextcloud.
+//!
+//! Between servers of the same kind, the whole schema is copied. Otherwise, rows are copied both
+//! into tables created by the application's own migrations and into tables created by Sterna. All
+//! applications share one database, because starting and finishing a job takes longer than copying
+//! their rows.
 
 mod gitea;
 mod nextcloud;
@@ -15,31 +18,31 @@ use session::{Answer, Session};
 
 use Kind::{Mariadb, Mysql9, Postgres, Sqlite};
 
-/// In PostgreSQL's, MySQL's and SQLite's words.
+/// One statement in the PostgreSQL, MySQL and SQLite dialects, in that order.
 type Words = [&'static str; 3];
 
-/// Something that an application does.
+/// A statement that an application runs, with its expected outcome.
 #[derive(Clone, Copy)]
 pub enum Step {
-    /// A question whose answer is yes.
+    /// A query that must return true.
     Yes(Words),
     Done(Words),
-    /// The database refuses it.
+    /// A statement that the database must reject.
     Refused(Words),
 }
 
 const APPS: [&App; 2] = [&gitea::APP, &nextcloud::APP];
 
-/// One that is written by hand.
+/// An application whose statements are defined in Rust instead of being recorded.
 pub struct App {
-    /// What its migrations run.
+    /// DDL of the application's migrations for PostgreSQL, MySQL and SQLite.
     pub schema: [&'static [&'static str]; 3],
-    /// What it has written so far.
+    /// Statements that insert the initial rows.
     pub rows: &'static [&'static str],
     pub steps: &'static [Step],
 }
 
-/// The same words for all.
+/// Uses the same statement for every dialect.
 pub const fn all(sql: &'static str) -> Words {
     [sql; 3]
 }
@@ -52,7 +55,7 @@ fn place(kind: Kind) -> usize {
     }
 }
 
-/// Asks and does all that is said in `at`'s words.
+/// Runs the steps in the dialect of the given database and asserts their outcomes.
 pub async fn works(steps: &[Step], at: &Database, title: &str) {
     let mut session = Session::open(at).await;
     for step in steps {
@@ -67,8 +70,8 @@ pub async fn works(steps: &[Step], at: &Database, title: &str) {
     session.close().await;
 }
 
-/// The steps that all engines are told in the same words: others rely on what only an application's own
-/// tables have, as a boolean that is a number.
+/// Returns the steps whose SQL is identical in all dialects. The other steps depend on details of
+/// the application's own tables, such as booleans stored as integers.
 fn common(app: &App) -> Vec<Step> {
     let steps = app.steps.iter();
     let same = |words: &Words| words[0] == words[1] && words[1] == words[2];
@@ -79,7 +82,7 @@ fn common(app: &App) -> Vec<Step> {
     kept.copied().collect()
 }
 
-/// A database in which all five have run their migrations.
+/// Creates a database and runs the schema migrations of all five applications in it.
 async fn migrated(lab: &Lab, kind: Kind, name: &str) -> Database {
     let database = lab.database(kind, name).await;
     recorded::run("schema", &database).await;
@@ -96,7 +99,8 @@ async fn all_work(at: &Database, title: &str) {
     }
 }
 
-/// Copies the applications' database to each of `targets`, and goes on with each copy, then with the source.
+/// Copies the application database to each of `targets`, then runs the applications against each
+/// copy and finally against the source.
 async fn moves(from: Kind, targets: &[Kind]) {
     let Some(lab) = Lab::new(&[&[from], targets].concat()).await else {
         return;
@@ -131,7 +135,7 @@ async fn moves(from: Kind, targets: &[Kind]) {
     all_work(&source, "on the source").await;
 }
 
-/// What a user who knows the application says of its types.
+/// Returns the `--cast` options that a user familiar with the applications would pass.
 fn casts(from: Kind, to: Kind) -> &'static [&'static str] {
     match (from, to) {
         (Mariadb | Mysql9 | Sqlite, Postgres) => &["--cast", "tinyint(1)=boolean"],
@@ -139,7 +143,8 @@ fn casts(from: Kind, to: Kind) -> &'static [&'static str] {
     }
 }
 
-/// Without these a copy into the applications' own tables is refused: JSON is a text in their SQLite files.
+/// Returns the `--accept` options required to copy into the applications' own tables. Their SQLite
+/// schemas store JSON as text.
 fn needed(from: Kind) -> &'static [&'static str] {
     match from {
         Sqlite => &[
@@ -150,28 +155,30 @@ fn needed(from: Kind) -> &'static [&'static str] {
     }
 }
 
-/// The recorded steps that need the application's own tables, and end otherwise in those of Sterna's making.
+/// Returns the recorded steps that depend on the application's own tables and have a different
+/// outcome on tables created by Sterna.
 fn differences(from: Kind, to: Kind) -> Vec<&'static str> {
     let mut steps = Vec::new();
-    // The frameworks leave it to MySQL's collation, and ours compares bytes.
+    // The frameworks rely on MySQL's case-insensitive collation, but Sterna chooses a binary
+    // collation.
     if to.is_mysql() && !from.is_mysql() {
         steps.push("django: a name without case");
         steps.push("rails: an address without case");
         steps.push("laravel: a name without case");
     }
-    // Django writes 32 digits without dashes where there is no such type.
+    // On engines without a UUID type, Django stores 32 hexadecimal digits without dashes.
     let has_uuids = |kind| matches!(kind, Postgres | Mariadb);
     if has_uuids(from) != has_uuids(to) {
         steps.push("django: a UUID");
     }
-    // Django's operators want `jsonb`, Laravel's at least `json`.
+    // Django's operators require `jsonb`; Laravel's require at least `json`.
     if to == Postgres {
         steps.push("django: a key in JSON");
     }
     if (from, to) == (Sqlite, Postgres) {
         steps.push("laravel: a key in JSON");
     }
-    // An ENUM becomes a text.
+    // An ENUM column becomes a text column.
     if from.is_mysql() && to == Sqlite {
         steps.push("laravel: a status that is none");
     }
@@ -187,7 +194,7 @@ macro_rules! moves {
     };
 }
 
-// What needs MySQL 9 stands apart, so that the rest runs without it.
+// Pairs that need MySQL 9 are separate tests, so that the others can run without it.
 moves! {
     from_postgres: Postgres, [Postgres, Mariadb, Sqlite];
     from_mariadb: Mariadb, [Postgres, Mariadb, Sqlite];

@@ -1,5 +1,6 @@
-//! A file store in PHP. Written by hand after Nextcloud's definitions of files, shares and settings, shortened, in
-//! Doctrine's spelling; neither was run for it.
+//! Schema and queries modeled on the file, share and preference tables of Nextcloud, a file hosting
+//! service written in PHP. The definitions are shortened and imitate the DDL of Doctrine; they were
+//! not recorded from either program.
 
 use super::Step::{Done, Refused, Yes};
 use super::{App, all};
@@ -70,7 +71,7 @@ pub const APP: App = App {
         Yes(all(
             "SELECT count(*) = 1 FROM oc_share WHERE token = 'xYz' AND expiration > '2024-02-28 00:00:00'",
         )),
-        // A link's token is another one in other letters.
+        // Share tokens are case-sensitive.
         Yes(all("SELECT count(*) = 0 FROM oc_share WHERE token = 'xyz'")),
         Yes(all(
             "SELECT count(*) = 1 FROM oc_preferences WHERE userid = 'ann' AND configvalue IS NULL",

@@ -1,7 +1,9 @@
-//! What Django, Active Record and Laravel sent to each engine when `record` ran the applications beside it.
+//! Replays the SQL that Django, Active Record and Laravel sent to each engine when the recording
+//! script ran the sample applications.
 //!
-//! A recording has one statement a line, under headings: `-- schema` (the migrations), `-- rows`, and then the
-//! steps, `-- NAME: answers VALUE`, `-- NAME: done` or `-- NAME: refused`, as they ended for the framework.
+//! A recording has one statement per line, grouped under headings: `-- schema` (the migrations),
+//! `-- rows`, and then the steps. A step's heading gives the outcome that the framework observed:
+//! `-- NAME: answers VALUE`, `-- NAME: done` or `-- NAME: refused`.
 
 use super::session::{Answer, Session};
 use crate::harness::lab::{Database, Kind};
@@ -17,7 +19,7 @@ macro_rules! recordings {
     };
 }
 
-/// A heading and its statements.
+/// A heading of a recording and the statements under it.
 struct Part {
     app: &'static str,
     heading: &'static str,
@@ -44,7 +46,7 @@ fn parts(kind: Kind) -> Vec<Part> {
     parts
 }
 
-/// Runs what stands under `heading`, of all three.
+/// Runs the statements under `heading` in all three recordings.
 pub async fn run(heading: &str, at: &Database) {
     let parts = parts(at.kind).into_iter();
     let wanted = parts.filter(|part| part.heading == heading);
@@ -52,7 +54,8 @@ pub async fn run(heading: &str, at: &Database) {
     at.exec(&statements).await;
 }
 
-/// Takes every step. Those that `differs` names, as `APP: NAME`, must end otherwise than recorded, all others alike.
+/// Runs every recorded step and asserts its recorded outcome. Steps listed in `differs`, as
+/// `APP: NAME`, must have a different outcome instead.
 pub async fn works(at: &Database, differs: &[&str], title: &str) {
     let mut session = Session::open(at).await;
     let mut wrong = Vec::new();

@@ -1,5 +1,5 @@
-//! A connection as an application holds one, to any engine. Tells a statement that a key, a constraint or a
-//! type refuses from one that the database doesn't understand: only the first is what applications count on.
+//! An application connection to any engine. It distinguishes key, constraint and type violations,
+//! which applications rely on, from other errors such as invalid syntax.
 
 use mysql_async::prelude::Queryable;
 use sqlx::{Connection, Row};
@@ -14,9 +14,9 @@ pub enum Session {
 
 #[derive(Debug, PartialEq)]
 pub enum Answer {
-    /// Its first cell is true, or 1.
+    /// The first value of the result is true or 1.
     Yes,
-    /// It ran, and said something else or nothing.
+    /// The statement succeeded and returned another value or no rows.
     Done,
     Refused,
     Failed(String),
@@ -45,13 +45,13 @@ impl Session {
         match self {
             Session::Postgres(conn) => match raw.fetch_all(conn).await {
                 Ok(rows) => said(rows.first().and_then(|row| row.try_get(0).ok())),
-                // A value that the type hasn't; a constraint.
+                // SQLSTATE classes 22 (data exception) and 23 (integrity constraint violation).
                 Err(error) if matches!(code(&error).get(..2), Some("22" | "23")) => Answer::Refused,
                 Err(error) => Answer::Failed(error.to_string()),
             },
             Session::Sqlite(conn) => match raw.fetch_all(conn).await {
                 Ok(rows) => said(rows.first().map(|row| matches!(row.try_get(0), Ok(1_i64)))),
-                // SQLITE_CONSTRAINT, of any kind.
+                // SQLITE_CONSTRAINT with any extended code.
                 Err(error) if code(&error).parse().is_ok_and(|n: u32| n % 256 == 19) => {
                     Answer::Refused
                 }
@@ -59,7 +59,8 @@ impl Session {
             },
             Session::Mysql(conn) => match conn.query_first::<mysql_async::Row, _>(sql).await {
                 Ok(row) => said(row.map(|row| matches!(row.get_opt(0), Some(Ok(1_i64))))),
-                // A constraint; out of range, no member of the enumeration, MySQL's CHECK.
+                // Constraint violation (23000), value out of range (1264), invalid ENUM value
+                // (1265) or MySQL CHECK violation (3819).
                 Err(mysql_async::Error::Server(error))
                     if error.state == "23000" || [1264, 1265, 3819].contains(&error.code) =>
                 {

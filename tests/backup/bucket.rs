@@ -1,4 +1,4 @@
-//! An archive in a bucket, over a line that loses, refuses and dawdles.
+//! Backup to and restore from an S3 bucket through a proxy that drops, rejects and delays requests.
 
 use std::time::Duration;
 
@@ -18,9 +18,9 @@ async fn a_backup_goes_to_a_bucket_and_back_whatever_the_line_does() {
     let busy = b"HTTP/1.1 503 Slow Down\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
     line.trap(b".parquet", Trap::LoseAnswer);
     line.trap(b".parquet", Trap::Answer(busy));
-    // The last bytes of a file of rows.
+    // Matches the last bytes of a Parquet file.
     line.trap(b"PAR1", Trap::LoseRequest);
-    // The manifest.
+    // Matches the manifest.
     line.trap(b"\"kind\": \"full\"", Trap::LoseAnswer);
     line.delay(Duration::from_millis(5));
     scene.back_up().await;

@@ -1,4 +1,4 @@
-//! Incremental backups, restored as of the end of their chain and as of a moment before.
+//! Restore of an incremental backup chain, to its end and to an earlier point in time.
 
 use std::process::Command;
 use std::time::SystemTime;
@@ -15,17 +15,18 @@ use crate::harness::oracle::values;
 use crate::harness::process::Sterna;
 use crate::prove::ask;
 
-/// The log leaves out large values, so that it can't tell this one after an update of the other.
+/// Adds a column generated from `n` and `body`. The WAL omits unchanged TOAST values, so it does
+/// not give this column's value after an update of `n`.
 const MADE_OF_BOTH: &str =
     "ALTER TABLE large ADD size int GENERATED ALWAYS AS (n + length(body)) STORED";
 
-/// Before the moment that is asked for: some of these rows are gone at the end of the chain.
+/// Changes before the restore point. Some of these rows no longer exist at the end of the chain.
 const EARLIER: &[&str] = &[
     "UPDATE large SET n = -n WHERE id % 3 = 0",
     "UPDATE large SET id = id + 20000 WHERE id % 19 = 0",
 ];
 
-/// After the moment that is asked for.
+/// Changes after the restore point.
 const LATER: &[&str] = &[
     "UPDATE large SET id = id + 50000 WHERE id % 11 = 0",
     "UPDATE large SET body = 'short' WHERE id % 13 = 0",
@@ -88,7 +89,7 @@ async fn a_chain_is_restored_as_of_any_moment() {
     let says = "tells of every moment from";
     assert!(early.code == 6 && early.stderr.contains(says), "{early}");
     restore(&lab, &archive, &target, &time).ok().await;
-    // The source keeps its log for those that would go on from here.
+    // Remove the replication objects that the source keeps for later incremental backups.
     then.exec(LETS_GO).await;
     dumps::assert_same(&then, &target, &[]).await;
     let end = lab.database(Kind::Postgres, "end").await;
@@ -126,7 +127,7 @@ async fn a_chain_goes_to_another_engine_too() {
     by_hand(&archive);
 }
 
-/// The query of docs/archive.md shows the table's end too.
+/// Asserts that the manual's DuckDB query returns the table's state at the end of the chain.
 fn by_hand(archive: &Database) {
     let Some(python) = duckdb() else {
         return;
@@ -148,6 +149,6 @@ fn by_hand(archive: &Database) {
                   print(*rows.aggregate('count(*), sum(id), count(v)').fetchall()[0])";
     let asked = Command::new(python).args(["-c", script, &query]).output();
     let said = String::from_utf8_lossy(&asked.expect("it runs").stdout).into_owned();
-    // 500 rows without 71, and two more.
+    // Of 500 rows, 71 were deleted; 2 more were inserted.
     assert_eq!(said.trim(), "431 108361 345");
 }

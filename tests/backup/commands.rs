@@ -1,4 +1,4 @@
-//! The way of a backup, from its making to its end.
+//! The life cycle of a backup: create, list, show, restore, check and prune.
 
 use std::path::PathBuf;
 use std::time::UNIX_EPOCH;
@@ -9,7 +9,7 @@ use super::Scene;
 use crate::harness::oracle::assert_equal;
 use crate::harness::wait::{secs, until};
 
-/// The files of a table's rows.
+/// Returns the data files of `table` in `backup`.
 pub fn files_of(scene: &Scene, backup: &str, table: &str) -> Vec<PathBuf> {
     let data = PathBuf::from(scene.dir.file("archive"))
         .join(backup)
@@ -69,7 +69,7 @@ async fn damage_is_named_with_what_is_left() {
     };
     let whole = check(&["--read-data", "100%"]).await;
     assert_eq!(whole.code, 0, "{whole}");
-    // One bit: the size is right.
+    // Flip one bit, so that the file size stays correct.
     let file = files_of(&scene, &name, "orders")
         .pop()
         .expect("the table has a data file");
@@ -90,7 +90,7 @@ async fn damage_is_named_with_what_is_left() {
         damaged.stderr.contains("ST5001") && damaged.stderr.contains("-x orders"),
         "{damaged}"
     );
-    // What is whole comes back, what isn't does not.
+    // Only the intact table can be restored.
     let copy = format!("sqlite:{}", scene.dir.file("copy.db"));
     let all = scene.copy(&["restore", &scene.archive, &copy]).run().await;
     assert!(all.code == 12 && all.stderr.contains("orders"), "{all}");
@@ -99,7 +99,7 @@ async fn damage_is_named_with_what_is_left() {
         .copy(&["restore", &scene.archive, &rest, "-x", "orders"])
         .ok()
         .await;
-    // A newer version's is named, and nothing else is said of it.
+    // For a manifest in a newer format, only the version that wrote it is reported.
     let manifest = scene
         .dir
         .path()
@@ -115,13 +115,13 @@ async fn damage_is_named_with_what_is_left() {
 async fn old_backups_go_by_rules_and_unfinished_ones_when_nobody_needs_them() {
     let scene = Scene::new().await;
     let older = scene.back_up().await;
-    // Of two that begin in the same second, which is the newer isn't known.
+    // Backups started in the same second have no defined order.
     let second = || UNIX_EPOCH.elapsed().expect("a clock").as_secs();
     let made = second();
     let next = || async move { (second() > made).then_some(()) };
     until("the next second", secs(5), next).await;
     let names = [older, scene.back_up().await];
-    // Of a job that nobody knows any more.
+    // Simulate an unfinished backup of an abandoned job.
     let unfinished = scene.dir.path().join("archive/2020-01-01T000000Z-0badcafe");
     std::fs::create_dir_all(unfinished.join("job")).expect("made");
     std::fs::write(unfinished.join("job/open"), "{}").expect("written");
@@ -143,7 +143,7 @@ async fn old_backups_go_by_rules_and_unfinished_ones_when_nobody_needs_them() {
         gone.map(|one| one["backup"].as_str().expect("a name").to_owned())
             .collect()
     };
-    // It was written to just now.
+    // The unfinished backup is kept because it was modified recently.
     let shown = prune(&["--dry-run"]).await.json();
     assert_eq!(gone(&shown), [names[0].clone()]);
     assert!(scene.dir.path().join("archive").join(&names[0]).exists());

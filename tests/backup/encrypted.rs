@@ -1,9 +1,9 @@
-//! A backup that only the owner of a key can read.
+//! Backups encrypted with an age key.
 
 use super::Scene;
 use crate::harness::oracle::assert_equal;
 
-/// Of `age-keygen`, for these tests alone.
+/// A key generated with `age-keygen` for these tests only.
 const KEY: &str = "AGE-SECRET-KEY-1NMJ9XPJX7K8AP0HFPM9CZK65Q9QYC4R9PTRYEHU9CU55QN2JTJHSDHTT2J";
 const PUBLIC: &str = "age1dkf0yclp2n5znc2s9xl99ueugjgj8qwv7uvp73cjnc2p5jyssymsf4hyxx";
 

@@ -1,5 +1,5 @@
-//! Incremental backups as they are made: once each, whatever stops their job; and what is told when nothing
-//! can go on from the one before.
+//! Creation of incremental backups: an interrupted job records each change exactly once, and a
+//! chain that cannot be continued is reported.
 
 use serde_json::Value;
 
@@ -7,7 +7,7 @@ use crate::archived::archive;
 use crate::harness::lab::{Database, Kind, Lab};
 use crate::harness::process::Sterna;
 
-/// Each a transaction.
+/// Changes to the source, one transaction each.
 const CHANGES: &[&str] = &[
     "UPDATE a SET v = 'y' WHERE id = 1",
     "DELETE FROM a WHERE id = 2",
@@ -19,7 +19,8 @@ fn backup(report: &Value) -> String {
     name.expect("the report names the backup").to_owned()
 }
 
-/// Of the backups of two, which is the latest wouldn't say anything.
+/// Asserts that the archive rejects a backup of a second database, which would make `latest`
+/// ambiguous.
 async fn refuses_another_database(lab: &Lab, archive: &Database) {
     let other = lab.database(Kind::Postgres, "other").await;
     let mixed = lab.clone(&other, archive, &[]).run().await;
@@ -47,7 +48,7 @@ async fn a_chain_is_made_kept_and_looked_after() {
     let full = backup(&create(&["--keep-log"]).ok().await.json());
     refuses_another_database(&lab, &archive).await;
     source.exec(CHANGES).await;
-    // The first commit only says where it begins.
+    // The first commit only records the start position, so exit at the second.
     let dies = create(&["--since", "latest"]).env("STERNA_FAULT", "follow-after-commit=exit@2");
     assert_ne!(dies.run().await.code, 0);
     let report = create(&["--since", "latest"]).ok().await.json();
@@ -59,7 +60,8 @@ async fn a_chain_is_made_kept_and_looked_after() {
     );
     assert_eq!(counts, (&full.as_str().into(), &4.into(), &3.into()));
 
-    // Another chain begins, and the source keeps its log for that alone, also if the older backup is gone.
+    // After a new chain starts, the source retains WAL only for that chain, even if the older
+    // backup is missing.
     let (there, away) = (format!("{}/{full}", archive.name), lab.dir.file("away"));
     std::fs::rename(&there, &away).expect("the backup is moved away");
     let other = backup(&create(&["--keep-log"]).ok().await.json());

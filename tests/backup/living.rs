@@ -1,4 +1,5 @@
-//! A source that is written to while it is backed up: the files alone show it at one moment.
+//! Backup of a source that receives writes: the backup's files alone hold a consistent state of the
+//! source.
 
 use crate::archived::archive;
 use crate::harness::dumps;
@@ -17,8 +18,8 @@ pub const BEFORE: &[&str] = &[
     "INSERT INTO emptied (v) SELECT 'old' FROM generate_series(1, 50)",
 ];
 
-/// Large values that the log leaves out, of rows that get another key; rows that are there more than once;
-/// a table that is emptied.
+/// Writes during the backup: key changes of rows with unchanged TOAST values, changes to duplicate
+/// rows, and a TRUNCATE.
 pub const MEANWHILE: &[&str] = &[
     "UPDATE large SET n = n + 1 WHERE id % 10 = 0",
     "UPDATE large SET id = id + 10000 WHERE id % 17 = 0",

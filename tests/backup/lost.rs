@@ -1,5 +1,5 @@
-//! A deployment alters the source while it is backed up, or somebody removes what was begun: that backup is lost, and
-//! the next night's isn't.
+//! Recovery from a backup or restore that cannot be resumed because the source schema changed or
+//! its files were removed. Running the same command again starts over.
 
 use super::Scene;
 use crate::archived::archive;

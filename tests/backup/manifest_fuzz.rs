@@ -50,7 +50,7 @@ fn mutate(value: &mut Value, random: &mut Random) {
     }
 }
 
-/// A mutated manifest with a correct checksum, so that the mutation reaches validation.
+/// Returns a mutated manifest with a correct checksum, so that the mutation reaches validation.
 fn generate(seed: u64) -> Vec<u8> {
     let (mut random, mut value) = (Random(seed), valid());
     for _ in 0..=below(&mut random, 2) {

@@ -1,5 +1,5 @@
-//! Backups as their users have them: made, listed, checked, pruned and restored by command, in a folder
-//! and in a bucket behind a line that breaks; and read by others, without Sterna.
+//! End-to-end tests of `sterna backup` and `sterna restore`, with archives in a local folder or an
+//! S3 bucket, and of reading archives without Sterna.
 
 mod bucket;
 mod chain;
@@ -21,7 +21,7 @@ mod some;
 use crate::harness::dataset::sqlite_exec;
 use crate::harness::process::{Dir, Sterna};
 
-/// Two tables that need nothing of each other; their rows are a few files each.
+/// Two independent tables, each stored as a few files in a backup.
 const TABLES: &str = "
 CREATE TABLE orders (id INTEGER PRIMARY KEY, price NUMERIC(10,2), note TEXT, placed DATETIME);
 CREATE TABLE items (id INTEGER PRIMARY KEY, weight REAL, picture BLOB);
@@ -30,7 +30,7 @@ WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 3000)
 INSERT INTO items SELECT id, id * 0.5, randomblob(30) FROM orders;
 ";
 
-/// A database and an archive beside it.
+/// A SQLite source database and an archive in the same temporary directory.
 struct Scene {
     dir: Dir,
     source: String,
@@ -49,7 +49,7 @@ impl Scene {
         }
     }
 
-    /// A command, with progress kept for each place.
+    /// Builds a `sterna` command with the fixture's state directory and S3 credentials.
     fn sterna(&self, words: &[&str]) -> Sterna {
         Sterna::new(self.dir.path(), words)
             .env("XDG_STATE_HOME", &self.dir.file("state"))
@@ -77,7 +77,7 @@ impl Scene {
         self.dir.file(&format!("archive/{backup}/manifest.json"))
     }
 
-    /// The backups that `prune` removes with these options.
+    /// Runs `prune` with these options and returns the names of the removed backups.
     async fn pruned(&self, options: &[&str]) -> Vec<String> {
         let prune = self.sterna(&["backup", "prune", &self.archive, "-o", "json"]);
         let report = prune.args(options).ok().await.json();
@@ -88,7 +88,7 @@ impl Scene {
             .collect()
     }
 
-    /// Makes a backup; its name.
+    /// Creates a backup and returns its name.
     async fn back_up(&self) -> String {
         let made = self
             .copy(&["backup", "create", &self.source, &self.archive])

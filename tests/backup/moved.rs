@@ -1,5 +1,5 @@
-//! Schemas that get other names on their way into a backup or out of it: the result is what a copy from the server
-//! with the same options makes.
+//! `--map-schema` during a backup or restore gives the same result as a direct copy with the same
+//! options.
 
 use crate::harness::dumps::assert_same;
 use crate::harness::lab::{Database, Kind, Lab};
@@ -40,7 +40,8 @@ async fn between_two_postgres() {
         assert_same(&copy, &restored, &[]).await;
     }
 
-    // Beside the tables that it was made from, which have gone on.
+    // Restore into the source database, next to the original tables, which have changed since the
+    // backup.
     live.exec(&[
         "INSERT INTO s.ev DEFAULT VALUES; INSERT INTO t DEFAULT VALUES; CREATE SCHEMA old",
     ])
@@ -57,7 +58,7 @@ async fn between_two_postgres() {
                         = 2 AND nextval('s.ev_id_seq') = 3 AND nextval('t_id_seq') = 3";
     assert_eq!(live.says(each_its_own).await, Ok(true));
 
-    // What is in the way under the new names is known first.
+    // `sterna check` reports objects that block the restore under the mapped names.
     copy.exec(&["CREATE VIEW theirs AS SELECT * FROM z.own"])
         .await;
     for source in [&live, &plain] {

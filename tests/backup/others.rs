@@ -1,5 +1,5 @@
-//! An archive is read by others, as docs/archive.md tells to: DuckDB gives the same sums as the source, and
-//! with `psql` it makes the database again.
+//! The manual's recipes for reading an archive without Sterna: DuckDB returns the same aggregates
+//! as the source, and together with `psql` restores the database.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -12,7 +12,7 @@ use crate::harness::lab::{Kind, Lab};
 use crate::harness::postgres::bin;
 use crate::harness::skip::skipped;
 
-/// What a PostgreSQL database may hold that no other reader's type does.
+/// A PostgreSQL schema with values that the types of other Parquet readers cannot represent.
 const ODD: &[&str] = &[
     "CREATE SCHEMA sales",
     "CREATE TYPE mood AS ENUM ('sad', 'ok')",
@@ -32,7 +32,7 @@ const ODD: &[&str] = &[
     "CREATE VIEW cheap AS SELECT * FROM sales.orders WHERE price < 10",
 ];
 
-/// The block of docs/archive.md that follows a text.
+/// Returns the code block that follows the text `after` on the manual's archive page.
 pub fn documented(after: &str) -> String {
     let page = include_str!("../../docs/archive.md");
     let (_, rest) = page.split_once(after).expect("the page contains the text");
@@ -44,13 +44,14 @@ pub fn documented(after: &str) -> String {
         .to_owned()
 }
 
-/// Python with DuckDB in it; None = it can't be had. Two tests would install it at once.
+/// Returns a Python interpreter that has DuckDB, or `None` if installation fails. The result is
+/// cached so that two tests do not install at the same time.
 pub fn duckdb() -> Option<PathBuf> {
     static FOUND: OnceLock<Option<PathBuf>> = OnceLock::new();
     FOUND.get_or_init(installed).clone()
 }
 
-/// In a folder that all runs on this machine share.
+/// Installs DuckDB, if missing, in a virtual environment that all test runs on this machine share.
 fn installed() -> Option<PathBuf> {
     let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
     let home = std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".cache"));

@@ -1,12 +1,13 @@
-//! An archive's files are no ranges of the target. A large table is read back by many slots all the same, in ranges
-//! that the target names, and a row that is wrong in any of them is found.
+//! Verification after a restore. Archive files do not correspond to key ranges of the target, so a
+//! large table is verified in parallel over ranges sampled from the target. A wrong row in any
+//! range is detected.
 
 use crate::archived::archive;
 use crate::harness::hold::Hold;
 use crate::harness::lab::{Kind, Lab};
 use crate::harness::wait::secs;
 
-/// With a key of numbers, of texts, and none.
+/// Tables with an integer key, a text key and no key.
 const TABLES: [&str; 3] = [
     "CREATE TABLE numbered (id INTEGER PRIMARY KEY, v VARCHAR(40));
      WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 4000)
@@ -31,7 +32,7 @@ async fn in_ranges(kind: Kind) {
         let restored = restore.args(&["-t", table, "-vv"]).ok().await;
         let is_one = |line: &&str| line.contains("begins") && line.contains("verify");
         let tasks = restored.stderr.lines().filter(is_one).count();
-        // InnoDB shows nobody the order of a table without a key.
+        // InnoDB does not expose the row order of a table without a key.
         let is_whole = kind.is_mysql() && table == "heap";
         assert_eq!(tasks < 4, is_whole, "{tasks} for {table}: {restored}");
     }
@@ -41,7 +42,7 @@ async fn in_ranges(kind: Kind) {
     let restore = restore.env("STERNA_FAULT", &hold.at_each("verify-midway"));
     let mut restore = restore.env("STERNA_LOG", "warn").spawn();
     restore.says("fault point stalls", secs(60)).await;
-    // In the last range, which isn't read yet.
+    // The row falls into the last range, which has not been read yet.
     target
         .exec(&["INSERT INTO numbered VALUES (4001, 'too long for a gap in an earlier page')"])
         .await;

@@ -1,4 +1,5 @@
-//! Rules and casts on the way into a backup or out of it: the result is what a copy from the source with them makes.
+//! Transformation rules and casts during a backup or restore give the same result as a direct copy
+//! with the same rules.
 
 use crate::harness::dumps::assert_same;
 use crate::harness::lab::{Database, Kind, Lab};
@@ -145,12 +146,14 @@ async fn values_of_another_kind_are_converted_as_the_error_advises() {
     }
 }
 
-/// There it is an ordinary column, and would bring what the mask is to hide.
+/// On another engine the generated column becomes an ordinary column, and its copied values would
+/// reveal the masked data.
 #[tokio::test(flavor = "multi_thread")]
 async fn to_another_engine_no_column_is_generated_from_a_masked_one() {
     let kinds = [Kind::Postgres, Kind::Mariadb, Kind::Sqlite];
     let lab = Lab::new(&kinds).await.expect("never off");
-    // `tag` has the masked column's name in a text, and in PostgreSQL's words as a type.
+    // The expression of `tag` contains the masked column's name only as a string literal and, on
+    // PostgreSQL, as a type name.
     let table = "CREATE TABLE post (id integer PRIMARY KEY, text varchar(9), kind varchar(9),
         low varchar(9) GENERATED ALWAYS AS (lower(text)) STORED,
         tag varchar(9) GENERATED ALWAYS AS (coalesce(lower(kind), 'text')) STORED)";

@@ -1,4 +1,5 @@
-//! One table of a backup, into an empty database and back among the others, which have gone on since.
+//! Restore of a single table, into an empty database and into the original database, whose other
+//! objects have changed since the backup.
 
 use crate::harness::lab::{Database, Kind, Lab};
 use crate::harness::process::Sterna;
@@ -12,7 +13,9 @@ const TABLES: [&str; 6] = [
     "CREATE VIEW of_both AS SELECT id FROM lost UNION SELECT id FROM other",
 ];
 
-/// `before` makes a trigger that would refuse a row of `other`; `since` drops it, and changes more that `is_as_since`.
+/// Restores one table and asserts that other objects are untouched. `before` creates a trigger that
+/// rejects rows of `other`. `since` runs after the backup: it drops the trigger and makes further
+/// changes, which the query `is_as_since` checks.
 async fn restored(kind: Kind, before: &[&str], since: &[&str], is_as_since: &str) {
     let lab = Lab::new(&[kind]).await.expect("never off");
     let live = lab.database(kind, "some").await;
@@ -52,7 +55,7 @@ async fn restored(kind: Kind, before: &[&str], since: &[&str], is_as_since: &str
     for holds in [is_back, views, is_as_since] {
         assert_eq!(live.says(holds).await, Ok(true), "{holds}");
     }
-    // As it is done most often.
+    // The most common case: restoring a dropped table.
     live.exec(&["DROP VIEW of_both", "DROP TABLE lost"]).await;
     lab.copy(&archive, &live, &["-t", "lost"]).await;
     assert_eq!(live.says(views).await, Ok(true));

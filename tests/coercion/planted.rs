@@ -1,22 +1,23 @@
-//! Values that some target can't hold, by the pair of engines, and what becomes of each.
+//! Test values that a target cannot store, grouped by engine pair, with the result of accepting
+//! each loss.
 
-/// A value that the target can't hold.
+/// A value that the target cannot store exactly.
 pub struct Planted {
     /// The column's type at the source.
     pub declared: &'static str,
-    /// A value that fits, so that the column isn't only trouble.
+    /// A value that the target can store, so that the column also has valid data.
     pub good: &'static str,
     pub bad: &'static str,
-    /// The acceptance that is asked for.
+    /// The loss code that the error must suggest for `--accept`.
     pub loss: &'static str,
-    /// What the value becomes then.
+    /// The result once the loss is accepted.
     pub becomes: Becomes,
 }
 
 pub enum Becomes {
     Null,
     Value(&'static str),
-    /// Even accepted it stops the job.
+    /// The value stops the job even if the loss is accepted.
     Refused,
 }
 
@@ -117,7 +118,7 @@ pub const POSTGRES_TO_MYSQL: &[Planted] = &[
     ),
 ];
 
-/// MySQL keeps the sign of a zero, MariaDB doesn't.
+/// Negative zeros, which MySQL preserves and MariaDB does not.
 pub const POSTGRES_TO_MARIADB: &[Planted] = &[
     planted(
         "double precision",

@@ -8,7 +8,8 @@ use crate::harness::lab::{Kind, Lab, mysql_exec};
 use crate::harness::process::soon;
 use crate::harness::server::Server;
 
-/// A server whose version 1 certificate does not match the host name, and the URL of its user `app`.
+/// Starts a server whose X.509 version 1 certificate does not match the host name. Returns it with
+/// the URL of its user `app`.
 async fn start(client: &Client) -> (Server, String) {
     let certificate = format!("--ssl-cert={}", client.path("version-1.crt"));
     let key = format!("--ssl-key={}", client.path("server.key"));

@@ -9,7 +9,7 @@ use crate::harness::postgres::Server;
 use crate::harness::process::soon;
 use crate::harness::wait::until;
 
-/// A server with the database `shop`, and the URL of its user `app`.
+/// Starts a server with the database `shop`. Returns it with the URL of its user `app`.
 fn start() -> (Server, String) {
     let server = Server::start(&[]);
     server.create("shop");
@@ -79,7 +79,7 @@ async fn server_certificates_are_verified_as_in_libpq() {
             )
             .await;
     }
-    // Version 1 on both sides, with the handshake signatures of TLS 1.2.
+    // X.509 version 1 certificates on both sides, with the handshake signatures of TLS 1.2.
     server.sql(
         "shop",
         "ALTER SYSTEM SET ssl_max_protocol_version = 'TLSv1.2'",

@@ -1,5 +1,5 @@
-//! Writers at the source that are stopped without triggers: by the database, by a program of the user's, by
-//! hand; and one who gets past that.
+//! Blocking writes to the source without triggers: with read-only mode, with a hook, or manually.
+//! Also covers a write that bypasses the block.
 
 use super::pairs::{FIRST, GIVEN_UP, Pair};
 use super::scene::Scene;
@@ -22,7 +22,7 @@ async fn read_only() {
     let told = refused.expect_err("it isn't the authority");
     assert!(told.contains("read-only transaction"), "{told}");
     session.let_go().await;
-    // The way back writes there all the same.
+    // Reverse replication can still write to the read-only source.
     let last = pair.work(target, last).await;
     pair.until_same().await;
     scene.lead("reverse").await;
@@ -38,7 +38,7 @@ async fn a_database_is_made_read_only_and_led_back() {
     Box::pin(read_only()).await;
 }
 
-/// Asks for a cutover, and does by hand what that asks for.
+/// Starts a cutover and, when prompted, confirms that writers were stopped manually.
 async fn stopped_by_hand(scene: &Scene) {
     scene.ask(&["cutover", "--yes"]).await.expect_ok();
     let asks = scene.until("the prompt to stop writers", |status| {
@@ -64,7 +64,7 @@ async fn by_hand() {
     stopped_by_hand(&scene).await;
     let settles = |status: &serde_json::Value| status["cutover"]["step"] == "settling";
     scene.until("the settling step", settles).await;
-    // One was forgotten.
+    // Simulate a writer that the operator forgot to stop.
     let late = "INSERT INTO word VALUES ('late', 0)";
     source.exec(&[late]).await;
     hold.let_go();
@@ -124,10 +124,11 @@ async fn by_hook() {
     scene.lead("cutover").await;
     let last = pair.work(target, last).await;
     pair.until_same().await;
-    // "Not now": it is called again and again.
+    // Exit status 75 means "try again", so the hook is called repeatedly.
     refuses(75);
     scene.ask(&["reverse", "--yes"]).await.expect_ok();
-    // What goes and what stays is said before anything is done, which can't be done now.
+    // `complete` lists what it would remove and keep before it fails because of the running
+    // failback.
     let early = scene.ask(&["complete", "--yes"]).await;
     let at = |text: &str| early.stderr.find(text).unwrap_or_else(|| panic!("{early}"));
     assert!(
@@ -140,7 +141,8 @@ async fn by_hook() {
     let called = std::fs::read_to_string(&calls).expect("the hook was called");
     let mut called: Vec<&str> = called.lines().collect();
     called.dedup();
-    // In vain, and undone; then until applications are led back.
+    // The first pair of calls belongs to the aborted cutover, the second to the cutover and
+    // failback.
     let wanted = ["close", "open", "close", "open"].map(|word| format!("{word} source"));
     assert_eq!(called, wanted);
     let dir = scene.complete().await;

@@ -1,5 +1,5 @@
-//! What came to a source while it was followed, and no log tells of: keys, a view, a table that was dropped, large
-//! objects. With more tables than are compared while writes stand.
+//! Cutover after source changes that the change log does not record: new constraints, a new view, a
+//! dropped table and large objects. The job has too many tables to verify while writes are blocked.
 
 use super::pairs::{FIRST, GIVEN_UP, Pair};
 use super::scene::Scene;
@@ -8,7 +8,8 @@ use crate::faults::pool::Engine;
 use crate::harness::postgres::bin;
 use crate::harness::process::Dir;
 
-/// Writes a large object at the side that has the authority, in its last moment.
+/// Returns hook settings that write a large object on the active side just before writes are
+/// blocked.
 fn hold_hook() -> String {
     let psql = bin().join("psql").display().to_string();
     let sql = "SELECT lo_from_bytea(9000 + $STERNA_ROUND, 'last')";
@@ -18,7 +19,8 @@ fn hold_hook() -> String {
     format!("hold = {hold}\nrelease = {{ exec = [\"true\"] }}\n")
 }
 
-/// Nothing is compared yet, and a transaction writes at the target: one refusal names both.
+/// Asserts that one refusal lists both obstacles: the tables are unverified, and another session is
+/// writing to the target.
 async fn refused_for_all(scene: &Scene, pair: &Pair) {
     let mut stranger = Holder::of(&pair.target).await;
     for sql in ["BEGIN", "INSERT INTO t1 VALUES (1, 1)"] {
@@ -59,7 +61,7 @@ async fn late() {
     let is_known = |status: &serde_json::Value| status["notes"].to_string().contains("t0");
     scene.until("the dropped table to be reported", is_known).await;
     let last = pair.work(source, FIRST).await;
-    // The keys are missed, and that is in no cutover's way.
+    // Verification reports the missing constraints, but they do not block a cutover.
     let compared = scene.ask(&["verify"]).await;
     assert!(
         compared.stdout.contains("schema: 2 differences"),
@@ -87,7 +89,7 @@ async fn late() {
     let status = scene.ask(&["status"]).await;
     assert!(!status.stdout.contains("view recent"), "{status}");
     let last = pair.work(target, last).await;
-    // By the same comparison.
+    // Failback relies on the same verification run.
     scene.lead("reverse").await;
     pair.work(source, last).await;
     let blobs =

@@ -1,21 +1,22 @@
-//! `sterna clone` of a job that follows, and the commands that lead its applications from one side to the
-//! other. What is at the two ends isn't known here.
+//! Engine-independent fixture for cutover tests: runs a CDC job with `sterna clone` and sends it
+//! cutover commands.
 
 use serde_json::Value;
 
 use crate::harness::process::{Dir, Finished, Running, Sterna, soon};
 use crate::harness::wait::{secs, until};
 
-/// See the module.
+/// A running `sterna clone` process with a CDC job named `shop`.
 pub struct Scene {
     dir: Dir,
     running: Running,
-    /// Where it listens.
+    /// Address of the embedded coordinator.
     address: String,
 }
 
 impl Scene {
-    /// Begins it, and waits until it is in sync. `hooks` stand below `[cutover]`; `env` is for them.
+    /// Starts the job and waits until it is in sync. `hooks` is appended to the job file's
+    /// `[cutover]` section, and `env` sets variables for the process and its hooks.
     pub async fn follow(
         dir: Dir,
         source: &str,
@@ -26,7 +27,7 @@ impl Scene {
         Scene::follow_by(dir, (source, target), hooks, env, &[]).await
     }
 
-    /// The same with more options of the command.
+    /// Starts the job like `Scene::follow`, with additional command-line options.
     pub async fn follow_by(
         dir: Dir,
         (source, target): (&str, &str),
@@ -61,18 +62,18 @@ impl Scene {
         scene
     }
 
-    /// A path in its directory.
+    /// Returns the path of `name` in the fixture's directory.
     pub fn file(&self, name: &str) -> String {
         self.dir.file(name)
     }
 
-    /// A command about the job.
+    /// Runs a `sterna` command against the job.
     pub async fn ask(&self, words: &[&str]) -> Finished {
         let asked = Sterna::new(self.dir.path(), &["-C", &self.address]);
         asked.args(words).args(&["-j", "shop"]).run().await
     }
 
-    /// Waits until the status is as wanted, and returns it.
+    /// Waits until the job status satisfies `condition`, and returns that status.
     pub async fn until(&self, what: &str, condition: impl Fn(&Value) -> bool) -> Value {
         let condition = &condition;
         until(what, secs(300), || async move {
@@ -83,7 +84,7 @@ impl Scene {
         .await
     }
 
-    /// `cutover` or `reverse`, to its end.
+    /// Runs `cutover` or `reverse` to completion and asserts that the active side changed.
     pub async fn lead(&self, verb: &str) {
         let led = self.ask(&[verb, "--yes", "--wait", "-o", "json"]).await;
         led.expect_ok();
@@ -99,7 +100,8 @@ impl Scene {
         );
     }
 
-    /// Ends the job; both sides take writes, and what lies in the directory stays as long as that.
+    /// Completes the job and removes the write blocks. Returns the directory, whose files exist
+    /// until it is dropped.
     pub async fn complete(self) -> Dir {
         self.complete_with(&["--lift"]).await
     }

@@ -1,6 +1,6 @@
-//! How long applications can't write while a job of many tables is cut over, and led back: from the last
-//! write that was taken at one side to the first at the other. `STERNA_CUTOVER_TABLES` says how many tables
-//! there are; without it nothing is measured.
+//! Measures write downtime during cutover and failback of a job with many tables, from the last
+//! accepted write on one side to the first on the other. `STERNA_CUTOVER_TABLES` sets the number of
+//! tables; without it the tests are skipped.
 
 use std::time::{Duration, Instant};
 
@@ -14,10 +14,11 @@ use crate::follow::ends;
 use crate::harness::process::Dir;
 use crate::harness::skip::skipped;
 
-/// Whatever else runs on the machine.
+/// Limit on write downtime, which must hold even on a busy machine.
 const LONGEST: Duration = Duration::from_secs(3);
 
-/// Beside those that the applications write to; each has given out a number whose row is gone.
+/// Returns statements that create `count` tables besides the application's. In each, the row with
+/// the highest generated id is deleted.
 fn more_tables(engine: Engine, count: u64) -> Vec<String> {
     let table = |no: u64| {
         [
@@ -77,7 +78,7 @@ async fn measured(engine: Engine) {
     source.exec(&tables(engine)).await;
     source.exec(&more_tables(engine, count)).await;
     let scene = Scene::follow(dir, &source.url, &target.url, "", &[]).await;
-    // Nobody can compare so many while writes stand: that is for the day before.
+    // Verify beforehand, because this many tables cannot be verified while writes are blocked.
     scene.ask(&["verify"]).await.expect_ok();
     let at_source = Application::start('s', &source);
     let at_target = Application::start('t', &target);

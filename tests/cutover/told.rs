@@ -1,4 +1,5 @@
-//! Who has the authority, as people and programs are told; and when nobody can tell.
+//! Reporting of the active side in status, metrics and `sterna wait`, and the error when no
+//! coordinator is reachable.
 
 use serde_json::Value;
 
@@ -9,7 +10,7 @@ use crate::harness::ports::free_port;
 use crate::harness::process::Sterna;
 use crate::harness::wait::secs;
 
-/// The exit status where it can't be known who has it.
+/// Exit status when the active side cannot be determined.
 const UNKNOWN: i32 = 14;
 
 async fn told() {
@@ -46,7 +47,7 @@ async fn told() {
     let lead = ["cutover", "-j", "shop", "--yes"];
     cluster.sterna(&lead).ok().await;
     cluster.sterna(&wait).args(&["--timeout", "5m"]).ok().await;
-    // Applications were led there, not only about to be.
+    // `wait` must return only after traffic has been switched.
     let status = cluster.status("shop").await;
     let found = (&status["authority"], &status["cutover"]["step"]);
     assert_eq!(found, (&"target".into(), &"done".into()), "{status:#}");
@@ -64,7 +65,7 @@ async fn unknown() {
     let args = ["-C", &address, "cutover", "status", "-j", "shop"];
     let asked = Sterna::new(dir.path(), &args).run().await;
     assert_eq!(asked.code, UNKNOWN, "{asked}");
-    // The command that says it as soon as somebody answers, as it is to be typed.
+    // The error gives the exact command to run once a coordinator is reachable.
     let again = format!("sterna -C {address} cutover status -j shop");
     assert!(asked.stderr.contains(&again), "{asked}");
 }

@@ -1,5 +1,6 @@
-//! Cutovers that are given up when writers stand: without the target, with the source's triggers made there, and
-//! for what came to the source and is in no log.
+//! Cutovers that are aborted while writes are blocked: with the target down, after the source's
+//! triggers were created on the target, and because of a new source table that the change log does
+//! not record.
 
 use serde_json::Value;
 
@@ -11,7 +12,7 @@ use crate::harness::hold::Hold;
 use crate::harness::process::{Dir, read};
 use crate::harness::wait::{secs, until};
 
-/// Where a worker stands last before the commit point.
+/// The worker's last fault point before the commit point.
 const LAST: &str = "cutover-settled";
 
 async fn until_step(scene: &Scene, step: &str) {
@@ -69,7 +70,7 @@ async fn with_triggers() {
     let scene = Scene::follow(dir, &source.url, &target.url, "reverse = false\n", &held).await;
     scene.ask(&["cutover", "--yes"]).await.expect_ok();
     until_step(&scene, "closing").await;
-    // Changes are still applied.
+    // The trigger must not exist while changes are still being applied.
     let made = "SELECT CAST(count(*) AS char) FROM information_schema.triggers WHERE trigger_schema = DATABASE() AND \
                 trigger_name = 'more'";
     assert_eq!(texts(target, made).await, ["0"]);

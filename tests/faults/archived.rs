@@ -1,12 +1,12 @@
-//! A job with an archive at one end, in which processes die, freeze and are replaced. It is judged as every
-//! other: by the databases, the one at the end of the way through the archive included. These are the cells of
-//! `matrix` that every change runs.
+//! Process faults during a backup or restore. As for any other job, the result is checked by
+//! comparing databases, here after a round trip through the archive. These cells of the fault
+//! matrix run on every change.
 
 use super::phase::Phase;
 use super::processes;
 use super::scene::{Archive, Engine};
 
-/// One cell; `fault` is one of `processes::ALL`.
+/// Runs one matrix cell. `fault` is the name of a process fault.
 async fn struck(end: Archive, engine: Engine, phase: Phase, fault: &str) {
     let known = processes::ALL.iter().find(|process| process.name == fault);
     let process = known.expect("a known process fault");

@@ -1,12 +1,15 @@
-//! The matrix's column for following: a job has caught up with a living source, something goes wrong,
-//! and what arrives is still whole transactions, each exactly once; or the job stops by name and
-//! keeps its position. Steered by environment variables:
+//! Fault matrix for CDC. A fault is injected after the job has caught up with a source that
+//! receives writes. The target must still receive whole transactions exactly once, or the job must
+//! stop with an error code and keep its position.
 //!
-//! - `STERNA_CRASH=all`: every fault on every engine, shuffled; `each`: every fault once; else, as in CI, half of those
-//! - `STERNA_CRASH_ENGINE`, `_FAULT`: only cells whose names contain it
-//! - `STERNA_CRASH_RUNS`: how often each cell is run (1)
-//! - `STERNA_CRASH_SEED`, `_MINUTES`, `_AT_ONCE`: as for the matrix
-//! - `STERNA_CATCHUP_REPORT`: a file for a line per cell: runs, exact, stopped by name, failed
+//! Environment variables:
+//!
+//! - `STERNA_CRASH`: `all` runs every fault on every engine, interleaved; `each` runs every fault
+//!   once; the default, as in CI, runs half of the faults
+//! - `STERNA_CRASH_ENGINE`, `_FAULT`: run only cells whose names contain the value
+//! - `STERNA_CRASH_RUNS`: runs per cell (default 1)
+//! - `STERNA_CRASH_SEED`, `_MINUTES`, `_AT_ONCE`: as for the bulk-copy fault matrix
+//! - `STERNA_CATCHUP_REPORT`: file that receives one line of outcome counts per cell
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -18,28 +21,28 @@ use super::pool::Engine;
 use super::{living, matter};
 use crate::follow::living::{Living, Set};
 
-/// A job that doesn't end by then never will.
+/// Time after which a cell is considered hung.
 const CELL_DEADLINE: Duration = Duration::from_secs(1_200);
-/// Transactions after the fault.
+/// Number of source transactions to run after the fault.
 const AFTER: u64 = 80;
 
-/// What a strike leaves.
+/// State of the job after an injected fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// The job goes on.
+    /// The job continues.
     GoesOn,
-    /// It has stopped with a named error for good, as it must.
+    /// The job has stopped permanently with the expected error code.
     Stopped,
 }
 
 type Strike = for<'a> fn(&'a mut Living) -> BoxFuture<'a, End>;
 
-/// One way in which following is disturbed.
+/// A fault that can be injected during CDC.
 #[derive(Clone, Copy)]
 pub struct Disturbance {
     pub name: &'static str,
     engines: &'static [Engine],
-    /// How the scene is set.
+    /// Configures the fixture for this fault.
     set: fn(Set) -> Set,
     strike: Strike,
 }
@@ -68,7 +71,8 @@ fn on_disk(set: Set) -> Set {
     set.target_disk()
 }
 
-/// Both workers: nobody knows which one follows.
+/// Makes the third commit lose its response. Arms both workers, because either may run the CDC
+/// task.
 fn loses_answers(set: Set) -> Set {
     let lose = "follow-after-commit=lose-answer@3";
     set.armed("w1", lose).armed("w2", lose)
@@ -122,7 +126,7 @@ disturbances! {
     matter::prepared_at_the_source: SERVED, with_xa;
 }
 
-/// One run of one cell.
+/// One run of one fault on one engine.
 #[derive(Clone, Copy)]
 struct Cell {
     disturbance: Disturbance,
@@ -135,7 +139,7 @@ impl Cell {
         format!("{} {}", self.disturbance.name, self.engine.name())
     }
 
-    /// None = not to be had here.
+    /// Runs the cell. Returns `None` if it cannot run on this machine.
     async fn run(self) -> Option<End> {
         let set = Set::new(self.engine, self.engine).seed(self.seed);
         let set = (self.disturbance.set)(set.impatient());
@@ -155,7 +159,7 @@ impl Cell {
     }
 }
 
-/// What came of a cell's runs.
+/// Outcome counts over all runs of a cell.
 #[derive(Default)]
 struct Row {
     runs: u32,
@@ -175,8 +179,8 @@ fn is_chosen(variable: &str, name: &str) -> bool {
     std::env::var(variable).map_or(true, |wanted| name.contains(&wanted))
 }
 
-/// The cells that were asked for; by default every second disturbance once, on engines that go round: neighbours
-/// are of one kind.
+/// Returns the cells that the environment selects. The default is every second fault, since
+/// adjacent faults are similar, with the engines in rotation.
 fn cells(seed: u64) -> Vec<Cell> {
     let crash = std::env::var("STERNA_CRASH").unwrap_or_default();
     let all = crash == "all";
@@ -200,7 +204,7 @@ fn cells(seed: u64) -> Vec<Cell> {
         };
         cells.extend(chosen.into_iter().map(cell));
     }
-    // Neighbours are of one kind; seldom at once is better.
+    // Interleave the two halves, so that similar faults rarely run at the same time.
     let half = cells.len().div_ceil(2).max(1);
     let mut mixed = Vec::new();
     for i in 0..half {
@@ -280,7 +284,7 @@ async fn note(running: &mut JoinSet<Ended>, rows: &mut BTreeMap<String, Row>) {
     println!("{}: {said} ({:.1} s)", cell.name(), took.as_secs_f64());
 }
 
-/// Tells the counts; what failed.
+/// Prints the counts, writes the report file if requested, and returns the failures.
 fn report(rows: &BTreeMap<String, Row>) -> Vec<String> {
     let mut lines = Vec::new();
     let mut failed = Vec::new();

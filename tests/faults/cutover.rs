@@ -1,11 +1,11 @@
-//! A job is cut over, and led back, while something dies at every step: workers, the leader, the whole
-//! cluster, either server. Applications write at both sides all the time. From outside, and after every
-//! round: one side took writes at any moment, each round ended or left all as it was, and both sides have
-//! every row that was committed, once.
+//! Cutover and failback with a fault at every step: in a worker, the leader, the whole cluster or
+//! either database server. Applications try to write to both sides throughout. After each attempt
+//! the test checks that at most one side accepted writes at a time, that the attempt completed or
+//! changed nothing, and that both sides contain every committed row exactly once.
 //!
-//! Asked for by `STERNA_CRASH=cutover`, or `each`: one job on PostgreSQL, and one blow at each step, there or on the
-//! way back. `STERNA_CRASH=all`: every blow at every step, on every engine; `STERNA_CRASH_ENGINE` chooses
-//! some of them.
+//! `STERNA_CRASH=cutover` or `each` runs one PostgreSQL job with one fault per step, during either
+//! cutover or failback. `STERNA_CRASH=all` runs every fault at every step on every engine;
+//! `STERNA_CRASH_ENGINE` filters the engines.
 
 pub mod application;
 pub mod scene;
@@ -21,13 +21,14 @@ use super::pool::Engine;
 use crate::cutover::pairs::has_index;
 use crate::harness::skip::skipped;
 
-/// Steps by which the first round is given up, because clients can't be held; later ones lack the last.
+/// Fault points passed when the first attempt is aborted because the hold hook fails. Later
+/// attempts skip the last point.
 const GIVEN_UP: &[Fault] = &[
     Fault::CutoverOpened,
     Fault::CutoverReleased,
     Fault::CutoverDisarmed,
 ];
-/// Steps of one that is not.
+/// Fault points passed by a successful cutover.
 const WHOLE: &[Fault] = &[
     Fault::CutoverLooked,
     Fault::CutoverArmMidway,
@@ -47,7 +48,8 @@ const WHOLE: &[Fault] = &[
     Fault::CutoverReleased,
 ];
 
-/// Columns of indexes, one for each blow: one that does what another does isn't missed.
+/// Column lists of indexes created during CDC, one per fault. They differ because an index
+/// equivalent to an existing one does not count as missing.
 const LATE: [&str; 7] = [
     "n",
     "side",
@@ -57,11 +59,11 @@ const LATE: [&str; 7] = [
     "side, id",
     "side, n, id",
 ];
-/// What hooks do.
+/// Shell commands for a hook that fails or hangs.
 const FAILS: &str = "exit 1";
 const HANGS: &str = "sleep 600";
 
-/// What befalls a round at each of these steps; from round to round it is the next blow's turn.
+/// Assigns a fault to each step. The assignment rotates with `round`.
 fn plan(steps: impl IntoIterator<Item = Fault>, round: usize, blows: &[Blow]) -> Vec<Planned> {
     let steps = steps.into_iter().enumerate();
     let planned = steps.map(|(at, point)| Planned {
@@ -71,7 +73,8 @@ fn plan(steps: impl IntoIterator<Item = Fault>, round: usize, blows: &[Blow]) ->
     planned.collect()
 }
 
-/// One round to its end. `hold_fails`: it must be given up.
+/// Runs one cutover or failback attempt and checks its invariants. With `hold_fails`, the attempt
+/// must be aborted.
 async fn round(scene: &mut Scene, verb: &str, plan: Vec<Planned>, hold_fails: bool) {
     let (began, blows) = (Instant::now(), plan.len());
     let status = scene.led(verb, plan).await;
@@ -85,7 +88,7 @@ async fn round(scene: &mut Scene, verb: &str, plan: Vec<Planned>, hold_fails: bo
     assert_eq!(status["authority"], word, "{status:#}");
     scene.guarded |= is_done;
     let (old, new) = (&scene.applications[1 - to], &scene.applications[to]);
-    // Neither at the same time nor in turns.
+    // Writes to the two sides must neither overlap nor alternate.
     let at_new = new.written_since(began, true);
     let at_old = old.written_since(began, false);
     let last = at_old.iter().map(|one| one.ending).max();
@@ -104,7 +107,7 @@ async fn round(scene: &mut Scene, verb: &str, plan: Vec<Planned>, hold_fails: bo
         scene.applications[1 - authority].set(Does::Writes).await;
         scene.applications[1 - authority].until_told(false).await;
     } else {
-        // Nobody is kept from it any more, and only the job writes there.
+        // The target's write block was removed, and only the job may write there.
         scene.applications[1 - authority].set(Does::Nothing).await;
     }
     scene.assert_same().await;
@@ -130,7 +133,8 @@ async fn cut_over(engine: Engine, whole: bool) {
         let chosen = steps.filter(move |(at, _)| whole || at % 2 == half);
         chosen.map(|(_, point)| point)
     };
-    // Only a first cutover makes the indexes that came late: each of these is given up afterwards.
+    // Only the first cutover creates indexes that were added during CDC, so each of these attempts
+    // is aborted after that step.
     scene.hook("hold", FAILS);
     for (turn, columns) in LATE.into_iter().enumerate().take(rounds) {
         let name = format!("late_{turn}");
@@ -145,7 +149,7 @@ async fn cut_over(engine: Engine, whole: bool) {
         scene.hook("hold", if turn == 1 { HANGS } else { FAILS });
         let given_up = plan(given_up, turn, &blows);
         Box::pin(round(&mut scene, "cutover", given_up, true)).await;
-        // Each hook works when it is called once more.
+        // Each hook fails once and succeeds on retry.
         let once = [["exit 75", FAILS, HANGS], [HANGS, HANGS, FAILS]][turn % 2];
         for (hook, does) in ["hold", "switch", "release"].into_iter().zip(once) {
             scene.hook_once(hook, does);

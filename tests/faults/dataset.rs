@@ -1,16 +1,17 @@
-//! The database the matrix moves: five small tables that refer to each other and to themselves, one
-//! without a key, one empty, and a bigger one that makes at least fifteen partitions; a view and a
-//! trigger. The same rows on every engine, from a fixed sequence.
+//! The source database of the fault matrix: five small tables (with foreign keys, a self-reference
+//! and a table without a key), an empty table, a larger table of at least fifteen partitions, a
+//! view and a trigger. The rows are deterministic and equal on every engine.
 
 use std::fmt::Write;
 
 use crate::harness::lab::Kind;
 
-/// Rows of the bigger table.
+/// Number of rows in the larger table.
 pub const READINGS: u64 = 18_000;
-/// Cuts it into about twenty partitions: each costs a server some sessions.
+/// Partition size that gives about twenty partitions. Each partition costs the server a few
+/// sessions.
 pub const PARTITION: &str = "128KiB";
-/// The same in a job file.
+/// Job-file section that sets the same partition size as [`PARTITION`].
 pub const CHUNKS: &str = "[chunk]\npartition_bytes = \"128KiB\"\nbucket_bytes = \"32KiB\"\n";
 
 const CUSTOMERS: u64 = 300;
@@ -19,12 +20,12 @@ const ORDERS: u64 = 600;
 const LOGS: u64 = 500;
 const PER_STATEMENT: usize = 500;
 
-/// The statements that make it, in order.
+/// Returns the statements that create and fill the database, in execution order.
 pub fn statements(kind: Kind) -> Vec<String> {
     let mut all = tables(kind);
     all.extend(rows(kind));
     all.extend(objects(kind));
-    // Estimates decide into how many partitions a table is cut.
+    // The number of partitions depends on the server's size estimates.
     all.push(match kind {
         Kind::Mariadb | Kind::Mysql9 => "ANALYZE TABLE reading".to_owned(),
         _ => "ANALYZE".to_owned(),
@@ -102,7 +103,7 @@ fn objects(kind: Kind) -> Vec<String> {
     all
 }
 
-/// A fixed sequence that looks like chance.
+/// Returns a deterministic pseudo-random number for `n`.
 fn mixed(n: u64) -> u64 {
     let n = (n ^ (n >> 31)).wrapping_mul(0x9E37_79B9_7F4A_7C15);
     (n ^ (n >> 29)).wrapping_mul(0xBF58_476D_1CE4_E5B9) >> 8
@@ -124,7 +125,7 @@ fn instant(n: u64) -> String {
     format!("'2024-0{}-{day:02} {hour:02}:{minute:02}:07'", 1 + n % 9)
 }
 
-/// `text`, or NULL every `each` rows.
+/// Returns NULL if `n` is a multiple of `each`, and otherwise `text`.
 fn sometimes(n: u64, each: u64, text: String) -> String {
     match n % each {
         0 => "NULL".to_owned(),

@@ -1,4 +1,5 @@
-//! `sterna clone`, one process: killed at the phase's point; the same command again completes.
+//! Kills a single-process `sterna clone` at a phase's fault point and checks that running the same
+//! command again completes the job.
 
 use std::time::Instant;
 
@@ -10,7 +11,7 @@ use crate::harness::lab::Database;
 use crate::harness::process::{Dir, Sterna};
 use crate::harness::wait::{secs, until};
 
-/// One cell.
+/// Runs one matrix cell. Returns `None` if the engine is unavailable.
 pub async fn run(engine: Engine, phase: Phase, nth: u32) -> Option<Report> {
     let dir = Dir::new();
     let lent = pool::lend(engine, dir.path()).await?;
@@ -26,7 +27,7 @@ pub async fn run(engine: Engine, phase: Phase, nth: u32) -> Option<Report> {
             .args(&["--state-dir", &state, "--progress", "none", "-o", "json"])
             .args(&["--partition-size", dataset::PARTITION, "--no-replay"])
     };
-    // The command itself tells errors only.
+    // By default the command logs only errors.
     let running = command().env("STERNA_LOG", "warn");
     let running = running.env("STERNA_FAULT", &armed.join(","));
     let mut running = running.named("first").spawn();

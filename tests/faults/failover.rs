@@ -1,11 +1,11 @@
-//! How long the work stands still: from kill -9 of the leader to the next partition committed
-//! under another one, and from kill -9 of a worker until each of its partitions was begun by
-//! another. `STERNA_FAILOVER_RUNS=20` measures as often and prints median and worst; without it nothing is
-//! measured, and `large` holds both to loose bounds. Doesn't judge the copy beyond its own verification.
+//! Measures failover time: from `kill -9` of the leader to the next partition commit under a new
+//! leader, and from `kill -9` of a worker until other workers have started all of its partitions.
+//! `STERNA_FAILOVER_RUNS=20` runs each measurement 20 times and prints the median and maximum.
+//! Without the variable these tests are skipped, and the large-table tests apply loose bounds
+//! instead. The copy is checked only by the job's own verification.
 //!
-//! Both ends of a measure are read off this machine's clock: the kill by the test, a commit by the
-//! log entry of the leader that recorded it, a begin by the fence row at the target, which the
-//! test looks at every 25 ms.
+//! All times come from this machine's clock: the kill from the test, a commit from the leader's
+//! Raft log entry, and a partition's start from its fence row on the target, polled every 25 ms.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -19,18 +19,19 @@ use crate::harness::skip::skipped;
 use crate::harness::wait::{secs, until};
 use crate::harness::{dataset, server};
 
-/// Looser than the goals (2 s, and a lease and 1 s): the machine may be three times slower than the one they
-/// are for, and busy with other tests.
+/// Limits that are looser than the goals (2 s for a leader, the lease plus 1 s for a worker),
+/// because the machine may be three times slower and busy with other tests.
 const LEADER_MAX: Duration = Duration::from_secs(12);
 const WORKER_GRACE: Duration = Duration::from_secs(10);
 const DONE: Duration = Duration::from_secs(600);
 const ROWS: u64 = 150_000;
-/// Some hundred partitions, and each takes its time: a steady stream of commits for some seconds.
+/// Settings for a few hundred partitions. With a delay in each, they give a steady stream of
+/// commits for several seconds.
 const CHUNKS: &str = "[chunk]\npartition_bytes = \"64KiB\"\nbucket_bytes = \"32KiB\"\n\
                       split_bytes_min = \"64KiB\"\n";
 const PAUSE: Duration = Duration::from_millis(700);
 
-/// How many times each failover is measured.
+/// Returns the number of measurements per failover, or `None` if the test is skipped.
 fn runs() -> Option<usize> {
     let Ok(text) = std::env::var("STERNA_FAILOVER_RUNS") else {
         skipped("STERNA_FAILOVER_RUNS is not set, so failover was not measured");
@@ -39,14 +40,14 @@ fn runs() -> Option<usize> {
     Some(text.parse().expect("a number of runs"))
 }
 
-/// A cluster and a table that is copied again and again.
+/// A cluster and a source table that is copied once per measurement.
 struct Bench {
     server: server::Lent,
     cluster: Cluster,
     source: String,
 }
 
-/// One job of it.
+/// The job and target database of one measurement.
 struct Job {
     name: String,
     database: String,
@@ -96,7 +97,7 @@ impl Bench {
         Job { name, database }
     }
 
-    /// The job ends verified; then its target is of no more use.
+    /// Waits for the job to complete, asserts that it was verified, and drops its target.
     async fn finish(&self, job: &Job) {
         let finished = self.cluster.wait_completed(&job.name, DONE).await;
         assert_eq!(finished.code, 0, "{finished}");
@@ -141,7 +142,7 @@ async fn commits_go_on_after_the_leader_s_death() {
         let process = bench.cluster.coordinators[index].process.take();
         let mut process = process.expect("it runs");
         process.kill().await;
-        // Gone by now: what is recorded later was recorded by another leader.
+        // The process has exited, so any later event was recorded by a new leader.
         let killed = now_ms();
         let next = until("a commit under the new leader", secs(30), || async {
             let events = events_of(&bench.cluster, &job.name).await?;
@@ -182,7 +183,8 @@ async fn a_dead_worker_s_partitions_run_elsewhere() {
     assert!(worst < lease + WORKER_GRACE, "{worst:?}");
 }
 
-/// From `killed` until every partition that w2 held was begun under a higher epoch.
+/// Returns the time from `killed` until every partition that w2 held has started under a higher
+/// epoch.
 async fn elsewhere(bench: &Bench, job: &Job, killed: u64) -> Duration {
     let dead = worker_id(&bench.cluster, "w2", killed).await;
     let held = until("the events before the kill", secs(30), || async {
@@ -206,7 +208,7 @@ async fn elsewhere(bench: &Bench, job: &Job, killed: u64) -> Duration {
     Duration::from_millis(begun - killed)
 }
 
-/// The job's events; None = nobody answered.
+/// Returns the job's events, or `None` if no coordinator answered.
 async fn events_of(cluster: &Cluster, job: &str) -> Option<Vec<Value>> {
     let args = ["events", "-j", job, "-o", "json"];
     let finished = cluster.sterna(&args).run().await;
@@ -217,7 +219,7 @@ async fn events_of(cluster: &Cluster, job: &str) -> Option<Vec<Value>> {
         .filter(|_| finished.code == 0)
 }
 
-/// The id under which the worker of that name was known at `before`.
+/// Returns the id that the worker `name` had at the time `before`.
 pub async fn worker_id(cluster: &Cluster, name: &str, before: u64) -> Value {
     let finished = cluster.sterna(&["events", "-o", "json"]).ok().await;
     let events = { finished.stdout.lines() }.filter_map(|line| serde_json::from_str(line).ok());
@@ -228,7 +230,8 @@ pub async fn worker_id(cluster: &Cluster, name: &str, before: u64) -> Value {
     last["worker"].clone()
 }
 
-/// Partition and epoch of what `worker` had been given and not finished at `moment`.
+/// Returns the partitions, with their epochs, that were assigned to `worker` and uncommitted at
+/// `moment`.
 pub fn held_by(events: &[Value], worker: &Value, moment: u64) -> BTreeMap<u64, u64> {
     let mut held = BTreeMap::new();
     for event in events.iter().filter(|event| at_ms(event) < moment) {

@@ -1,5 +1,5 @@
-//! Hands on a scene's servers: stop and start them, see and end their sessions, run statements as
-//! administrator, whatever the engine. What it means for a job isn't known here.
+//! Engine-independent control of test database servers: stopping and starting them, listing and
+//! killing sessions, and running statements as the administrator.
 
 use mysql_async::prelude::Queryable;
 use sqlx::Row;
@@ -10,11 +10,11 @@ use crate::harness::lab::{Database, Kind, mysql};
 use crate::harness::oracle;
 use crate::harness::wait::{secs, until};
 
-/// A session at a server that isn't the asker's.
+/// A server session other than the caller's.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Client {
     pub id: u64,
-    /// It runs a statement now.
+    /// Whether the session is executing a statement.
     pub busy: bool,
 }
 
@@ -23,7 +23,7 @@ impl Server {
         matches!(self, Server::Postgres(_))
     }
 
-    /// `kill -9`; [`Server::run`] brings it back.
+    /// Kills the server with SIGKILL. [`Server::run`] restarts it.
     pub fn kill(&mut self) {
         match self {
             Server::Mariadb(server) => server.kill(),
@@ -32,7 +32,7 @@ impl Server {
         }
     }
 
-    /// The same for one that may have ended by itself.
+    /// Kills the server unless it has already exited.
     pub fn kill_if_running(&mut self) {
         match self {
             Server::Postgres(server) if !server.is_running() => {}
@@ -40,7 +40,7 @@ impl Server {
         }
     }
 
-    /// An orderly shutdown; [`Server::run`] brings it back.
+    /// Shuts the server down cleanly. [`Server::run`] restarts it.
     pub async fn stop(&mut self) {
         match self {
             Server::Mariadb(server) => server.stop().await,
@@ -49,7 +49,7 @@ impl Server {
         }
     }
 
-    /// Starts it on what it has, and waits until it answers.
+    /// Starts the server on its existing data and waits until it accepts connections.
     pub async fn run(&mut self) {
         match self {
             Server::Mariadb(server) => server.run().await,
@@ -58,7 +58,7 @@ impl Server {
         }
     }
 
-    /// Where an administrator's statements about no database in particular go.
+    /// Returns the database used for server-wide administrative statements.
     fn home(&self) -> Database {
         let (kind, name) = match self {
             Server::Mariadb(_) => (Kind::Mariadb, ""),
@@ -72,12 +72,12 @@ impl Server {
         }
     }
 
-    /// Runs statements as administrator; panics with the server's words if one fails.
+    /// Runs statements as the administrator. Panics with the server's error message if one fails.
     pub async fn exec(&self, statements: &[&str]) {
         self.home().exec(statements).await;
     }
 
-    /// Other clients than the asker.
+    /// Returns all client sessions except the caller's.
     pub async fn clients(&self) -> Vec<Client> {
         let sql = if self.is_postgres() {
             "SELECT pid || ' ' || CASE state WHEN 'active' THEN 'busy' ELSE '' END \
@@ -100,12 +100,12 @@ impl Server {
         rows.into_iter().filter_map(client).collect()
     }
 
-    /// Ends what a session does now, and leaves the session; true = it was there.
+    /// Cancels the session's current statement. Returns whether the session existed.
     pub async fn kill_query(&self, client: &Client) -> bool {
         self.end(client, "KILL QUERY", "pg_cancel_backend").await
     }
 
-    /// Ends a session; true = it was there.
+    /// Terminates the session. Returns whether it existed.
     pub async fn kill_session(&self, client: &Client) -> bool {
         self.end(client, "KILL CONNECTION", "pg_terminate_backend")
             .await
@@ -117,7 +117,7 @@ impl Server {
             let sql = format!("SELECT {function}({})::text", client.id);
             return texts(&home, &sql).await == ["true"];
         }
-        // Gone by now is an error there.
+        // MySQL returns an error if the session has already ended.
         let mut conn = mysql(&home.url).await;
         let killed = conn.query_drop(format!("{kill} {}", client.id)).await;
         let _ = conn.disconnect().await;
@@ -125,7 +125,7 @@ impl Server {
     }
 }
 
-/// The rows of a query, each as the text of its first column.
+/// Runs a query and returns the first column of each row as text.
 pub async fn texts(database: &Database, sql: &str) -> Vec<String> {
     match database.kind {
         Kind::Mariadb | Kind::Mysql9 => {
@@ -151,7 +151,7 @@ pub async fn texts(database: &Database, sql: &str) -> Vec<String> {
     }
 }
 
-/// A session of the test's own that holds what it took until it is let go.
+/// A test connection that keeps its locks and open transaction until it is closed.
 pub enum Holder {
     Mysql(mysql_async::Conn),
     Postgres(sqlx::PgConnection),
@@ -172,7 +172,7 @@ impl Holder {
         }
     }
 
-    /// None when the server has no place for it.
+    /// Connects, or returns `None` if the server refuses the connection.
     pub async fn try_of(database: &Database) -> Option<Holder> {
         match database.kind {
             Kind::Mariadb | Kind::Mysql9 => {
@@ -191,7 +191,7 @@ impl Holder {
         }
     }
 
-    /// Runs a statement; Err = the server's words.
+    /// Runs a statement. The error contains the server's message.
     pub async fn run(&mut self, sql: &str) -> Result<(), String> {
         let text = sqlx::AssertSqlSafe(sql.to_owned());
         let done = match self {
@@ -208,7 +208,7 @@ impl Holder {
         done.map_err(|said| format!("{said}: {sql}"))
     }
 
-    /// Gives back everything.
+    /// Closes the connection, which releases its locks.
     pub async fn let_go(self) {
         use sqlx::Connection;
         match self {
@@ -225,7 +225,7 @@ impl Holder {
     }
 }
 
-/// Lets time pass: for a fault that lasts.
+/// Waits for `time`, to keep a fault in effect for that long.
 pub async fn pass(time: std::time::Duration) {
     let started = std::time::Instant::now();
     until("time to pass", time + secs(10), || async {
@@ -234,7 +234,7 @@ pub async fn pass(time: std::time::Duration) {
     .await;
 }
 
-/// Every coordinator that has ended, without its fault.
+/// Restarts every coordinator that has exited, with no fault point armed.
 pub fn start_again(scene: &mut Scene) {
     for index in 0..scene.cluster.coordinators.len() {
         let process = &mut scene.cluster.coordinators[index].process;

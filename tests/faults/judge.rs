@@ -1,5 +1,5 @@
-//! The judgement of a scene: the job's own account of itself, its events, and both databases. Shares
-//! no code with the product.
+//! Assertions on the result of a fault test: the job's status, its events and both databases.
+//! Shares no code with the product.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::harness::oracle::values;
 use crate::harness::process::Sterna;
 use crate::harness::wait::{secs, until};
 
-/// Completed, verified, every partition committed.
+/// Asserts that the job is completed and verified, with every partition committed.
 pub fn status(status: &Value) {
     assert_eq!(status["phase"], "Completed", "{status:#}");
     assert_eq!(status["verified"], true, "{status:#}");
@@ -27,8 +27,8 @@ pub fn status(status: &Value) {
     assert!(status["failure"].is_null(), "{status:#}");
 }
 
-/// Epochs grow, every partition is committed exactly once and by a decision, and what was handed out
-/// again is what `redone` says.
+/// Asserts that epochs increase, that no decision changes, and that every partition is committed
+/// exactly once, after a commit decision.
 pub fn events(status: &Value, events: &[Value]) {
     let mut epochs: BTreeMap<u64, u64> = BTreeMap::new();
     let mut committed: BTreeMap<u64, u64> = BTreeMap::new();
@@ -71,13 +71,14 @@ pub fn events(status: &Value, events: &[Value]) {
     );
 }
 
-/// Every value and every object of the source is at the target, and nothing else.
+/// Asserts that the target has exactly the rows and objects of the source.
 pub async fn databases(source: &Database, target: &Database) {
     values::assert_same(source, target, &[]).await;
     dumps::assert_same(source, target, &[]).await;
 }
 
-/// Every coordinator that runs tells the same events: their applied states are one.
+/// Waits until all running coordinators report the same events, which shows that their applied
+/// states are equal.
 pub async fn same_everywhere(cluster: &Cluster, job: &str) {
     let running = cluster.coordinators.iter().filter(|c| c.process.is_some());
     let running: Vec<&str> = running.map(|c| c.address.as_str()).collect();
@@ -102,8 +103,8 @@ pub async fn same_everywhere(cluster: &Cluster, job: &str) {
     .await;
 }
 
-/// From `struck` (Unix time) until every unit that was in flight then had got on: it was done, or
-/// given to somebody again. None = none was in flight.
+/// Returns the time from `struck` (Unix milliseconds) until every work unit then in flight was
+/// finished or reassigned, or `None` if none was in flight.
 pub fn recovery(events: &[Value], struck: u64) -> Option<Duration> {
     let mut in_flight: BTreeSet<String> = BTreeSet::new();
     let mut last = None;

@@ -1,5 +1,5 @@
-//! The register of faults: what the matrix can do to a job, and where it makes sense. A fault is
-//! added by a line in `processes::ALL` or `outside::ALL`, or as a variant here.
+//! Registry of the faults in the matrix, with the engines and phases to which each applies. To add
+//! a fault, add a line to the table of process faults or external faults, or a variant here.
 
 use futures::future::BoxFuture;
 
@@ -18,7 +18,7 @@ pub enum Fault {
     Embedded,
 }
 
-/// Every fault, in the order of the table.
+/// Returns every fault in table order.
 pub fn all() -> Vec<Fault> {
     let mut all: Vec<Fault> = processes::ALL.iter().map(Fault::Process).collect();
     all.push(Fault::Embedded);
@@ -35,11 +35,11 @@ impl Fault {
         }
     }
 
-    /// Whether the cell exists.
+    /// Returns whether the fault applies to these endpoints in this phase.
     pub fn applies(self, (engine, archive): (Engine, Option<Archive>), phase: Phase) -> bool {
         phase.exists_in(engine)
             && match self {
-                // Keys, indexes and objects of an archive are entries of its schema.
+                // An archive stores keys, indexes and objects only as entries in its schema file.
                 Fault::Process(_) if archive == Some(Archive::Target) => {
                     ![Phase::Index, Phase::ForeignKeys, Phase::Objects].contains(&phase)
                 }
@@ -52,8 +52,8 @@ impl Fault {
             }
     }
 
-    /// One cell; None = not to be had on this machine, which was said aloud. `nth` is which pass
-    /// through the phase's point is held.
+    /// Runs one cell, pausing at the `nth` pass through the phase's fault point. Returns `None`,
+    /// after reporting a skip, if the cell cannot run on this machine.
     pub fn run(
         self,
         ends: (Engine, Option<Archive>),

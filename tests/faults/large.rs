@@ -1,5 +1,5 @@
-//! A cluster of three coordinators and three workers moves a large table between two databases of
-//! a MariaDB, and something dies: the result is exact, nothing is left, little was done twice.
+//! Process failures while three coordinators and three workers copy a large MariaDB table. The copy
+//! must be exact, leave nothing behind and repeat little work.
 
 use std::time::Duration;
 
@@ -10,24 +10,24 @@ use crate::harness::cluster::{Cluster, unhurried};
 use crate::harness::wait::{secs, until};
 use crate::harness::{dataset, leftovers, oracle, server};
 
-/// From the death of a leader to a new one in `list-peers`, from there to the next commit, and from the death of a
-/// worker until others have its partitions: two seconds each on an idle machine. `failover` measures them.
+/// Limit for each of: electing a new leader, the first commit after the election, and reassigning a
+/// dead worker's partitions. Each takes two seconds on an idle machine.
 const FAILOVER_MAX: Duration = Duration::from_secs(15);
 const DONE: Duration = Duration::from_secs(600);
-/// Small enough that a job has many partitions in flight whenever something dies.
+/// Partitions small enough that many are in flight whenever a process is killed.
 const CHUNKS: &str = "[chunk]\npartition_bytes = \"128KiB\"\nbucket_bytes = \"32KiB\"\n";
-/// Shorter than usual: nothing is measured against it.
+/// Lease duration. It is shorter than the default, and no measurement depends on it.
 const LEASE: Duration = Duration::from_secs(2);
-/// For a partition: a job has some rounds of them.
+/// Delay per partition. Each slot copies several partitions in turn.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Rows of the large table.
+/// Returns the number of rows in the large table.
 fn rows() -> u64 {
     let set = std::env::var("STERNA_TEST_ROWS").ok();
     set.and_then(|text| text.parse().ok()).unwrap_or(80_000)
 }
 
-/// A job on a cluster that is under way.
+/// A cluster with a running copy job.
 struct Run {
     server: server::Lent,
     cluster: Cluster,
@@ -36,14 +36,14 @@ struct Run {
 }
 
 impl Run {
-    /// Cluster and data; every worker takes `pause` for a partition.
+    /// Starts the cluster and the job, with a delay of `pause` in every partition.
     async fn unhurried(slots: u32, pause: Duration) -> Run {
         let pauses = unhurried(pause);
         let faults = ["w1", "w2", "w3"].map(|name| (name, pauses.as_str()));
         Box::pin(Run::new(rows(), slots, &faults)).await
     }
 
-    /// The same; `faults` arms the worker of that name.
+    /// Starts the cluster and the job. `faults` maps worker names to `STERNA_FAULT` values.
     async fn new(rows: u64, slots: u32, faults: &[(&str, &str)]) -> Run {
         let server = server::lend().await;
         let source = dataset::narrow(&server, "big", rows).await;
@@ -75,7 +75,7 @@ impl Run {
         run
     }
 
-    /// Waits until `committed` partitions are committed, and the job still copies.
+    /// Waits until `committed` partitions are committed, and asserts that the job is still copying.
     async fn until_committed(&self, committed: u64) -> Value {
         let what = format!("{committed} committed partitions");
         let status = self
@@ -91,7 +91,7 @@ impl Run {
         status
     }
 
-    /// The job ends well; its last status.
+    /// Waits for the job to complete, checks the copy, and returns the final status.
     async fn completed(&self) -> Value {
         let finished = self.cluster.wait_completed("big", DONE).await;
         if finished.code != 0 {
@@ -108,8 +108,8 @@ impl Run {
     }
 }
 
-/// Nothing was copied again but what was in flight at workers that were lost, of which there may be one more
-/// than those that died on a busy machine, and `more`.
+/// Asserts that the number of repeated partitions is at most `more` plus the slots of all lost
+/// workers. On a busy machine a worker may be declared lost without having been killed.
 async fn assert_little_redone(run: &Run, status: &Value, more: u64) {
     let events = events_of_all(&run.cluster).await;
     let lost = { events.iter() }.filter(|event| event["event"] == "worker_lost");
@@ -134,7 +134,7 @@ async fn the_leader_is_killed() {
     assert!(next < FAILOVER_MAX, "the next commit took {next:?}");
     // Workers keep working through a leader change; nothing needs to be copied again.
     assert_little_redone(&run, &status, 12).await;
-    // The dead one comes back and follows.
+    // The old leader restarts and rejoins as a follower.
     let index = run.cluster.index_of(&old).expect("the leader is a known coordinator");
     run.cluster.start_coordinator(index);
     run.cluster
@@ -165,7 +165,7 @@ async fn a_worker_is_killed() {
     let held = held_by(&events, &dead, killed);
     assert!(!held.is_empty(), "w2 held nothing when it was killed");
     for partition in held.into_keys() {
-        // Its last word may have been that it had committed.
+        // The worker's last report may have acknowledged the commit.
         let goes_on = |event: &&Value| {
             let is_new = event["event"] == "assigned" || event["event"] == "committed";
             is_new && event["partition"] == partition && at_ms(event) >= killed
@@ -176,9 +176,9 @@ async fn a_worker_is_killed() {
     }
 }
 
-/// Each at another step of T: the decision is known and not followed, T is prepared and nobody was told, T is
-/// committed and nobody was told. What is prepared is ended by somebody else: it blocks nobody, and nothing is
-/// copied again nor committed twice.
+/// Each worker exits at a different step of two-phase commit: after receiving the decision, after
+/// an unreported prepare, and after an unreported commit. Another worker resolves the prepared
+/// transactions, so they block nothing and no partition is committed twice.
 #[tokio::test(flavor = "multi_thread")]
 async fn workers_die_between_the_phases_of_a_commit() {
     let faults = [
@@ -187,7 +187,7 @@ async fn workers_die_between_the_phases_of_a_commit() {
         ("w3", "worker-after-commit=exit@3"),
     ];
     let mut run = Box::pin(Run::new(rows() / 2, 4, &faults)).await;
-    // Those that are left go on until their own turn has come.
+    // The remaining workers continue until they reach their own fault points.
     for (name, fault) in faults {
         until(&format!("{name} at {fault}"), secs(120), || {
             let gone = !run.cluster.worker(name).is_running();
@@ -200,8 +200,8 @@ async fn workers_die_between_the_phases_of_a_commit() {
     assert_little_redone(&run, &status, 0).await;
 }
 
-/// Frozen for twice its lease, then awake again with transactions others have taken over: the
-/// fence, not the clock, must keep it from writing.
+/// A worker is suspended for twice its lease and resumes with partitions that were reassigned. The
+/// fence, not the clock, must prevent its writes.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_worker_freezes_for_twice_its_lease_and_wakes() {
     let mut run = Box::pin(Run::unhurried(4, PAUSE)).await;
@@ -223,8 +223,8 @@ async fn a_worker_freezes_for_twice_its_lease_and_wakes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_fourth_worker_joins_and_gets_work() {
-    // Alone the three would be at it long enough for a process to start and join, however busy the
-    // machine is; the fourth is in a hurry.
+    // The three workers are delayed long enough for a fourth to join even on a busy machine. The
+    // fourth has no delay.
     let mut run = Box::pin(Run::unhurried(1, Duration::from_secs(2))).await;
     run.until_committed(2).await;
     run.cluster.start_worker("w4", &[]);
@@ -248,7 +248,7 @@ async fn events_of_all(cluster: &Cluster) -> Vec<Value> {
         .collect()
 }
 
-/// Everything at once, and the target's server too.
+/// Kills a worker, the leader and the database server together.
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_worker_and_server_die_in_one_job() {
     let mut run = Box::pin(Run::unhurried(4, PAUSE)).await;

@@ -1,5 +1,5 @@
-//! What befalls the processes, the lines and the servers of a job that follows a living source. The
-//! job goes on by itself, unless it says why it can't.
+//! Process, network and server faults during CDC. The job must recover automatically or stop with
+//! an error code.
 
 use std::time::{Duration, Instant};
 
@@ -14,12 +14,13 @@ use crate::follow::living::{JOB, Living, Set};
 use crate::harness::proxy::{Proxy, Trap};
 use crate::harness::wait::{secs, until};
 
-/// Longer than a lease of the scene.
+/// Duration of a fault, longer than the fixture's lease.
 const LONG: Duration = Duration::from_secs(4);
-/// So much more may be written to a disk that is full soon.
+/// Free space left on a disk that is about to fill up.
 const LEFT: u64 = 64 << 10;
 
-/// w1 is alone until it has hit the armed point; then w2 comes, and the job follows on.
+/// Runs a CDC fault-point cell: w1 works alone until it reaches the armed point, then w2 joins and
+/// CDC must continue.
 pub async fn at_point(cell: Cell, armed: &str) -> Option<Report> {
     let started = Instant::now();
     let set = Set::new(cell.engine, cell.engine).workers(1).impatient();
@@ -73,14 +74,14 @@ async fn kill(living: &mut Living, worker: &str) {
     living.cluster.workers.retain(|w| w.name != worker);
 }
 
-/// Its share goes to the other one.
+/// Kills the worker that runs the CDC task, so that the other worker takes over.
 pub async fn follower_killed(living: &mut Living) -> End {
     let worker = living.follower().await;
     kill(living, &worker).await;
     End::GoesOn
 }
 
-/// Whoever follows dies; another comes.
+/// Kills the CDC worker and starts a replacement, three times.
 pub async fn follower_killed_thrice(living: &mut Living) -> End {
     for (new, rest) in [("w7", 15), ("w8", 40), ("w9", 5)] {
         let worker = living.follower().await;
@@ -92,7 +93,7 @@ pub async fn follower_killed_thrice(living: &mut Living) -> End {
     End::GoesOn
 }
 
-/// Another worker than `old` follows now.
+/// Waits until a worker other than `old` runs the CDC task.
 async fn follows_again(living: &Living, old: &str) {
     until("another worker to run the CDC task", secs(60), || async {
         (living.follower().await != old).then_some(())
@@ -100,7 +101,7 @@ async fn follows_again(living: &Living, old: &str) {
     .await;
 }
 
-/// Frozen until its lease is lost and another follows, and for a lease more; then awake.
+/// Suspends the CDC worker until another takes over, and resumes it one lease later.
 pub async fn follower_frozen(living: &mut Living) -> End {
     let worker = living.follower().await;
     living.worker(&worker).signal("STOP");
@@ -160,7 +161,7 @@ pub async fn source_cut(living: &mut Living) -> End {
     End::GoesOn
 }
 
-/// Nobody but the follower says COMMIT to the target now.
+/// Applies `trap` to two commits on the target. Only the CDC worker commits there in this phase.
 async fn trapped(living: &Living, trap: Trap) {
     let proxy = target(living);
     proxy.trap(b"COMMIT", trap);
@@ -185,7 +186,7 @@ pub async fn commit_unanswered(living: &mut Living) -> End {
     End::GoesOn
 }
 
-/// The answer doesn't come, nor does a close; then the line is cut.
+/// Withholds the response to a COMMIT with the connection open, then cuts the connection.
 pub async fn commit_silent(living: &mut Living) -> End {
     let proxy = target(living);
     proxy.trap(b"COMMIT", Trap::Silence);
@@ -198,7 +199,7 @@ pub async fn commit_silent(living: &mut Living) -> End {
     End::GoesOn
 }
 
-/// The fault point behind the commit is armed: it is passed by every following.
+/// Waits for the armed `follow-after-commit` fault point, which every CDC task passes.
 pub async fn commit_taken_for_lost(living: &mut Living) -> End {
     living.until_says("follow-after-commit").await;
     End::GoesOn
@@ -236,7 +237,8 @@ pub async fn both_killed(living: &mut Living) -> End {
     End::GoesOn
 }
 
-/// The job may wait for space or stop by name; with space it goes on, after `resume` if it stopped.
+/// Fills the target's disk, then frees it. The job may wait for space, or fail with an error code
+/// and continue after `resume`.
 pub async fn target_full(living: &mut Living) -> End {
     let disk = living.disk.as_ref().expect("the fixture has a size-limited disk");
     disk.leave(LEFT);
@@ -244,7 +246,7 @@ pub async fn target_full(living: &mut Living) -> End {
     pass(LONG).await;
     disk.free();
     if living.from == Engine::Mariadb || living.from == Engine::PostgresPrepared {
-        // A server that couldn't write its own log may have ended itself.
+        // A server that could not write its own log may have exited.
         living.target_server().kill_if_running();
         living.target_server().run().await;
     }

@@ -1,14 +1,17 @@
-//! Walks the cells engine x phase x fault, some at once, and tells what came of them. Steered by
-//! environment variables:
+//! Runs the fault matrix for bulk copy, whose cells are engine x phase x fault, several cells at a
+//! time, and reports the outcomes.
 //!
-//! - `STERNA_CRASH=all`: every cell that exists, shuffled; `each`: every fault once, engines and phases go
-//!   round; else, as in CI, half of those
-//! - `STERNA_CRASH_ENGINE`, `_PHASE`, `_FAULT`: only cells whose names contain it; `archive` is in those of engines
-//!   that have one at an end
-//! - `STERNA_CRASH_SEED`: the order of the cells, and which pass through a point is held
-//! - `STERNA_CRASH_MINUTES`: no new cell after so long; with `all`, rounds go on until then
-//! - `STERNA_CRASH_AT_ONCE`: scenes at once (2)
-//! - `STERNA_CRASH_REPORT`: a file for the result as JSON
+//! Environment variables:
+//!
+//! - `STERNA_CRASH`: `all` runs every cell, shuffled; `each` runs every fault once, rotating
+//!   engines and phases; the default, as in CI, runs half of the faults
+//! - `STERNA_CRASH_ENGINE`, `_PHASE`, `_FAULT`: run only cells whose names contain the value; the
+//!   engine name of a backup or restore contains `archive`
+//! - `STERNA_CRASH_SEED`: determines the cell order and the pass at which a fault point pauses
+//! - `STERNA_CRASH_MINUTES`: start no cell after this time; with `all`, repeat the matrix until
+//!   then
+//! - `STERNA_CRASH_AT_ONCE`: number of concurrent cells (default 2)
+//! - `STERNA_CRASH_REPORT`: file that receives the result as JSON
 
 use std::time::{Duration, Instant};
 
@@ -20,7 +23,7 @@ use super::pool::Engine;
 use super::scene::Archive;
 use super::tally::{Outcome, Tally};
 
-/// A job that doesn't end by then never will.
+/// Time after which a cell is considered hung.
 const CELL_DEADLINE: Duration = Duration::from_secs(900);
 
 const ENDS: [Option<Archive>; 3] = [None, Some(Archive::Target), Some(Archive::Source)];
@@ -28,7 +31,7 @@ const ENDS: [Option<Archive>; 3] = [None, Some(Archive::Target), Some(Archive::S
 #[derive(Clone, Copy)]
 pub struct Cell {
     pub engine: Engine,
-    /// One end is an archive of that engine's database.
+    /// The endpoint that is an archive, if any.
     pub archive: Option<Archive>,
     pub phase: Phase,
     pub fault: Fault,
@@ -37,7 +40,7 @@ pub struct Cell {
 }
 
 impl Cell {
-    /// The engine's name, and where an archive is.
+    /// Returns the engine name, with a suffix if an endpoint is an archive.
     pub fn ends(&self) -> String {
         let engine = self.engine.name();
         match self.archive {
@@ -47,7 +50,7 @@ impl Cell {
         }
     }
 
-    /// The line that repeats it.
+    /// Returns the command line that replays this cell.
     pub fn again(&self) -> String {
         format!(
             "STERNA_CRASH=all STERNA_CRASH_ENGINE={} STERNA_CRASH_PHASE={} STERNA_CRASH_FAULT={} \
@@ -73,7 +76,7 @@ impl Cell {
     }
 }
 
-/// What a task that panicked said.
+/// Returns the panic message of a failed task.
 pub fn said_by(error: tokio::task::JoinError) -> String {
     match error.try_into_panic() {
         Ok(panic) => said(panic.as_ref()),
@@ -87,7 +90,7 @@ fn said(panic: &(dyn std::any::Any + Send)) -> String {
     text.unwrap_or_else(|| "a panic without a message".to_owned())
 }
 
-/// Numbers that look like chance, the same for the same seed.
+/// A seeded pseudo-random number generator.
 struct Dice(u64);
 
 impl Dice {
@@ -99,7 +102,7 @@ impl Dice {
     }
 }
 
-/// What the environment asks for.
+/// Settings read from the `STERNA_CRASH*` environment variables.
 struct Asked {
     all: bool,
     each: bool,
@@ -132,7 +135,7 @@ fn is_chosen(variable: &str, name: &str) -> bool {
     std::env::var(variable).map_or(true, |wanted| name.contains(&wanted))
 }
 
-/// Every cell that exists and was asked for, shuffled by `seed`.
+/// Returns every applicable cell that matches the filters, shuffled by `seed`.
 fn every(seed: u64) -> Vec<Cell> {
     let mut cells = Vec::new();
     for fault in kinds::all() {
@@ -181,8 +184,8 @@ fn cell(engine: Engine, phase: Phase, fault: Fault, seed: u64) -> Cell {
     }
 }
 
-/// Each fault once, in the engine and phase that were chosen least so far. Unless archives are asked for, `archived`
-/// has theirs.
+/// Returns one cell per fault, choosing the least used engine and phase. Archive cells have their
+/// own tests and are included only if the filters select nothing else.
 fn representative(seed: u64) -> Vec<Cell> {
     let mut all = every(seed);
     if all.iter().any(|cell| cell.archive.is_none()) {
@@ -201,7 +204,8 @@ fn representative(seed: u64) -> Vec<Cell> {
     chosen
 }
 
-/// Half of them: neighbours in the table are of one kind. No phase is left out.
+/// Returns the default cells: every second fault, since adjacent faults are similar, plus enough
+/// cells to cover every phase.
 fn usual(seed: u64) -> Vec<Cell> {
     let each = representative(seed);
     let mut chosen: Vec<Cell> = each.iter().skip(1).step_by(2).copied().collect();

@@ -1,5 +1,5 @@
-//! What befalls the log itself, and what is in it that is hard to follow: huge transactions, huge
-//! values, prepared transactions that outlive phases.
+//! Faults of the change log during CDC (rotation, purging, a dropped replication slot) and
+//! difficult log content: large transactions, large values and long-lived prepared transactions.
 
 use super::catchup::End;
 use super::hands::texts;
@@ -9,7 +9,7 @@ use crate::follow::living::{JOB, Living};
 use crate::harness::lab::{Database, Kind};
 use crate::harness::wait::{secs, until};
 
-/// In bytes.
+/// Size of a large value, in bytes.
 const LONG_VALUE: usize = 50 << 20;
 
 pub fn long_values(database: &Database) -> Vec<&'static str> {
@@ -26,7 +26,7 @@ pub fn for_xa(_: &Database) -> Vec<&'static str> {
     vec!["CREATE TABLE branch (id INT PRIMARY KEY, v VARCHAR(20))"]
 }
 
-/// The log goes on in another file.
+/// Switches to a new binlog file or WAL segment, three times.
 pub async fn log_rotated(living: &mut Living) -> End {
     for _ in 0..3 {
         match living.source.kind {
@@ -38,7 +38,7 @@ pub async fn log_rotated(living: &mut Living) -> End {
     End::GoesOn
 }
 
-/// Nobody follows, and the server throws away what was still to be read.
+/// Purges unread binlog files while no worker is running.
 pub async fn log_purged(living: &mut Living) -> End {
     living.spoil();
     let workers: Vec<String> = { living.cluster.workers.iter() }
@@ -57,7 +57,7 @@ pub async fn log_purged(living: &mut Living) -> End {
         _ => "SHOW BINARY LOG STATUS",
     };
     let newest = first_text(&living.source, logs).await;
-    // A dump session that the server still believes in keeps its file.
+    // Retry, because a binlog dump session keeps its file until the server notices the disconnect.
     let purge = format!("PURGE BINARY LOGS TO '{newest}'");
     until("the old binlog files to be purged", secs(60), || async {
         living.source.exec(&[purge.as_str()]).await;
@@ -70,7 +70,7 @@ pub async fn log_purged(living: &mut Living) -> End {
     End::Stopped
 }
 
-/// The first column of the first row.
+/// Returns the first column of the query's first row.
 async fn first_text(database: &Database, sql: &str) -> String {
     use mysql_async::prelude::Queryable;
     let mut conn = crate::harness::lab::mysql(&database.url).await;
@@ -79,7 +79,7 @@ async fn first_text(database: &Database, sql: &str) -> String {
     row.and_then(|row| row.get(0)).expect("a text")
 }
 
-/// Somebody drops our slot while nobody follows.
+/// Drops the job's replication slot while the job is paused.
 pub async fn slot_dropped(living: &mut Living) -> End {
     living.cluster.sterna(&["pause", "-j", JOB]).ok().await;
     let slots = "SELECT slot_name::text FROM pg_replication_slots \
@@ -102,7 +102,7 @@ pub async fn large_transaction(living: &mut Living) -> End {
     End::GoesOn
 }
 
-/// Its follower dies while it is on the way.
+/// Kills the CDC worker while a large transaction is being replicated.
 pub async fn large_transaction_and_killed(living: &mut Living) -> End {
     living.workload().big().await;
     living::follower_killed(living).await;
@@ -110,7 +110,8 @@ pub async fn large_transaction_and_killed(living: &mut Living) -> End {
     End::GoesOn
 }
 
-/// Made, left as it is while its row changes, changed, and gone.
+/// Inserts large values, updates other columns of their rows, overwrites one value and changes the
+/// other's key.
 pub async fn long_value(living: &mut Living) -> End {
     let (text, bytes) = match living.source.kind {
         Kind::Mariadb | Kind::Mysql9 => (
@@ -140,8 +141,8 @@ pub async fn long_value(living: &mut Living) -> End {
     End::GoesOn
 }
 
-/// Transactions that the source has prepared: one is committed after others, one is rolled back, one
-/// is committed when the follower has changed.
+/// Prepares three transactions on the source. One commits after later transactions; after a worker
+/// failover, one is rolled back and one commits.
 pub async fn prepared_at_the_source(living: &mut Living) -> End {
     for (name, row) in [("one", 1), ("two", 2), ("three", 3)] {
         living.prepare(name, row).await;

@@ -1,6 +1,5 @@
-//! The matrix of real faults: every engine, every phase, every fault, with real processes and real
-//! servers. `scene` puts a job into a phase and judges its end; `matrix` walks the cells; the faults
-//! register in `kinds`. `large` is a job of a large table in which something dies.
+//! Fault injection with real processes and database servers, for every engine and job phase, during
+//! bulk copy, CDC and cutover. The tests in this file check the fixture without faults.
 
 mod archived;
 mod catchup;
@@ -35,7 +34,7 @@ use scene::{Engine, Scene};
 
 use crate::harness::hold::Hold;
 
-/// Each engine, undisturbed: what the matrix compares with.
+/// Runs a job without faults, as the baseline for the matrix.
 async fn undisturbed(engine: Engine) {
     let started = std::time::Instant::now();
     let scene = Scene::builder(engine).coordinators(1).patient();

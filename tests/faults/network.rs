@@ -1,5 +1,6 @@
-//! The network between a worker and its databases, and between the parts of the cluster: cut, half
-//! open, slow, deaf in one direction, silent at the worst moment. The job goes on by itself.
+//! Network faults between workers and databases and within the cluster: cut, half-open and slow
+//! connections, one-way partitions, and lost messages during two-phase commit. The job must recover
+//! automatically.
 
 use std::time::Duration;
 
@@ -10,9 +11,9 @@ use crate::harness::lan::{Lan, Party};
 use crate::harness::proxy::{Proxy, Trap, Way};
 use crate::harness::wait::{secs, until};
 
-/// Longer than a lease of the scene and than a leader's silence.
+/// Duration of a fault, longer than the fixture's lease and the election timeout.
 const LONG: Duration = Duration::from_secs(4);
-/// One round trip.
+/// Round-trip time of a slow network.
 const SLOW: Duration = Duration::from_millis(300);
 
 fn to_target(scene: &Scene) -> &Proxy {
@@ -31,7 +32,7 @@ pub async fn source_cut(scene: &mut Scene) {
     to_source(scene).cut();
 }
 
-/// No connection at all for a while.
+/// Makes the target unreachable for a few seconds.
 pub async fn target_away(scene: &mut Scene) {
     to_target(scene).down();
     pass(LONG).await;
@@ -44,7 +45,7 @@ pub async fn source_away(scene: &mut Scene) {
     to_source(scene).refuse(0);
 }
 
-/// The first connection made after the cut is cut too.
+/// Cuts the target connections and also the first attempts to reconnect.
 pub async fn target_cut_twice(scene: &mut Scene) {
     to_target(scene).refuse(2);
     to_target(scene).cut();
@@ -56,7 +57,8 @@ async fn half_open(proxy: &Proxy, way: Way) {
     proxy.release();
 }
 
-/// What was said meanwhile arrives late, statements of workers that gave up among them.
+/// Delays requests to the target, so that statements arrive even from workers that have already
+/// aborted.
 pub async fn target_hears_late(scene: &mut Scene) {
     half_open(to_target(scene), Way::ToServer).await;
 }
@@ -69,7 +71,7 @@ pub async fn source_heard_late(scene: &mut Scene) {
     half_open(to_source(scene), Way::Both).await;
 }
 
-/// Held in both directions, then never heard of again.
+/// Holds target traffic in both directions, then cuts the connections and discards that traffic.
 pub async fn target_held_then_cut(scene: &mut Scene) {
     let proxy = to_target(scene);
     proxy.hold(Way::Both);
@@ -90,7 +92,7 @@ pub async fn source_slow(scene: &mut Scene) {
     to_source(scene).delay(Duration::ZERO);
 }
 
-/// How a worker says it to the engine; for COMMIT alone, what it has said before.
+/// Returns the statement prefix that prepares a transaction on `engine`.
 fn prepare(engine: Engine) -> &'static [u8] {
     match engine {
         Engine::Mariadb | Engine::Mysql9 => b"XA PREPARE",
@@ -102,7 +104,7 @@ fn commit(engine: Engine) -> (Option<&'static [u8]>, &'static [u8]) {
     match engine {
         Engine::Mariadb | Engine::Mysql9 => (None, b"XA COMMIT"),
         Engine::PostgresPrepared => (None, b"COMMIT PREPARED"),
-        // The only COMMIT that follows an entry in the ledger.
+        // Match only the COMMIT that follows a ledger insert.
         _ => (Some(b"row_count, byte_count, digest"), b"COMMIT\0"),
     }
 }
@@ -130,7 +132,7 @@ async fn trapped_commit(scene: &mut Scene, trap: Trap) {
     sprung(to_target(scene), 2).await;
 }
 
-/// T is prepared, its worker sees a cut.
+/// Lets the target prepare the transaction, but cuts the connection before the response.
 pub async fn prepare_unanswered(scene: &mut Scene) {
     trapped_prepare(scene, Trap::LoseAnswer).await;
 }
@@ -147,7 +149,7 @@ pub async fn commit_unheard(scene: &mut Scene) {
     trapped_commit(scene, Trap::LoseRequest).await;
 }
 
-/// The answer doesn't come, nor does a close; then the line is cut.
+/// Withholds the response to a commit with the connection open, then cuts the connection.
 pub async fn commit_silent(scene: &mut Scene) {
     trapped_commit(scene, Trap::Silence).await;
     pass(LONG).await;
@@ -158,7 +160,7 @@ fn lan(scene: &Scene) -> &Lan {
     scene.props.lan.as_ref().expect("the fixture has a virtual network")
 }
 
-/// The leader's place among the coordinators, and the others'.
+/// Returns the index of the leader and the indexes of the other coordinators.
 async fn places(scene: &Scene) -> (usize, Vec<usize>) {
     let name = scene.cluster.leader().await;
     let leader = scene.cluster.index_of(&name).expect("the leader is a known coordinator");
@@ -178,7 +180,7 @@ fn coordinators(of: &[usize]) -> Vec<Party> {
     of.iter().map(|i| Party::Coordinator(*i)).collect()
 }
 
-/// What the leader says reaches no other coordinator; it hears them.
+/// Drops traffic from the leader to the other coordinators, in that direction only.
 pub async fn leader_unheard(scene: &mut Scene) {
     let (leader, others) = places(scene).await;
     let leader = Party::Coordinator(leader);
@@ -188,7 +190,7 @@ pub async fn leader_unheard(scene: &mut Scene) {
     cut_for_long(scene, &ways).await;
 }
 
-/// The leader hears no other coordinator; they hear it.
+/// Drops traffic from the other coordinators to the leader, in that direction only.
 pub async fn leader_deaf(scene: &mut Scene) {
     let (leader, others) = places(scene).await;
     let leader = Party::Coordinator(leader);
@@ -198,7 +200,7 @@ pub async fn leader_deaf(scene: &mut Scene) {
     cut_for_long(scene, &ways).await;
 }
 
-/// The leader and the other coordinators are apart; all reach the workers.
+/// Isolates the leader from the other coordinators. Workers still reach every coordinator.
 pub async fn leader_apart(scene: &mut Scene) {
     let (leader, others) = places(scene).await;
     let leader = Party::Coordinator(leader);
@@ -208,19 +210,19 @@ pub async fn leader_apart(scene: &mut Scene) {
     cut_for_long(scene, &ways).await;
 }
 
-/// The workers don't hear the leader, which hears them.
+/// Drops traffic from the leader to the workers, in that direction only.
 pub async fn workers_deaf(scene: &mut Scene) {
     let leader = Party::Coordinator(places(scene).await.0);
     cut_for_long(scene, &[(leader, Party::Machine)]).await;
 }
 
-/// The leader doesn't hear the workers, which hear it.
+/// Drops traffic from the workers to the leader, in that direction only.
 pub async fn workers_unheard(scene: &mut Scene) {
     let leader = Party::Coordinator(places(scene).await.0);
     cut_for_long(scene, &[(Party::Machine, leader)]).await;
 }
 
-/// Workers and leader are apart; the coordinators are together.
+/// Isolates the workers from the leader. The coordinators still reach each other.
 pub async fn workers_apart(scene: &mut Scene) {
     let leader = Party::Coordinator(places(scene).await.0);
     let ways = [(Party::Machine, leader), (leader, Party::Machine)];

@@ -1,6 +1,6 @@
-//! The faults that come from outside the processes, with where each applies and how a scene is set
-//! for it. A strike does everything up to the point where the job goes on by itself: where the
-//! fault stops it, the strike waits for the named error, mends the cause and resumes.
+//! Table of faults that originate outside Sterna's processes, with their engines, phases and
+//! fixture settings. An injection function returns once the job can continue unaided: if the fault
+//! stops the job, the function waits for the expected error, fixes the cause and resumes the job.
 
 use futures::future::BoxFuture;
 
@@ -13,18 +13,18 @@ use crate::harness::hold::Hold;
 
 type Strike = for<'a> fn(&'a mut Scene) -> BoxFuture<'a, ()>;
 
-/// One way in which the world around the processes goes wrong.
+/// A fault in the environment of Sterna's processes, such as a server, the network or a disk.
 pub struct Outside {
     pub name: &'static str,
     pub engines: &'static [Engine],
     pub phases: &'static [Phase],
-    /// How the scene is set, beside its phase.
+    /// Configures the fixture for this fault, apart from the phase.
     pub set: fn(Builder) -> Builder,
     pub strike: Strike,
 }
 
 impl Outside {
-    /// One cell; None = not to be had on this machine, which was said aloud.
+    /// Runs one cell. Returns `None`, after reporting a skip, if it cannot run on this machine.
     pub async fn run(&self, engine: Engine, phase: Phase) -> Option<Report> {
         let held = Scene::builder(engine).coordinators(1).hold(phase, HOLD_MS);
         let mut scene = (self.set)(held).start().await?;
@@ -35,7 +35,7 @@ impl Outside {
     }
 }
 
-/// Long enough to strike meanwhile.
+/// Length of the pause at the fault point, during which the fault is injected.
 const HOLD_MS: u64 = 700;
 
 use Engine::{Mariadb, Mysql9, PostgresHeld, PostgresPrepared, Sqlite};
@@ -43,7 +43,7 @@ use Engine::{Mariadb, Mysql9, PostgresHeld, PostgresPrepared, Sqlite};
 const EVERY: &[Engine] = &Engine::ALL;
 const SERVED: &[Engine] = &[Mariadb, Mysql9, PostgresPrepared, PostgresHeld];
 const PREPARING: &[Engine] = &[Mariadb, Mysql9, PostgresPrepared];
-/// Those whose disk can be made small.
+/// Engines that can run on a size-limited disk.
 const ON_DISK: &[Engine] = &[Mariadb, PostgresPrepared, PostgresHeld, Sqlite];
 const ONE: &[Engine] = &[Mariadb];
 
@@ -52,7 +52,7 @@ const LOAD: &[Phase] = &[Phase::Load];
 const COPYING: &[Phase] = &[Phase::Load, Phase::Prepared, Phase::Acked, Phase::Commit];
 const COMMITTED: &[Phase] = &[Phase::Commit];
 const READING: &[Phase] = &[Phase::Inspect, Phase::Load];
-/// All rows are there, and not proven.
+/// Phases after copying and before verification.
 const COPIED: &[Phase] = &[Phase::Index, Phase::ForeignKeys, Phase::Objects];
 
 fn plain(builder: Builder) -> Builder {
@@ -63,7 +63,7 @@ fn wired(builder: Builder) -> Builder {
     builder.through_proxies(true)
 }
 
-/// Readers stand in the middle of a table too.
+/// Adds proxies and makes the workers also pause while reading a table.
 fn mid_read(builder: Builder) -> Builder {
     let stall = "worker-mid-read=stall:1500";
     wired(builder)
@@ -71,12 +71,13 @@ fn mid_read(builder: Builder) -> Builder {
         .worker_env("w2", stall)
 }
 
-/// So that something is loaded and not committed for as long as it takes.
+/// Pauses until released, so that loaded rows stay uncommitted for as long as the fault needs.
 fn stands(builder: Builder) -> Builder {
     builder.until_let_go(Hold::at)
 }
 
-/// Every partition is still to be prepared and committed when the traps are set.
+/// Adds proxies and pauses every partition, so that none is prepared before the proxy traps are
+/// set.
 fn trapped(builder: Builder) -> Builder {
     wired(builder).until_let_go(Hold::at_each)
 }
@@ -102,7 +103,8 @@ fn state_disks(builder: Builder) -> Builder {
     })
 }
 
-/// There is much left to be done when something is taken from the user.
+/// Runs the job as a dedicated user and pauses every partition, so that much work remains when that
+/// user loses access.
 fn as_user(builder: Builder) -> Builder {
     let builder = builder.until_let_go(Hold::at_each);
     builder.with(Wanted {
@@ -171,7 +173,7 @@ outside! {
     rogue::table_dropped: EVERY, LOAD, plain;
     rogue::table_emptied: EVERY, COPIED, plain;
     rogue::books_dropped: EVERY, LOAD, plain;
-    // SQLite has one writer, so no partition is begun and open to forgery at once.
+    // SQLite has a single writer, so the metadata of a started partition cannot be forged.
     rogue::fence_raised: SERVED, LOAD, plain;
     rogue::ledger_forged: SERVED, LOAD, plain;
     rogue::column_added_at_the_source: EVERY, LOAD, plain;

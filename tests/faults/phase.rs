@@ -1,29 +1,31 @@
-//! The phases of a job in which the matrix strikes, and the fault points that hold a job there.
+//! The job phases in which the matrix injects faults, and the fault points that pause a job in
+//! each.
 
 use common::fault::Fault;
 
 use super::pool::Engine;
 
-/// Where a job stands when a fault strikes.
+/// The stage of a job at which a fault is injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Phase {
-    /// The source is inspected, the target isn't.
+    /// The source has been inspected, but not the target.
     Inspect,
-    /// Some tables are made.
+    /// Some tables have been created.
     Create,
     /// Some rows of a partition are loaded.
     Load,
-    /// T is prepared, nobody knows.
+    /// The partition's transaction is prepared, and the worker has not reported it.
     Prepared,
-    /// The leader knows that T is prepared, its worker doesn't know the decision.
+    /// The leader knows that the transaction is prepared, and the worker has not received the
+    /// decision.
     Acked,
-    /// T is committed, nobody knows.
+    /// The partition's transaction is committed, and the worker has not reported it.
     Commit,
     Index,
     ForeignKeys,
     Objects,
     Verify,
-    /// Some transactions are ended, the bookkeeping is there.
+    /// Some transactions are resolved, and the metadata tables still exist.
     Resolve,
 }
 
@@ -42,7 +44,7 @@ impl Phase {
         Phase::Resolve,
     ];
 
-    /// The points that hold it.
+    /// Returns the fault points that pause a job in this phase.
     pub fn points(self) -> &'static [Fault] {
         match self {
             Phase::Inspect => &[Fault::InspectMidway],
@@ -59,7 +61,7 @@ impl Phase {
         }
     }
 
-    /// Whether a job of that engine passes through it.
+    /// Returns whether a job on `engine` passes through this phase.
     pub fn exists_in(self, engine: Engine) -> bool {
         match self {
             // Constraints of a SQLite table are part of its definition.
@@ -68,7 +70,7 @@ impl Phase {
         }
     }
 
-    /// Whether its point is passed once per partition.
+    /// Returns whether the phase's fault point is passed once per partition.
     pub fn is_copying(self) -> bool {
         matches!(
             self,

@@ -1,12 +1,12 @@
-//! Every fault point, hit in three ways: the process ends there, stands still there for longer than
-//! its lease (or an election) and goes on, or does the work and loses the answer. Each time a real
-//! cluster copies a database, and the copy must be exact. Here: which point is brought about how,
-//! and which cells a run has; `staging` does it.
+//! Triggers every fault point with three actions: the process exits, stalls for longer than its
+//! lease or an election, or does the work and loses the response. Each time a real cluster copies a
+//! database, and the copy must be exact. This file assigns a scenario to each point and selects the
+//! cells to run.
 //!
-//! `STERNA_CRASH=each` hits every point once, on one engine, by one action: the action goes round with the
-//! point's number, the engine with a third of it. CI leaves out those that other suites of it hit at every
-//! step (see `is_hit_elsewhere`). `STERNA_CRASH=all` hits every point in every way on every engine that has the step; `STERNA_CRASH=NAME` everything of the points whose name holds
-//! NAME. `STERNA_POINTS_REPORT=FILE` gets a line for each cell.
+//! `STERNA_CRASH=each` triggers every point once, rotating actions and engines. CI also omits the
+//! points that other suites cover (see `is_hit_elsewhere`). `STERNA_CRASH=all` runs every action on
+//! every applicable engine, and `STERNA_CRASH=NAME` does so for the points whose name contains
+//! NAME. `STERNA_POINTS_REPORT=FILE` receives one line per cell.
 
 use std::fmt;
 use std::io::Write;
@@ -17,7 +17,7 @@ use super::phase::Phase;
 use super::scene::Engine;
 use super::staging;
 
-/// What happens at the point.
+/// The failure injected at a fault point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     Exit,
@@ -37,33 +37,34 @@ impl Action {
     }
 }
 
-/// How a point is brought about.
+/// The scenario that makes a process reach a fault point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Way {
-    /// The only worker passes it in every job, here for the n-th time: the first ones of some
-    /// points are before the cluster knows the worker.
+    /// The only worker reaches the point in every job. The fault triggers on pass `nth`, because
+    /// some points are first passed before the worker has registered.
     Worker { nth: u32 },
-    /// A worker passes it when it has given a partition up.
+    /// A worker reaches the point when it aborts a partition.
     GivesUp,
-    /// A worker passes it when it follows one that died with T prepared.
+    /// A worker reaches the point when it takes over from one that died with a prepared
+    /// transaction.
     Follows,
-    /// The worker of a job that follows a living source passes it, here for the n-th time.
+    /// A worker reaches the point during CDC. The fault triggers on pass `nth`.
     Living { nth: u32 },
-    /// The worker of such a job passes it when a table is copied again.
+    /// A worker reaches the point when a table is reloaded during CDC.
     Reloads,
-    /// A coordinator passes it when a job is submitted.
+    /// A coordinator reaches the point when a job is submitted.
     Submits,
-    /// A coordinator passes it when the cluster is started again with a job under way.
+    /// A coordinator reaches the point when the cluster restarts with a running job.
     Coordinator { count: usize },
-    /// A coordinator passes it when the leader is gone.
+    /// A coordinator reaches the point during an election.
     Elects,
-    /// A coordinator that has lost its disk passes it.
+    /// A coordinator reaches the point after losing its state directory.
     Wiped,
-    /// A cutover passes it: all of these are hit in one job, see `cutover`.
+    /// A cutover reaches the point. The cutover fault test covers all such points in one job.
     CutsOver,
 }
 
-/// Steps that the engine has nothing to do with.
+/// The engine used for engine-independent points.
 const ANY: &[Engine] = &[Engine::Mariadb];
 const SMALLEST: &[Engine] = &[Engine::Sqlite];
 /// Targets with sessions that outlive a worker's process.
@@ -73,10 +74,10 @@ const WITH_SESSIONS: &[Engine] = &[
     Engine::PostgresPrepared,
     Engine::PostgresHeld,
 ];
-/// Targets that keep a prepared transaction.
+/// Targets that support prepared transactions.
 const PREPARING: &[Engine] = &[Engine::Mariadb, Engine::Mysql9, Engine::PostgresPrepared];
 
-/// All points of a cutover, as a pattern.
+/// Expands to a pattern that matches every cutover fault point.
 macro_rules! of_a_cutover {
     () => {
         Fault::CutoverLooked
@@ -98,8 +99,8 @@ macro_rules! of_a_cutover {
     };
 }
 
-/// How `fault` is brought about, and on which engines. Without a wildcard: a new point needs a
-/// scenario.
+/// Returns the scenario and engines for `fault`. The match has no wildcard, so that a new point
+/// must be given a scenario.
 fn scenario(fault: Fault) -> (Way, &'static [Engine]) {
     const ONCE: Way = Way::Worker { nth: 1 };
     let every: &'static [Engine] = &Engine::ALL;
@@ -163,7 +164,7 @@ fn scenario(fault: Fault) -> (Way, &'static [Engine]) {
     }
 }
 
-/// One point, hit in one way on one engine.
+/// One fault point with one action on one engine.
 #[derive(Clone, Copy, Debug)]
 pub struct Cell {
     pub fault: Fault,
@@ -183,7 +184,7 @@ impl fmt::Display for Cell {
     }
 }
 
-/// All cells of a point.
+/// Returns all cells of a fault point.
 fn cells_of(fault: Fault) -> Vec<Cell> {
     let (way, engines) = scenario(fault);
     let mut cells = Vec::new();
@@ -196,7 +197,7 @@ fn cells_of(fault: Fault) -> Vec<Cell> {
                 way,
             };
             match (way, action) {
-                // While a lonely coordinator stands still there is nobody to take over.
+                // A stall needs three coordinators, so that another can take over.
                 (Way::Coordinator { .. }, Action::Stall) => {
                     cells.push(cell(Way::Coordinator { count: 3 }));
                 }
@@ -211,7 +212,7 @@ fn cells_of(fault: Fault) -> Vec<Cell> {
     cells
 }
 
-/// What this run is to hit.
+/// Returns the cells that `STERNA_CRASH` selects.
 fn cells() -> Vec<Cell> {
     let wanted = std::env::var("STERNA_CRASH").unwrap_or_default();
     let mut cells = Vec::new();
@@ -231,8 +232,9 @@ fn cells() -> Vec<Cell> {
     cells
 }
 
-/// The log's points by `coordinator/tests/turmoil`, a target's by the conformance suite of `worker/tests`, which cuts
-/// a take-over and a commit off at every statement. Where a phase of the matrix stands, its own faults strike.
+/// Returns whether another suite covers the point. The coordinator's simulation covers Raft points,
+/// the connector conformance suite covers target points by interrupting takeover and commit at
+/// every statement, and the fault matrix covers the points of its phases.
 fn is_hit_elsewhere(fault: Fault) -> bool {
     let name = fault.as_str();
     let mut phases = Phase::ALL.iter();
@@ -247,7 +249,7 @@ fn representative(number: usize, all: &[Cell]) -> Cell {
     *of_it[number / Action::ALL.len() % of_it.len()]
 }
 
-/// Hits the points on one engine, one after the other; says which failed when all were hit.
+/// Runs the selected cells of `engine` in sequence and reports all failures at the end.
 async fn hit_on(engine: Engine) {
     let cells: Vec<Cell> = { cells().into_iter() }
         .filter(|cell| cell.engine == engine)
@@ -311,7 +313,7 @@ async fn points_on_sqlite() {
     hit_on(Engine::Sqlite).await;
 }
 
-/// No point and no action is left out where each is hit, and no engine in CI.
+/// Every point has a cell for every action, and the CI selection includes every engine.
 #[test]
 fn every_point_is_hit_in_every_way() {
     let mut engines = std::collections::BTreeSet::new();

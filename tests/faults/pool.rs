@@ -1,6 +1,6 @@
-//! The servers of the matrix: a pair per scene, one with the data, another as target, each a process
-//! of its own that the scene may kill. Pairs are built once and lent again when they were left in
-//! order; what a failed scene had is thrown away.
+//! Pool of database servers for the fault matrix. Each fixture borrows a source server with the
+//! dataset and a target server, as separate processes that it may kill. A pair is reused after a
+//! successful test and discarded after a failure.
 
 use std::path::Path;
 use std::sync::Mutex;
@@ -14,7 +14,8 @@ use crate::harness::lab::{Database, Kind, mysql, mysql_exec};
 use crate::harness::mysql9::Mysql9;
 use crate::harness::{leftovers, postgres, server};
 
-/// The engines of the matrix; PostgreSQL twice, as its target can or can't prepare transactions.
+/// Engine configurations under test. PostgreSQL appears with and without support for prepared
+/// transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Engine {
     Mariadb,
@@ -53,7 +54,7 @@ impl Engine {
     }
 }
 
-/// A server process of the scene's own.
+/// A database server process owned by one test.
 pub enum Server {
     Mariadb(server::Server),
     Mysql9(Mysql9),
@@ -61,9 +62,9 @@ pub enum Server {
 }
 
 impl Server {
-    /// None when MySQL 9 is off.
+    /// Starts a server. Returns `None` if `engine` is MySQL 9 and MySQL 9 is disabled.
     pub async fn start(engine: Engine) -> Option<Server> {
-        // Asked here: a whole test that does without is known by its own thread.
+        // Check before spawning, because a skipped test is identified by its thread.
         if engine == Engine::Mysql9 && !Mysql9::is_wanted() {
             return None;
         }
@@ -88,7 +89,7 @@ impl Server {
         }
     }
 
-    /// The URL of a database on it, for its superuser.
+    /// Returns the superuser's URL for `database`.
     pub fn url(&self, database: &str) -> String {
         match self {
             Server::Postgres(server) => server.url(database),
@@ -113,7 +114,7 @@ impl Server {
         }
     }
 
-    /// Asserts that nothing of ours is left in `database` nor beside it.
+    /// Asserts that Sterna left nothing in `database` or elsewhere on the server.
     pub async fn assert_clean(&self, database: &Database) {
         match self {
             Server::Mariadb(server) => leftovers::none_on(server).await,
@@ -123,24 +124,25 @@ impl Server {
     }
 }
 
-/// The two servers of a scene; None for SQLite, which has none.
+/// The source and target servers of a fixture. Both are `None` for SQLite.
 pub struct Servers {
     pub source: Option<Server>,
     pub target: Option<Server>,
 }
 
-/// What a scene borrows.
+/// A server pair borrowed from the pool, with its source database.
 pub struct Lent {
     pub servers: Servers,
     pub source: Database,
-    /// The source's content as the server sums it up.
+    /// Checksum of the source's content.
     pub content: String,
     pub engine: Engine,
 }
 
 static POOL: Mutex<Vec<Lent>> = Mutex::new(Vec::new());
 
-/// A pair for `engine`; None when MySQL 9 is off. A SQLite source is a file of its own in `dir`.
+/// Borrows a server pair for `engine`, or creates a SQLite source file in `dir`. Returns `None` if
+/// MySQL 9 is needed but disabled.
 pub async fn lend(engine: Engine, dir: &Path) -> Option<Lent> {
     if engine == Engine::Sqlite {
         return Some(in_file(dir).await);
@@ -205,7 +207,7 @@ async fn in_file(dir: &Path) -> Lent {
 }
 
 impl Lent {
-    /// Makes an empty target database.
+    /// Creates an empty target database.
     pub async fn target(&self, name: &str) -> Database {
         let target = self.servers.target.as_ref().expect("not SQLite");
         target.create(name).await;
@@ -216,7 +218,8 @@ impl Lent {
         }
     }
 
-    /// Back into the pool, if it has no such pair: idle servers take memory. The target database goes.
+    /// Drops the target database and returns the pair to the pool. The pool keeps one pair per
+    /// engine, because idle servers use memory.
     pub async fn give_back(self, target: &Database) {
         let Some(server) = &self.servers.target else {
             return;
@@ -229,13 +232,13 @@ impl Lent {
     }
 }
 
-/// A name for a target database.
+/// Returns a unique name for a target database.
 pub fn fresh_name() -> String {
     static COUNT: AtomicU32 = AtomicU32::new(0);
     format!("copy_{}", COUNT.fetch_add(1, Ordering::Relaxed))
 }
 
-/// Asserts that nothing of ours is left at either end.
+/// Asserts that Sterna left nothing on the source or the target.
 pub async fn assert_clean(servers: &Servers, source: &Database, target: &Database) {
     for (server, database) in [(&servers.source, source), (&servers.target, target)] {
         match server {
@@ -245,7 +248,7 @@ pub async fn assert_clean(servers: &Servers, source: &Database, target: &Databas
     }
 }
 
-/// A sum over everything in the database that the server itself computes.
+/// Returns a checksum of the dataset's tables, computed by the server. For SQLite, hashes the file.
 pub async fn content(database: &Database) -> String {
     const TABLES: [&str; 7] = [
         "customer",
@@ -259,7 +262,7 @@ pub async fn content(database: &Database) -> String {
     match database.kind {
         Kind::Sqlite => {
             let bytes = std::fs::read(&database.name).expect("the source's file");
-            // Its pages are whole numbers of these.
+            // The page size is a multiple of 8 bytes.
             let words = bytes.chunks(8).map(|word| {
                 let word = word.try_into().expect("the file size is a multiple of 8");
                 u64::from_le_bytes(word)

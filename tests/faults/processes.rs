@@ -1,4 +1,5 @@
-//! Faults of the processes: killed, frozen, lost, replaced, added, drained, at the phase's point.
+//! Process faults for the matrix: workers and coordinators are killed, suspended, replaced, added
+//! or drained while the job is paused at a fault point.
 
 use futures::future::BoxFuture;
 use serde_json::Value;
@@ -10,14 +11,14 @@ use crate::harness::wait::{secs, until};
 
 type Strike = for<'a> fn(&'a mut Scene, &'a str) -> BoxFuture<'a, ()>;
 
-/// One thing that happens to processes.
+/// A fault that affects worker or coordinator processes.
 pub struct Process {
     pub name: &'static str,
     coordinators: usize,
     strike: Strike,
 }
 
-/// Long enough to strike meanwhile, on a busy machine too.
+/// Length of the pause at the fault point, enough to inject the fault even on a busy machine.
 const HOLD_MS: u64 = 1_000;
 
 macro_rules! processes {
@@ -49,7 +50,8 @@ processes! {
 }
 
 impl Process {
-    /// One cell: the job stands at the phase's point, this happens, the job completes.
+    /// Runs one cell: pauses the job in `phase`, injects the fault and checks that the job
+    /// completes.
     pub async fn run(
         &self,
         (engine, archive): (Engine, Option<Archive>),
@@ -69,19 +71,19 @@ impl Process {
     }
 }
 
-/// Its share goes to the other.
+/// Kills the paused worker, so that the other worker takes over.
 async fn worker_killed(scene: &mut Scene, at: &str) {
     scene.cluster.worker(at).kill().await;
 }
 
-/// A new process of the same name, before the old one's lease is over.
+/// Kills the paused worker and restarts it under the same name before its lease expires.
 async fn worker_killed_and_back(scene: &mut Scene, at: &str) {
     scene.cluster.worker(at).kill().await;
     scene.cluster.workers.retain(|worker| worker.name != at);
     scene.cluster.start_worker(at, &[]);
 }
 
-/// All of them; two others come.
+/// Kills all workers and starts two new ones.
 async fn workers_killed(scene: &mut Scene, _: &str) {
     for worker in &mut scene.cluster.workers {
         worker.kill().await;
@@ -90,7 +92,7 @@ async fn workers_killed(scene: &mut Scene, _: &str) {
     scene.cluster.start_worker("w9", &[]);
 }
 
-/// The one that takes over dies at the same point.
+/// Kills the paused worker, and then its successor at the same fault point.
 async fn worker_killed_twice(scene: &mut Scene, at: &str) {
     scene.cluster.worker(at).kill().await;
     if let Some(second) = scene.reached_again(at).await {
@@ -99,7 +101,8 @@ async fn worker_killed_twice(scene: &mut Scene, at: &str) {
     scene.cluster.start_worker("w9", &[]);
 }
 
-/// Frozen until the leader has given it up, then awake: it goes on exactly where it stood.
+/// Suspends the worker until the leader declares it lost, then lets it continue from the same
+/// point.
 async fn worker_frozen(scene: &mut Scene, at: &str) {
     scene.cluster.worker(at).signal("STOP");
     let cluster = &scene.cluster;
@@ -116,7 +119,7 @@ async fn worker_frozen(scene: &mut Scene, at: &str) {
     scene.cluster.worker(at).signal("CONT");
 }
 
-/// SIGTERM: it ends what it has and goes.
+/// Sends SIGTERM, so that the worker finishes its current work and exits.
 async fn worker_drained(scene: &mut Scene, at: &str) {
     scene.cluster.worker(at).signal("TERM");
     let worker = std::sync::Mutex::new(scene.cluster.worker(at));
@@ -132,12 +135,12 @@ async fn worker_joins(scene: &mut Scene, _: &str) {
     scene.cluster.until_workers(3).await;
 }
 
-/// It stays away.
+/// Kills the leader without restarting it.
 async fn leader_killed(scene: &mut Scene, _: &str) {
     scene.cluster.kill_leader().await;
 }
 
-/// Frozen until another leads, then awake and of the opinion that it leads.
+/// Suspends the leader until another is elected, then resumes it as a stale leader.
 async fn leader_frozen(scene: &mut Scene, _: &str) {
     let old = scene.cluster.leader().await;
     let frozen = scene.cluster.index_of(&old).expect("the leader is a known coordinator");
@@ -169,7 +172,7 @@ async fn kill_coordinator(scene: &mut Scene, index: usize) {
     process.expect("it runs").kill().await;
 }
 
-/// One that doesn't lead.
+/// Returns the index of a coordinator that is not the leader.
 async fn follower(scene: &Scene) -> usize {
     let leader = scene.cluster.leader().await;
     let others = scene.cluster.coordinators.iter();
@@ -183,7 +186,7 @@ async fn follower_killed(scene: &mut Scene, _: &str) {
     scene.cluster.start_coordinator(index);
 }
 
-/// The whole control plane, back on its data.
+/// Kills all coordinators and restarts them on their existing state.
 async fn coordinators_killed(scene: &mut Scene, _: &str) {
     for index in 0..scene.cluster.coordinators.len() {
         kill_coordinator(scene, index).await;
@@ -197,7 +200,7 @@ async fn lone_coordinator_killed(scene: &mut Scene, at: &str) {
     coordinators_killed(scene, at).await;
 }
 
-/// One loses its disk: it is removed, another one joins.
+/// Deletes a follower's state, removes it from the cluster and adds a new coordinator.
 async fn coordinator_replaced(scene: &mut Scene, _: &str) {
     let index = follower(scene).await;
     let name = scene.cluster.coordinators[index].name.clone();
@@ -225,7 +228,8 @@ async fn worker_and_leader_killed(scene: &mut Scene, at: &str) {
     scene.cluster.kill_leader().await;
 }
 
-/// Power goes off: every process at once. The coordinators come back on their data, new workers.
+/// Simulates a power failure: kills every process, then restarts the coordinators on their state
+/// and starts new workers.
 async fn all_killed(scene: &mut Scene, at: &str) {
     for worker in &mut scene.cluster.workers {
         worker.kill().await;

@@ -1,5 +1,6 @@
-//! What a scene can have beside its two servers: small disks under the target or the coordinators,
-//! a network in which one direction can be cut, a user of its own. Made before anything starts.
+//! Optional parts of a fault fixture: size-limited disks for the target or the coordinators, a
+//! virtual network that can be cut in one direction, and a dedicated database user. They are
+//! created before the job starts.
 
 use super::hands::texts;
 use super::pool::{Engine, Lent, Server};
@@ -9,12 +10,12 @@ use crate::harness::lab::Database;
 use crate::harness::lan::{Lan, Party};
 use crate::harness::{postgres, server};
 
-/// The password of [`USER`] as long as nobody changes it.
+/// Initial password of [`USER`].
 pub const PASSWORD: &str = "the-first-one";
-/// The user a job works as, if not as the servers' own.
+/// The dedicated database user, for jobs that do not run as the superuser.
 pub const USER: &str = "mover";
 
-/// What a scene asks for.
+/// The optional parts that a fixture requests.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Wanted {
     pub target_disk: bool,
@@ -23,17 +24,18 @@ pub struct Wanted {
     pub user: bool,
 }
 
-/// What it got. Later fields go after earlier ones.
+/// The network and disks of a fixture. Fields are dropped in declaration order.
 #[derive(Default)]
 pub struct Props {
     pub lan: Option<Lan>,
-    /// One for each coordinator.
+    /// One disk per coordinator.
     pub state_disks: Vec<Disk>,
     pub target_disk: Option<Disk>,
 }
 
 impl Props {
-    /// None = this machine doesn't allow it, which was said aloud.
+    /// Creates the requested network and disks. Returns `None`, after reporting a skip, if this
+    /// machine does not permit that.
     pub fn make(wanted: Wanted, cluster: &mut Cluster) -> Option<Props> {
         let mut props = Props::default();
         if wanted.lan {
@@ -58,7 +60,8 @@ impl Props {
         Some(props)
     }
 
-    /// Gives the scene a target server on the small disk; true = it has one now.
+    /// Replaces the target server with one on the size-limited disk. Returns whether it was
+    /// replaced.
     pub async fn swap_target(&self, engine: Engine, lent: &mut Lent) -> bool {
         let Some(disk) = &self.target_disk else {
             return false;
@@ -86,7 +89,8 @@ impl Props {
     }
 }
 
-/// Makes the scene's user at both ends, with the rights docs/operations.md asks for, and more.
+/// Creates the dedicated user on both servers, with at least the privileges that the manual
+/// requires.
 pub async fn make_user(source: (&Server, &Database), target: (&Server, &Database)) {
     for (server, database) in [source, target] {
         let name = &database.name;
@@ -112,8 +116,9 @@ pub async fn make_user(source: (&Server, &Database), target: (&Server, &Database
     }
 }
 
-/// A URL of the servers' own user, for the scene's user, as it stands between quotes in a job file:
-/// followed by the password's reference, and a comment that takes what comes after.
+/// Rewrites a superuser URL for the dedicated user. The result is meant to be inserted between
+/// quotes in a job file: it closes the URL, adds a password reference, and opens a comment that
+/// absorbs the closing quote.
 pub fn as_user(url: &str, cluster: &Cluster) -> String {
     let user = format!("//{USER}@");
     let url = url.replace("//root@", &user);

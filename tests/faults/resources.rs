@@ -1,5 +1,5 @@
-//! What runs out or is taken away: space, connections, rights. A job either waits for it to come
-//! back, or stops with an error that names it and goes on by `resume`. Nothing is lost.
+//! Faults that exhaust disk space or connections, or revoke access. The job either waits, or stops
+//! with a specific error and continues after `resume`. No data may be lost.
 
 use std::time::Duration;
 
@@ -13,14 +13,14 @@ use crate::harness::disk::Disk;
 use crate::harness::lab::{Database, Kind, mysql_exec};
 use crate::harness::wait::{secs, until};
 
-/// Longer than a lease of the scene and than a leader's silence.
+/// Duration of a fault, longer than the fixture's lease and the election timeout.
 const LONG: Duration = Duration::from_secs(5);
 
 async fn phase(scene: &Scene) -> Option<Value> {
     scene.cluster.asked(Question::Job(&scene.job)).await
 }
 
-/// Until the job has stopped, but no longer than `time`.
+/// Waits until the job fails or `time` has passed.
 async fn stops_within(scene: &Scene, time: Duration) {
     let started = std::time::Instant::now();
     until("the job to fail or the time to pass", time + secs(30), || async {
@@ -31,8 +31,8 @@ async fn stops_within(scene: &Scene, time: Duration) {
     .await;
 }
 
-/// Nothing more can be written at the target; then it can. What a server does meanwhile is its own
-/// affair: refuse, wait without a word (MariaDB), or end (PostgreSQL, when its log is full).
+/// Fills the target's disk, then frees it. Meanwhile the server may reject writes, block silently
+/// (MariaDB), or exit (PostgreSQL, when it cannot write WAL).
 pub async fn target_full(scene: &mut Scene) {
     let disk = scene.props.target_disk.as_ref();
     disk.expect("the fixture has a size-limited disk").leave(64 << 10);
@@ -45,7 +45,7 @@ pub async fn target_full(scene: &mut Scene) {
         println!("   the server has ended, it is started again");
         server.run().await;
     }
-    // It may still stop now, or not at all.
+    // The job may still fail at this point, or may complete.
     let status = scene.ended().await;
     if status["phase"] == "Failed" {
         let failed = &status["failure"];
@@ -60,7 +60,8 @@ fn fill(disk: &Disk) {
     disk.leave(0);
 }
 
-/// The leader's disk is full: another one leads, or the leader says so and goes on later.
+/// Fills the leader's disk temporarily. Another coordinator takes over, or the leader reports the
+/// error and continues later.
 pub async fn leader_full(scene: &mut Scene) {
     let leader = scene.cluster.leader().await;
     let index = scene.cluster.index_of(&leader).expect("the leader is a known coordinator");
@@ -70,7 +71,7 @@ pub async fn leader_full(scene: &mut Scene) {
     start_again(scene);
 }
 
-/// Nothing can be recorded anywhere: workers go on with what they have, and nothing is lost.
+/// Fills every coordinator's disk temporarily. Workers must keep running, and no data may be lost.
 pub async fn all_coordinators_full(scene: &mut Scene) {
     scene.props.state_disks.iter().for_each(fill);
     pass(LONG).await;
@@ -87,14 +88,14 @@ pub async fn all_coordinators_full(scene: &mut Scene) {
     start_again(scene);
 }
 
-/// Others take every connection the target has to give.
+/// Occupies all available connections of the target for a few seconds.
 pub async fn no_connections_left(scene: &mut Scene) {
     let target = scene.servers.target.as_ref().expect("served");
     let postgres = target.is_postgres();
     if !postgres {
         target.exec(&["SET GLOBAL max_connections = 20"]).await;
     }
-    // Those the job has can't be taken; it gives them back one by one.
+    // Keep trying, to take each connection as soon as the job releases it.
     let mut taken = Vec::new();
     let started = std::time::Instant::now();
     while started.elapsed() < LONG {
@@ -113,7 +114,7 @@ pub async fn no_connections_left(scene: &mut Scene) {
     }
 }
 
-/// Statements at both servers, as their administrator.
+/// Runs statements on both servers as the administrator.
 async fn at_both(scene: &Scene, statements: &[String]) {
     let all: Vec<&str> = statements.iter().map(String::as_str).collect();
     for server in [&scene.servers.source, &scene.servers.target] {
@@ -121,11 +122,12 @@ async fn at_both(scene: &Scene, statements: &[String]) {
     }
 }
 
-/// The user may not log in any more; sessions it has go on.
+/// Prevents new logins of the job's user. Existing sessions continue.
 pub async fn password_changed(scene: &mut Scene) {
     let target = scene.servers.target.as_ref().expect("served");
     let (change, back) = if target.is_postgres() {
-        // Servers of tests trust everybody, so it isn't the password that is refused.
+        // The test servers use trust authentication, so disable the login instead of changing the
+        // password.
         (
             format!("ALTER ROLE {USER} NOLOGIN"),
             format!("ALTER ROLE {USER} LOGIN"),
@@ -144,7 +146,7 @@ pub async fn password_changed(scene: &mut Scene) {
     disowned(scene).await;
 }
 
-/// The user may not insert any more.
+/// Revokes the INSERT privilege from the job's user.
 pub async fn right_revoked(scene: &mut Scene) {
     let target = scene.servers.target.as_ref().expect("served");
     let (revoke, grant) = if target.is_postgres() {
@@ -166,7 +168,8 @@ pub async fn right_revoked(scene: &mut Scene) {
     disowned(scene).await;
 }
 
-/// What the user made is its own in PostgreSQL; the judge wants it as it is at the source.
+/// Waits for the job and, on PostgreSQL, reassigns the user's objects to the superuser so that
+/// owners match the source.
 async fn disowned(scene: &Scene) {
     let finished = scene.cluster.wait_completed(&scene.job, secs(120)).await;
     finished.expect_ok();

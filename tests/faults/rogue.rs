@@ -1,5 +1,5 @@
-//! Somebody writes where only the job should: rows at the target, its bookkeeping, the source. It
-//! must be found: the job never ends as verified, and what the error's page tells then works.
+//! External writes during a job: to target rows, to the metadata tables, or to the source. The job
+//! must detect them instead of completing as verified, and the documented remedy must work.
 
 use std::time::{Duration, Instant};
 
@@ -11,25 +11,24 @@ use super::scene::Scene;
 use super::statements::books;
 use crate::harness::wait::{pause, secs, until};
 
-/// When the rogue wrote.
+/// Timing of the external write relative to the job's progress.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Struck {
     InTime,
-    /// Perhaps when everything was copied or read back already: then it does no harm, or harm that
-    /// nobody looks for.
+    /// Possibly after copying or verification, so the write may be harmless or go undetected.
     Late,
 }
 
-/// Where the rogue wrote.
+/// The kind of table that the external write changed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum At {
     Rows,
-    /// Only partitions that are still to be begun look there.
+    /// The metadata tables, which only partitions that have not started yet will read.
     Books,
 }
 
-/// The job ends without success, by one of these errors; or well, if it was late. Then the job is
-/// begun anew.
+/// Asserts that the job fails with one of `codes` (or completes, if the write was late), then
+/// starts a job that recreates the target.
 async fn found(scene: &mut Scene, struck: Struck, codes: &[&str]) {
     if ended(scene, struck, codes).await == "Failed" {
         scene.cancel().await;
@@ -37,7 +36,8 @@ async fn found(scene: &mut Scene, struck: Struck, codes: &[&str]) {
     scene.recreate().await;
 }
 
-/// How the job ended: found, or completed because it was late.
+/// Asserts that the job fails with one of `codes` (or completes, if the write was late) and returns
+/// its final phase.
 async fn ended(scene: &Scene, struck: Struck, codes: &[&str]) -> String {
     let status = scene.ended().await;
     let failure = &status["failure"];
@@ -55,7 +55,8 @@ async fn ended(scene: &Scene, struck: Struck, codes: &[&str]) -> String {
     phase
 }
 
-/// What a job's state tells of something that was done before it was asked.
+/// Determines from the job's progress whether a write that was just made came early enough to be
+/// detected.
 async fn when(scene: &Scene, at: At) -> Struck {
     let status = scene.cluster.status(&scene.job).await;
     let count = |name: &str| status["partitions"][name].as_u64().expect("a count");
@@ -69,7 +70,7 @@ async fn when(scene: &Scene, at: At) -> Struck {
     }
 }
 
-/// Runs statements at the target, as often as it takes to get past the job's own locks.
+/// Runs statements on the target, retrying while the job's locks block them.
 async fn at_target(scene: &Scene, at: At, statements: &[&str]) -> Struck {
     if scene.engine == Engine::Sqlite {
         let (done, struck) = with_the_file(scene, at, statements).await;
@@ -88,9 +89,9 @@ async fn at_target(scene: &Scene, at: At, statements: &[&str]) -> Struck {
     when(scene, at).await
 }
 
-/// Runs statements in one transaction that has the file for itself: what the job's state is then
-/// tells whether they come in time. Returns how many were done. The job's own writers follow each
-/// other closely, so it asks for a turn without ever sleeping for long.
+/// Runs statements in an exclusive SQLite transaction. Returns how many succeeded and their timing,
+/// determined while the lock is held. Polls for the lock every millisecond, because the job's
+/// writers leave only short gaps.
 async fn with_the_file(scene: &Scene, at: At, statements: &[&str]) -> (usize, Struck) {
     let mut rogue = Holder::of(&scene.target).await;
     rogue
@@ -113,7 +114,7 @@ async fn with_the_file(scene: &Scene, at: At, statements: &[&str]) -> (usize, St
 }
 
 const DIFFERS: &[&str] = &["ST6001"];
-/// What a job may say whose bookkeeping isn't what it wrote.
+/// Error codes accepted when the metadata tables were modified.
 const BOOKS: &[&str] = &["ST3003", "ST7001", "ST6001", "ST9999"];
 
 async fn after_copying(scene: &mut Scene, statement: &str) {
@@ -139,15 +140,15 @@ pub async fn table_emptied(scene: &mut Scene) {
     after_copying(scene, "DELETE FROM logbook").await;
 }
 
-/// A row in a table that is being copied, with a key of its own.
+/// Inserts a row with an unused key into a table that is being copied.
 pub async fn row_before_its_table(scene: &mut Scene) {
     let insert = "INSERT INTO reading (id, sensor) VALUES (1000001, 'rogue')";
     let struck = at_target(scene, At::Rows, &[insert]).await;
-    // SQLite numbers the row as one that is still to come is numbered.
+    // SQLite may give the row the rowid of a row that has not been copied yet.
     found(scene, struck, &["ST3003", "ST6001"]).await;
 }
 
-/// The same with the key of a row that is still to come, or is there.
+/// Inserts rows with the keys of source rows into a table that is being copied.
 pub async fn row_in_the_way(scene: &mut Scene) {
     let ids = (1..=READINGS).rev().step_by(997);
     let inserts: Vec<String> = ids
@@ -165,7 +166,7 @@ pub async fn row_in_the_way(scene: &mut Scene) {
         rogue.let_go().await;
     }
     if written == 0 {
-        // All rows were there already.
+        // All of these rows had already been copied.
         struck = Struck::Late;
     }
     found(scene, struck, &["ST3003", "ST6001"]).await;
@@ -176,8 +177,7 @@ pub async fn table_dropped(scene: &mut Scene) {
     found(scene, struck, &["ST3003", "ST3006", "ST6001"]).await;
 }
 
-/// Somebody raises every fence far beyond what the cluster knows: a unit that meets that again and
-/// again gives up.
+/// Raises every fence far above the cluster's epochs. A work unit that is fenced repeatedly fails.
 pub async fn fence_raised(scene: &mut Scene) {
     let fence = books(&scene.target, "fence");
     let raise = format!("UPDATE {fence} SET epoch = epoch + 1000");
@@ -186,15 +186,15 @@ pub async fn fence_raised(scene: &mut Scene) {
         scene.recreate().await;
         return;
     }
-    // Nothing may be ended past a fence that stands higher, not even by `cancel`: it is put back.
-    // A fence whose first owner had not raised it yet stood at 0.
+    // Even `cancel` cannot resolve transactions past a higher fence, so restore the fences first. A
+    // fence that its first owner had not raised yet was 0.
     let back = format!("UPDATE {fence} SET epoch = epoch - 1000 WHERE epoch >= 1000");
     at_target(scene, At::Books, &[&back]).await;
     scene.cancel().await;
     scene.recreate().await;
 }
 
-/// Fence and ledger are gone.
+/// Drops the fence and ledger tables.
 pub async fn books_dropped(scene: &mut Scene) {
     let drops = ["fence", "ledger"].map(|table| {
         let books = books(&scene.target, table);
@@ -204,7 +204,7 @@ pub async fn books_dropped(scene: &mut Scene) {
     found(scene, struck, BOOKS).await;
 }
 
-/// The ledger says of partitions that aren't copied that they are.
+/// Adds ledger rows for partitions that have not been copied.
 pub async fn ledger_forged(scene: &mut Scene) {
     let (fence, ledger) = (
         books(&scene.target, "fence"),
@@ -214,7 +214,7 @@ pub async fn ledger_forged(scene: &mut Scene) {
         Engine::Mariadb | Engine::Mysql9 => "UNSIGNED",
         _ => "INTEGER",
     };
-    // A unit that is a partition is called by its number, after a letter.
+    // The work unit of a partition is named `p` followed by the partition number.
     let forge = format!(
         "INSERT INTO {ledger} (job, part, epoch, row_count, byte_count, digest) \
          SELECT job, CAST(SUBSTR(unit, 2) AS {cast}), epoch, 0, 0, \
@@ -227,25 +227,25 @@ pub async fn ledger_forged(scene: &mut Scene) {
 
 const ALTERED: &[&str] = &["ST2005", "ST2008"];
 
-/// A column more at the source: what was planned isn't all that is there any more.
+/// Adds a source column, so that the plan no longer covers the whole table.
 pub async fn column_added_at_the_source(scene: &mut Scene) {
     let sql = "ALTER TABLE reading ADD COLUMN late VARCHAR(10)";
     source_changed(scene, &[sql], ALTERED).await;
 }
 
-/// A column less: what was planned can't be read any more.
+/// Drops a source column, so that the table can no longer be read as planned.
 pub async fn column_dropped_at_the_source(scene: &mut Scene) {
     let sql = "ALTER TABLE reading DROP COLUMN remark";
     source_changed(scene, &[sql], ALTERED).await;
 }
 
-/// The source is changed while the job runs: found, or everything was read after it, or the job looked no
-/// more by then.
+/// Changes the source during the job. The job must detect the change, unless it read all affected
+/// data afterwards or had already checked the source.
 async fn source_changed(scene: &mut Scene, statements: &[&str], codes: &[&str]) {
     scene.source.exec(statements).await;
     let status = scene.cluster.status(&scene.job).await;
     let count = |name: &str| status["partitions"][name].as_u64().expect("a count");
-    // Whether the source has moved is asked once, when all partitions are committed.
+    // Write detection runs once, after all partitions are committed.
     let in_time = status["phase"] == "Copying" && count("committed") < count("total");
     let phase = ended(scene, Struck::Late, codes).await;
     if phase == "Completed" && in_time {
@@ -258,7 +258,7 @@ async fn source_changed(scene: &mut Scene, statements: &[&str], codes: &[&str]) 
     scene.recreate().await;
 }
 
-/// Rows of every table are written at the source when a part of one has been copied.
+/// Updates every source table after part of one table has been copied.
 pub async fn rows_written_at_the_source(scene: &mut Scene) {
     let changes = [
         "UPDATE customer SET name = 'late'",

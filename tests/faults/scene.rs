@@ -1,5 +1,5 @@
-//! A scene: two servers, a cluster, a job that stands at a phase, and the judgement at its end. Which
-//! fault strikes is not its business: see `kinds`.
+//! Fixture for bulk-copy fault tests: two servers, a cluster, a job paused in a chosen phase, and
+//! the final assertions. The caller injects the fault.
 
 use std::time::{Duration, Instant, SystemTime};
 
@@ -18,12 +18,13 @@ use crate::harness::wait::{secs, until};
 
 /// The job's name.
 pub const JOB: &str = "shop";
-/// Shorter than usual, so that thousands of runs are possible; what counts or measures uses the default.
+/// A short lease, which makes thousands of runs feasible. Tests that count or measure use the
+/// default lease.
 const LEASE_MS: &str = "2000";
-/// From its submission, or from the end of the disturbance, to the end of a job.
+/// Time allowed for a job to end after its submission or after the fault.
 const DONE: Duration = Duration::from_secs(600);
 
-/// A scene that is being put together.
+/// Builder for a [`Scene`].
 #[derive(Clone)]
 pub struct Builder {
     engine: Engine,
@@ -39,33 +40,34 @@ pub struct Builder {
     archive: Option<Archive>,
 }
 
-/// [`Hold::at`] or [`Hold::at_each`].
+/// A function that builds a hold's `STERNA_FAULT` entry: [`Hold::at`] or [`Hold::at_each`].
 type Stands = fn(&Hold, &str) -> String;
 
-/// Which end of the job is an archive, in place of a database.
+/// The endpoint of the job that is an archive instead of a database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Archive {
-    /// Made of the source before the job.
+    /// The job restores an archive that was created from the source beforehand.
     Source,
-    /// What it holds in the end is copied to the target, and judged there.
+    /// The job writes an archive, which is then restored to the target for comparison.
     Target,
 }
 
-/// A job under way.
+/// A running copy job with its cluster and databases.
 pub struct Scene {
-    /// First, so that the cluster's directory can be removed: nothing is mounted there any more.
+    /// Network and disks. Declared first, so that disks are unmounted before the cluster's
+    /// directory is removed.
     pub props: Props,
     pub engine: Engine,
     /// The job's name.
     pub job: String,
     pub cluster: Cluster,
-    /// As the test reaches them: past the proxies.
+    /// The source database, addressed directly rather than through a proxy.
     pub source: Database,
     pub target: Database,
-    /// As the job knows them.
+    /// Source and target URLs as given to the job.
     urls: (String, String),
     pub servers: Servers,
-    /// Between the workers and the source, where it was asked for.
+    /// Proxy between the workers and the source, if requested.
     pub to_source: Option<Proxy>,
     pub to_target: Option<Proxy>,
     pub phase: Option<Phase>,
@@ -73,23 +75,23 @@ pub struct Scene {
     content: String,
     started: Instant,
     struck_ms: Option<u64>,
-    /// The servers don't go back into the pool.
+    /// Whether to discard the servers instead of returning them to the pool.
     own_target: bool,
     archive: Option<Archive>,
 }
 
-/// What a scene measured.
+/// Measurements of one fault test.
 #[derive(Clone, Debug)]
 pub struct Report {
     pub redone: u64,
     pub partitions: u64,
     pub wall: Duration,
-    /// See `judge::recovery`.
+    /// Time from the fault until all work units then in flight were finished or reassigned.
     pub recovery: Option<Duration>,
 }
 
 impl Builder {
-    /// 1 or 3.
+    /// Sets the number of coordinators: 1 or 3.
     pub fn coordinators(mut self, count: usize) -> Builder {
         self.coordinators = count;
         self
@@ -100,55 +102,57 @@ impl Builder {
         self
     }
 
-    /// Every worker stands at the phase's points for so long, once each.
+    /// Makes every worker pause once for `ms` milliseconds at each fault point of `phase`.
     pub fn hold(mut self, phase: Phase, ms: u64) -> Builder {
         self.hold = Some((phase, ms));
         self
     }
 
-    /// The phase is held until [`Scene::go_on`], whatever the time: at its first pass or at each.
+    /// Pauses until [`Scene::go_on`] instead of for a fixed time. `stands` selects the first pass
+    /// or every pass.
     pub fn until_let_go(mut self, stands: Stands) -> Builder {
         self.stands = Some(stands);
         self
     }
 
-    /// No worker is given up because the machine is busy.
+    /// Uses the default lease, so that no worker is declared lost because the machine is busy.
     pub fn patient(mut self) -> Builder {
         self.patient = true;
         self
     }
 
-    /// At which pass through the point the phase is held, for points that are passed per partition.
+    /// Selects the pass at which to pause, for fault points that are passed once per partition.
     pub fn nth(mut self, nth: u32) -> Builder {
         self.nth = nth;
         self
     }
 
-    /// Further faults of one worker, as STERNA_FAULT takes them.
+    /// Adds a fault to one worker, in `STERNA_FAULT` syntax.
     pub fn worker_env(mut self, worker: &str, fault: &str) -> Builder {
         self.armed.push((worker.to_owned(), fault.to_owned()));
         self
     }
 
-    /// Workers reach the databases through proxies.
+    /// Sets whether workers connect to the databases through proxies.
     pub fn through_proxies(mut self, yes: bool) -> Builder {
         self.proxies = yes;
         self
     }
 
-    /// What it has beside its servers.
+    /// Requests optional disks, a virtual network or a dedicated user.
     pub fn with(mut self, wanted: Wanted) -> Builder {
         self.wanted = wanted;
         self
     }
 
-    /// One end is an archive.
+    /// Makes one endpoint an archive.
     pub fn archive(mut self, end: Archive) -> Builder {
         self.archive = Some(end);
         self
     }
 
-    /// Starts everything and submits the job; None when MySQL 9 is off.
+    /// Starts the servers and the cluster and submits the job. Returns `None` if the engine or the
+    /// requested environment is unavailable.
     pub async fn start(self) -> Option<Scene> {
         let mut cluster = Cluster::planned(self.coordinators);
         let props = Props::make(self.wanted, &mut cluster)?;
@@ -254,7 +258,7 @@ impl Scene {
         format!("file://{}", self.cluster.dir.file("archive"))
     }
 
-    /// Copies without the cluster, undisturbed.
+    /// Runs `sterna clone` outside the cluster, without faults.
     async fn copy(&self, from: &str, to: &str) {
         let dir = self.cluster.dir.path();
         let args = ["clone", from, to, "--progress", "none", "--no-replay"];
@@ -268,22 +272,22 @@ impl Scene {
             Some(mode) => format!("mode = \"{mode}\"\n"),
             None => String::new(),
         };
-        // The target's table is the last one before what is added. Nothing is replayed: it is the
-        // copying that is disturbed here, and a source that is written to must be noticed.
+        // The appended text continues the job file's `[target]` section. Replay is off because
+        // these tests exercise the bulk copy, and writes to the source must be detected.
         let more = format!("{mode}[follow]\nmode = \"off\"\n{}", dataset::CHUNKS);
         let (source, target) = &self.urls;
         let applied = self.cluster.apply(&self.job, source, target, &more).await;
         applied.expect_ok();
     }
 
-    /// The source was changed on purpose: what is to be copied is what it is now. The pair isn't
-    /// used again.
+    /// Accepts a deliberate change to the source as its expected content. The servers will not be
+    /// reused.
     pub async fn source_changed(&mut self) {
         self.content = pool::content(&self.source).await;
         self.own_target = true;
     }
 
-    /// Gives the job up, as the page of an error tells.
+    /// Cancels the job, as the error pages advise, and waits for it to end.
     pub async fn cancel(&self) {
         let job = self.job.as_str();
         self.cluster.sterna(&["cancel", "-j", job]).ok().await;
@@ -293,7 +297,7 @@ impl Scene {
             .await;
     }
 
-    /// A new job makes everything anew.
+    /// Submits a new job that recreates the target tables.
     pub async fn recreate(&mut self) {
         self.job = format!("{}-again", self.job);
         self.apply(Some("recreate")).await;
@@ -315,14 +319,14 @@ impl Scene {
         }
     }
 
-    /// Ends what [`Builder::until_let_go`] began.
+    /// Releases the pause requested with [`Builder::until_let_go`].
     pub fn go_on(&mut self) {
         if let Some(held) = self.held.take() {
             held.let_go();
         }
     }
 
-    /// Waits until a worker stands at the phase's point; its name.
+    /// Waits until a worker pauses at the phase's fault point, and returns its name.
     pub async fn reached(&self) -> String {
         let points = self.phase.expect("the fixture pauses in a phase").points();
         let marks: Vec<String> = points.iter().map(ToString::to_string).collect();
@@ -330,7 +334,7 @@ impl Scene {
         self.reached_one_of(&marks, &[]).await
     }
 
-    /// Waits until a process that isn't one of `but` says that it stands at one of the points.
+    /// Waits until a process not listed in `but` logs one of `points`, and returns its name.
     pub async fn reached_one_of(&self, points: &[&str], but: &[&str]) -> String {
         let coordinators = self.cluster.coordinators.iter();
         let coordinators = coordinators.filter_map(|c| c.process.as_ref());
@@ -348,8 +352,8 @@ impl Scene {
         .await
     }
 
-    /// Waits until another process than `first` stands at the point; None = the job completed
-    /// without.
+    /// Waits until a worker other than `first` pauses at the fault point. Returns `None` if the job
+    /// completes first.
     pub async fn reached_again(&self, first: &str) -> Option<String> {
         let points = self.phase.expect("the fixture pauses in a phase").points();
         until("another worker at the point", DONE, || async {
@@ -368,14 +372,14 @@ impl Scene {
         .await
     }
 
-    /// To be called when the fault strikes: recovery is measured from here.
+    /// Records the time of the fault, from which recovery is measured.
     pub fn mark_strike(&mut self) {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
         let ms = now.expect("after 1970").as_millis();
         self.struck_ms = Some(u64::try_from(ms).unwrap_or(u64::MAX));
     }
 
-    /// The job completes, and everything is as it should be.
+    /// Waits for the job to complete and checks its status, events, data and cleanup.
     pub async fn finish(self) -> Report {
         let finished = self.cluster.wait_completed(&self.job, DONE).await;
         if finished.code != 0 {
@@ -418,7 +422,7 @@ impl Scene {
         report
     }
 
-    /// The status of the job when it has stopped, for whatever reason.
+    /// Waits until the job has completed, failed or been cancelled, and returns its status.
     pub async fn ended(&self) -> serde_json::Value {
         let ends = ["Failed", "Completed", "Cancelled"];
         let ended = |status: &serde_json::Value| ends.iter().any(|end| status["phase"] == *end);
@@ -427,7 +431,7 @@ impl Scene {
             .await
     }
 
-    /// The job stops with this error's code; `resume` goes on when its cause is gone.
+    /// Waits for the job to end and asserts that it failed with `code`.
     pub async fn expect_stopped(&self, code: &str) -> serde_json::Value {
         let status = self.ended().await;
         assert_eq!(status["phase"], "Failed", "{status:#}");
@@ -435,7 +439,7 @@ impl Scene {
         status
     }
 
-    /// The user's command after the cause was removed.
+    /// Runs `sterna resume` for the job.
     pub async fn resume(&self) {
         self.cluster.sterna(&["resume", "-j", &self.job]).ok().await;
     }

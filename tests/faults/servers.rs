@@ -1,4 +1,5 @@
-//! A server dies or is stopped under a running job, and comes back: the job goes on by itself.
+//! Faults that kill or shut down a database server during a job and then restart it. The job must
+//! recover automatically.
 
 use std::time::{Duration, Instant};
 
@@ -15,10 +16,11 @@ fn source(scene: &mut Scene) -> &mut Server {
     source.expect("the engine has a server")
 }
 
-/// Shorter than a unit's attempts last, some twenty seconds.
+/// An outage that a work unit's retries, which last about twenty seconds, always survive.
 const ATTEMPTS: Duration = Duration::from_secs(15);
 
-/// A server that was away for longer than that, as on a busy machine, may have stopped the job.
+/// Resumes the job if it failed after an outage longer than [`ATTEMPTS`], which can happen on a
+/// busy machine.
 async fn is_back(scene: &Scene, gone: Instant) {
     if gone.elapsed() < ATTEMPTS {
         return;
@@ -62,7 +64,7 @@ pub async fn source_restarted(scene: &mut Scene) {
     restarted(scene, source).await;
 }
 
-/// Both at once, the source back first.
+/// Kills both servers, then restarts the source first.
 pub async fn both_killed(scene: &mut Scene) {
     let gone = Instant::now();
     target(scene).kill();

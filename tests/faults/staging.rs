@@ -1,9 +1,9 @@
-//! Brings a fault point about in a real cluster, does there what the cell says, and sees the job to
-//! its end. A process that was ended is started again without the fault.
+//! Drives a real cluster to a fault point, applies the cell's action and runs the job to its end. A
+//! process that exited is restarted without the fault.
 //!
-//! "Stands still" is more than the point's own wait: the process is stopped (SIGSTOP) as soon as it
-//! says that it is there, and goes on when its lease is lost, or an election could have passed: a
-//! zombie, awake again at exactly this point.
+//! For a stall, the process also receives SIGSTOP as soon as it logs the point. It is resumed after
+//! its lease has expired or an election could have finished, so that it continues from exactly that
+//! point with stale state.
 
 use std::fmt;
 use std::time::{Duration, Instant};
@@ -21,18 +21,18 @@ use crate::harness::lab::Database;
 use crate::harness::leftovers::none_in_sqlite;
 use crate::harness::wait::{pause, secs, until};
 
-/// Long enough to be noticed and stopped on a busy machine.
+/// Length of a stall, enough for the test to notice it and send SIGSTOP on a busy machine.
 const STALL_MS: u64 = 3_000;
-/// Longer than the slowest candidate waits.
+/// A duration above the longest election timeout.
 const ELECTION: Duration = Duration::from_secs(3);
-/// The other job of the point behind a submission.
+/// Name of the additional job that triggers the fault point after a submission.
 const SECOND: &str = "second";
 /// The exit status of a command that finds no leader.
 const NO_LEADER: i32 = 20;
 const DONE: Duration = Duration::from_secs(600);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// What came of a cell.
+/// Result of a fault-point cell.
 pub struct Outcome {
     process: String,
     report: Report,
@@ -50,7 +50,7 @@ impl fmt::Display for Outcome {
     }
 }
 
-/// The whole of one cell; None = the engine is off.
+/// Runs one cell. Returns `None` if its engine is disabled.
 pub async fn hit(cell: Cell) -> Option<Outcome> {
     if let Way::Living { .. } | Way::Reloads = cell.way {
         let nth = match cell.way {
@@ -89,7 +89,7 @@ pub async fn hit(cell: Cell) -> Option<Outcome> {
     Some(Outcome { process, report })
 }
 
-/// The point and what it does, as STERNA_FAULT takes them.
+/// Returns the `STERNA_FAULT` entry for the cell's point and action.
 fn armed(cell: Cell) -> String {
     match cell.action {
         Action::Exit => format!("{}=exit", cell.fault),
@@ -102,12 +102,12 @@ fn builder(cell: Cell, coordinators: usize) -> Builder {
     Scene::builder(cell.engine).coordinators(coordinators)
 }
 
-/// Waits until a process is at the point (the WARN line of its log says so); its name.
+/// Waits until a process logs the cell's fault point, and returns the process name.
 async fn at_point(scene: &Scene, cell: Cell) -> String {
     scene.reached_one_of(&[cell.fault.as_str()], &[]).await
 }
 
-/// w1 is alone until it has hit the point; then w2 comes.
+/// Lets w1 work alone until it reaches the point, then starts w2.
 async fn by_worker(cell: Cell, armed: &str) -> Option<(Scene, String)> {
     let builder = builder(cell, 1).workers(1).worker_env("w1", armed);
     let mut scene = Box::pin(builder.start()).await?;
@@ -115,7 +115,8 @@ async fn by_worker(cell: Cell, armed: &str) -> Option<(Scene, String)> {
     Some((scene, "w1".to_owned()))
 }
 
-/// w1 dies with a prepared T, w2 comes, armed, and hits the point; then w3 comes.
+/// Lets w1 exit with a prepared transaction, so that w2 reaches the point while taking over. Then
+/// starts w3.
 async fn by_follower(cell: Cell) -> Option<(Scene, String)> {
     let dies = "worker-after-prepare=exit";
     let builder = builder(cell, 1).workers(1).worker_env("w1", dies);
@@ -126,7 +127,8 @@ async fn by_follower(cell: Cell) -> Option<(Scene, String)> {
     Some((scene, "w2".to_owned()))
 }
 
-/// `worker` is at the point: what follows from the action. `other` may take over.
+/// Waits until `worker` reaches the point, completes the cell's action, and starts `other` to take
+/// over.
 async fn struck(scene: &mut Scene, cell: Cell, worker: &str, other: &str) {
     let there = at_point(scene, cell).await;
     assert_eq!(there, worker);
@@ -159,7 +161,7 @@ fn start_worker(scene: &mut Scene, name: &str, fault: &str) {
     scene.cluster.start_worker(name, &[("STERNA_FAULT", fault)]);
 }
 
-/// Its lease has run out and the cluster said so.
+/// Waits until the cluster reports that the lease of `worker` has expired.
 async fn until_lost(scene: &Scene, worker: &str) {
     let cluster = &scene.cluster;
     until(&format!("{worker} to be lost"), secs(60), || async {
@@ -173,7 +175,7 @@ async fn until_lost(scene: &Scene, worker: &str) {
     .await;
 }
 
-/// A second job is submitted; whatever its submitter is told, it is there, and ends as well.
+/// Submits a second job. Whatever response the client gets, that job must exist and complete.
 async fn by_submission(cell: Cell) -> Option<(Scene, String)> {
     let mut scene = Box::pin(builder(cell, 3).workers(0).start()).await?;
     restart_all(&mut scene, &armed(cell)).await;
@@ -202,8 +204,8 @@ async fn by_submission(cell: Cell) -> Option<(Scene, String)> {
     Some((scene, process))
 }
 
-/// The job is submitted while there is no worker; then all coordinators are killed and started
-/// again, armed, and the workers come.
+/// Submits the job without workers, restarts all coordinators with the fault armed, and then starts
+/// the workers.
 async fn by_coordinator(cell: Cell, count: usize) -> Option<(Scene, String)> {
     let mut scene = Box::pin(builder(cell, count).workers(0).start()).await?;
     restart_all(&mut scene, &armed(cell)).await;
@@ -216,7 +218,8 @@ async fn by_coordinator(cell: Cell, count: usize) -> Option<(Scene, String)> {
     Some((scene, process))
 }
 
-/// The same, but the leader stays away: it would lead again without an election.
+/// Restarts the followers with the fault armed. The leader stays down, because it would otherwise
+/// resume without an election.
 async fn by_election(cell: Cell) -> Option<(Scene, String)> {
     let mut scene = Box::pin(builder(cell, 3).workers(0).start()).await?;
     let leader = scene.cluster.leader().await;
@@ -230,7 +233,7 @@ async fn by_election(cell: Cell) -> Option<(Scene, String)> {
     Some((scene, process))
 }
 
-/// While the job runs, a coordinator that doesn't lead loses its disk and comes back, armed.
+/// Deletes a follower's state during the job and restarts it with the fault armed.
 async fn by_wiped(cell: Cell) -> Option<(Scene, String)> {
     let mut scene = Box::pin(builder(cell, 3).workers(0).start()).await?;
     restart_all(&mut scene, "").await;
@@ -286,7 +289,7 @@ async fn restart_all_but(scene: &mut Scene, but: Option<&str>, fault: &str) {
     scene.cluster.set_coordinator_env(&[]);
 }
 
-/// A coordinator that stalls is stopped for longer than an election takes.
+/// If the action is a stall, suspends the coordinator for longer than an election takes.
 async fn stand_still(scene: &mut Scene, cell: Cell, name: &str) {
     if cell.action != Action::Stall {
         return;
@@ -303,7 +306,7 @@ async fn stand_still(scene: &mut Scene, cell: Cell, name: &str) {
     process.signal("CONT");
 }
 
-/// Starts again what has ended, until the job has.
+/// Restarts exited coordinators until the job ends.
 async fn see_through(scene: &mut Scene, job: &str) {
     let started = Instant::now();
     loop {

@@ -1,6 +1,6 @@
-//! Somebody else at work on the same servers: locks held for long, a deadlock whose victim is the
-//! job's transaction, queries cancelled and sessions ended by an administrator. The job goes on by
-//! itself.
+//! Interference from other database sessions: long-held locks, a deadlock whose victim is the job's
+//! transaction, and queries or sessions killed by an administrator. The job must recover
+//! automatically.
 
 use std::time::{Duration, Instant};
 
@@ -10,12 +10,12 @@ use super::scene::Scene;
 use crate::harness::lab::Database;
 use crate::harness::wait::{secs, until};
 
-/// Longer than the job waits for a lock before it tries again.
+/// Time for which a lock is held, longer than the job's lock timeout.
 const HELD: Duration = Duration::from_secs(5);
-/// Fewer than a unit's attempts, whichever unit they hit.
+/// Limit on kills, below a work unit's number of attempts even if all hit the same unit.
 const KILLED_MAX: usize = 6;
 
-/// Fence and ledger of a target, as its statements name them.
+/// Returns the SQL name of the metadata table `table` (fence or ledger) on `target`.
 pub fn books(target: &Database, table: &str) -> String {
     match target.kind {
         crate::harness::lab::Kind::Sqlite => format!("sterna_{table}"),
@@ -23,7 +23,7 @@ pub fn books(target: &Database, table: &str) -> String {
     }
 }
 
-/// A table that is being loaded is locked against everybody for a while.
+/// Locks a table exclusively for a few seconds while it is being loaded.
 pub async fn table_locked(scene: &mut Scene) {
     let mut holder = Holder::of(&scene.target).await;
     let statements: &[&str] = match scene.engine {
@@ -48,12 +48,12 @@ pub async fn table_locked(scene: &mut Scene) {
     holder.let_go().await;
 }
 
-/// Every row of the fence is locked for a while.
+/// Locks every fence row for a few seconds.
 pub async fn books_locked(scene: &mut Scene) {
     let mut holder = Holder::of(&scene.target).await;
     let fence = books(&scene.target, "fence");
     holder.run("BEGIN").await.expect("it begins");
-    // It may lose a deadlock against the job: then there was one, which is as good.
+    // This session may be the victim of a deadlock with the job, which is an equally useful test.
     let locked = holder
         .run(&format!("SELECT n FROM {fence} FOR UPDATE"))
         .await;
@@ -64,7 +64,7 @@ pub async fn books_locked(scene: &mut Scene) {
     holder.let_go().await;
 }
 
-/// Tables into which a transaction of the job has loaded rows that aren't committed.
+/// Returns the tables that contain uncommitted rows of the job.
 async fn uncommitted(scene: &Scene) -> Vec<&'static str> {
     const TABLES: [&str; 5] = ["customer", "product", "purchase", "reading", "logbook"];
     let count = |table: &'static str, level: &'static str| async move {
@@ -81,7 +81,8 @@ async fn uncommitted(scene: &Scene) -> Vec<&'static str> {
     };
     let mut found = Vec::new();
     for table in TABLES {
-        // Committed after the first look isn't uncommitted by the second.
+        // Count in this order, so that rows committed in between are not mistaken for uncommitted
+        // rows.
         let all = count(table, "READ UNCOMMITTED").await;
         if count(table, "READ COMMITTED").await < all {
             found.push(table);
@@ -90,7 +91,7 @@ async fn uncommitted(scene: &Scene) -> Vec<&'static str> {
     found
 }
 
-/// A table that holds uncommitted rows at two looks in a row: the held transaction's.
+/// Returns the paused transaction's table: one that has uncommitted rows in two consecutive polls.
 async fn held_table(scene: &Scene) -> &'static str {
     until("a table with uncommitted rows", secs(60), || async {
         let before = uncommitted(scene).await;
@@ -101,7 +102,7 @@ async fn held_table(scene: &Scene) -> &'static str {
     .await
 }
 
-/// One after the other, up to the first that fails.
+/// Runs the statements in order and stops at the first error.
 async fn run_all(holder: &mut Holder, statements: &[String]) -> Result<(), String> {
     for statement in statements {
         holder.run(statement).await?;
@@ -109,26 +110,27 @@ async fn run_all(holder: &mut Holder, statements: &[String]) -> Result<(), Strin
     Ok(())
 }
 
-/// Another session locks the fence and waits for a row of the job's transaction, which then waits
-/// for the fence. The other has done more, so the server gives up the job's.
+/// Creates a deadlock: another session locks the fence and waits for a row of the job's
+/// transaction, which then waits for the fence. The other session has done more work, so the server
+/// aborts the job's transaction.
 pub async fn deadlock_victim(scene: &mut Scene) {
     let postgres = scene.servers.target.as_ref().expect("served").is_postgres();
     let fence = books(&scene.target, "fence");
-    // In PostgreSQL committed rows are passed over, and the first that isn't is waited for.
+    // On PostgreSQL, this INSERT skips committed rows and waits for the first uncommitted one.
     let wait = if postgres {
         let ids = texts(&scene.source, "SELECT id::text FROM reading ORDER BY id").await;
         let rows: Vec<String> = ids.iter().map(|id| format!("({id}, 'x')")).collect();
         let rows = rows.join(",");
         format!("INSERT INTO reading (id, sensor) VALUES {rows} ON CONFLICT DO NOTHING")
     } else {
-        // What isn't committed a while later belongs to the transaction that is held.
+        // Rows that stay uncommitted belong to the paused transaction.
         let table = held_table(scene).await;
         format!("SELECT * FROM {table} FOR UPDATE")
     };
     let mut other = Holder::of(&scene.target).await;
     let mut all = Vec::new();
     if postgres {
-        // The victim is who looks first.
+        // The session that checks for a deadlock first becomes the victim.
         all.push("SET deadlock_timeout = '30s'".to_owned());
         all.push("BEGIN".to_owned());
     } else {
@@ -141,7 +143,7 @@ pub async fn deadlock_victim(scene: &mut Scene) {
         ));
     }
     all.push(format!("SELECT n FROM {fence} FOR UPDATE"));
-    // The job's transactions lock rows of the fence, too: it may lose a deadlock against one, and begins anew.
+    // The job also locks fence rows, so this session may lose a deadlock here and must retry.
     let mut lost = 0;
     while let Err(said) = run_all(&mut other, &all).await {
         lost += 1;
@@ -163,7 +165,7 @@ pub async fn deadlock_victim(scene: &mut Scene) {
     won.expect("the job's transaction was the victim");
 }
 
-/// Ends what new busy sessions do, once each, until so many were hit or time is over.
+/// Cancels the query of each busy session once, until `hits` were cancelled or time runs out.
 async fn kill_busy(server: &Server, mut hits: usize) {
     let started = Instant::now();
     let mut seen: Vec<u64> = Vec::new();
@@ -194,7 +196,7 @@ async fn kill_all(server: &Server) {
     println!("   {killed} sessions ended");
 }
 
-/// All sessions of the job, and a second later those that took their place.
+/// Kills all of the job's target sessions, and their replacements one second later.
 pub async fn sessions_killed(scene: &mut Scene) {
     let target = scene.servers.target.as_ref().expect("served");
     kill_all(target).await;
@@ -202,7 +204,7 @@ pub async fn sessions_killed(scene: &mut Scene) {
     kill_all(target).await;
 }
 
-/// Sessions that read, a few one after the other.
+/// Kills several of the job's source sessions in succession.
 pub async fn source_sessions_killed(scene: &mut Scene) {
     let source = scene.servers.source.as_ref().expect("served");
     let started = Instant::now();

@@ -1,4 +1,4 @@
-//! What came of the cells: the table for people, the JSON for the closing note.
+//! Summarizes the outcomes of the fault matrix as a text table and as JSON.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,10 +11,10 @@ use super::matrix::Cell;
 use super::phase::Phase;
 use super::scene::Report;
 
-/// How a cell ended.
+/// Result of one matrix cell.
 pub enum Outcome {
     Done(Report),
-    /// Not to be had on this machine.
+    /// The cell cannot run on this machine.
     Skipped,
     Violated(String),
 }
@@ -44,7 +44,7 @@ pub struct Tally {
     cells: Vec<(Cell, Outcome)>,
 }
 
-/// One fault's figures.
+/// Statistics of one fault over all of its cells.
 #[derive(Default)]
 struct Row {
     runs: BTreeMap<Phase, u32>,
@@ -60,7 +60,7 @@ impl Tally {
         self.cells.push((cell, outcome));
     }
 
-    /// What went wrong, with the line that repeats it.
+    /// Returns each failure with the command line that replays it.
     pub fn violations(&self) -> Vec<String> {
         let mut found = Vec::new();
         for (cell, outcome) in &self.cells {

@@ -1,10 +1,11 @@
-//! Figures of following, on whatever machine runs it: `scripts/follow-bench` runs these in release.
-//! They do nothing in the test run, and fail only if something isn't exact.
+//! CDC benchmarks, which `scripts/follow-bench` runs in release mode. They are skipped in normal
+//! test runs and fail only if the data is wrong.
 //!
-//! - catch-up: a log of `STERNA_BENCH_TRANSACTIONS` (62,500) write transactions of four row changes,
-//!   by Sterna and by the engine's own replication, on servers with durable settings, in one run;
-//! - lag: the same transactions at half of that rate, p99 of what the target is behind;
-//! - latency: from COMMIT at an idle source to the row being seen at the target, 200 times.
+//! - catch-up: time to apply a backlog of `STERNA_BENCH_TRANSACTIONS` (default 62,500) transactions
+//!   of four row changes, for Sterna and for native replication, on servers with durable settings
+//! - lag: p99 replication lag with the same transactions at half the catch-up rate
+//! - latency: time from COMMIT on an idle source until the row is visible on the target, over 200
+//!   commits
 
 mod load;
 mod native;
@@ -18,7 +19,7 @@ use crate::harness::skip::skipped;
 use crate::harness::wait::{secs, until};
 use crate::harness::workload::link::Link;
 
-/// Of the catch-up.
+/// Timeout for applying the backlog.
 const DEADLINE: Duration = Duration::from_secs(900);
 
 fn count(name: &str, default: u64) -> u64 {
@@ -26,7 +27,7 @@ fn count(name: &str, default: u64) -> u64 {
     text.and_then(|text| text.parse().ok()).unwrap_or(default)
 }
 
-/// `STERNA_BENCH` is set: `scripts/follow-bench` does it.
+/// Returns whether `STERNA_BENCH` is set, as by `scripts/follow-bench`. Reports a skip if not.
 fn is_wanted() -> bool {
     let wanted = std::env::var_os("STERNA_BENCH").is_some();
     if !wanted {
@@ -39,18 +40,18 @@ fn transactions() -> u64 {
     count("STERNA_BENCH_TRANSACTIONS", 62_500)
 }
 
-/// A figure, as the script collects it.
+/// Prints a measurement in the format that the benchmark script collects.
 fn figure(what: &str, value: f64, unit: &str) {
     println!("FIGURE {what}: {value:.2} {unit}");
 }
 
-/// A scene that follows, at rest, with the load's tables in it.
+/// Starts a caught-up CDC job on an idle source that has the benchmark tables.
 async fn at_rest(engine: Engine) -> Option<Living> {
     let set = Set::new(engine, engine).durable().before(load::tables);
     set.caught_up_quietly().await
 }
 
-/// Sterna's time: paused while the log is written, resumed when it is.
+/// Measures Sterna's catch-up time: pauses the job, writes the backlog and resumes the job.
 async fn by_sterna(engine: Engine) -> Option<(Duration, Living)> {
     let living = at_rest(engine).await?;
     living.cluster.sterna(&["pause", "-j", JOB]).ok().await;
@@ -112,7 +113,7 @@ async fn catch_up_postgres() {
     catch_up(Engine::PostgresPrepared).await;
 }
 
-/// What the target is behind while the source writes at half the rate of the catch-up.
+/// Measures replication lag while the source is written at half the catch-up rate.
 async fn lag(engine: Engine) {
     if !is_wanted() {
         return;
@@ -157,7 +158,7 @@ async fn lag_postgres() {
     lag(Engine::PostgresPrepared).await;
 }
 
-/// From the answer of COMMIT to the row being seen.
+/// Measures the time from a COMMIT's response until the row is visible on the target.
 async fn latency(engine: Engine) {
     if !is_wanted() {
         return;
@@ -178,7 +179,7 @@ async fn latency(engine: Engine) {
             crate::harness::wait::pause(Duration::from_millis(1)).await;
         }
         took.push(committed.elapsed().as_secs_f64() * 1e3);
-        // Idle again: neither in the middle of a batch nor in step with a timer.
+        // Vary the idle time, so that commits fall neither inside a batch nor in step with a timer.
         crate::harness::wait::pause(Duration::from_millis(60 + n.unsigned_abs() * 37 % 90)).await;
     }
     took.sort_by(f64::total_cmp);

@@ -1,5 +1,5 @@
-//! MariaDB, and MySQL before 9.6, log nothing of what foreign keys do to children. The job does the like at the target;
-//! the source's own rows are the judge.
+//! Foreign key cascades during CDC. MariaDB, and MySQL before 9.6, do not write cascaded changes to
+//! the binlog, so the job emulates them on the target. The result is compared with the source.
 
 use mysql_async::prelude::Queryable;
 
@@ -8,8 +8,8 @@ use crate::harness::lab::{Database, Kind, Lab, mysql};
 use crate::harness::oracle::values;
 use crate::harness::process::{Finished, Sterna, soon};
 
-/// Chains, a tree, two ways to one table, keys that are made of their parent's, a text, a table without a key, and a
-/// column that an update would change.
+/// A schema with cascade chains, a tree, two paths to one table, keys that include the parent's
+/// key, a text key, a table without a key, and an ON UPDATE timestamp.
 const FORUM: &[&str] = &[
     "CREATE TABLE member (id int PRIMARY KEY, name varchar(20) NOT NULL UNIQUE)",
     "CREATE TABLE post (id int PRIMARY KEY, author int NOT NULL, editor int, body text, changed timestamp NOT NULL \
@@ -30,7 +30,7 @@ const FORUM: &[&str] = &[
     "INSERT INTO tag SELECT id, word FROM post, (SELECT 'a' AS word UNION SELECT 'b') words",
     "INSERT INTO vote SELECT post, word, seq FROM tag, seq_1_to_2",
     "INSERT INTO visit SELECT name, seq % 2 FROM member, seq_1_to_40",
-    // The source's own, which stays.
+    // An orphan row that exists in the source and must be preserved.
     "SET foreign_key_checks = 0",
     "INSERT INTO tag VALUES (999, 'orphan')",
 ];
@@ -77,7 +77,7 @@ impl Forum {
         job.args(&["--complete"])
     }
 
-    /// The job stands at a fault point while the source runs `statements`.
+    /// Pauses the job at a fault point, runs `statements` on the source, and lets the job finish.
     async fn meanwhile(&self, job: Sterna, point: &str, statements: &[&str]) -> Finished {
         let (job, hold) = (job.env("STERNA_LOG", "warn"), Hold::new());
         let mut job = job.env("STERNA_FAULT", &hold.at_each(point)).spawn();
@@ -93,7 +93,7 @@ impl Forum {
     }
 }
 
-/// Few keys, so that they come back.
+/// Returns `count` pseudo-random statements over a small key range, so that keys are reused.
 fn at_random(count: u64) -> Vec<String> {
     let statement = |step: u64| {
         let drawn = step.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 24;
@@ -127,7 +127,7 @@ async fn while_followed(to: Kind) {
     forum.source.exec(CHANGES).await;
     let mut session = mysql(&forum.source.url).await;
     for statement in at_random(400) {
-        // The server refuses some for the same keys.
+        // The server rejects some statements because of the keys.
         let _ = session.query_drop(statement).await;
     }
     forum.assert_same(&forum.complete(&[]).run().await).await;
@@ -161,7 +161,8 @@ async fn while_tables_are_copied() {
     }
 }
 
-/// The copy has the children as they are afterwards, and the replay meets each of their values twice.
+/// The child rows are copied in their final state, and the replay encounters each of their key
+/// values twice.
 #[tokio::test(flavor = "multi_thread")]
 async fn parents_that_exchange_their_keys_before_the_children_are_read() {
     for to in [Kind::Mariadb, Kind::Postgres] {
@@ -182,7 +183,8 @@ async fn parents_that_exchange_their_keys_before_the_children_are_read() {
     }
 }
 
-/// Partitions are read in turn: posts go from each to many others, some of which are read by then.
+/// Partitions are read one at a time, while key changes move rows between them, including into
+/// partitions already read.
 #[tokio::test(flavor = "multi_thread")]
 async fn children_that_get_other_keys_between_two_partitions() {
     let forum = Forum::new(Kind::Sqlite).await;
@@ -214,7 +216,8 @@ async fn children_that_get_other_keys_between_two_partitions() {
     values::assert_same(&forum.source, &forum.target, &left_out).await;
 }
 
-/// The new copy meets none of its parent's changes, and the table's children none of its own.
+/// During the reload, the staging table misses its parent's cascades, and its children miss the
+/// table's own.
 #[tokio::test(flavor = "multi_thread")]
 async fn while_a_table_in_the_middle_is_copied_again() {
     for to in [Kind::Mariadb, Kind::Postgres] {
@@ -230,7 +233,8 @@ async fn while_a_table_in_the_middle_is_copied_again() {
     }
 }
 
-/// Afterwards nothing tells a parent that has another key from one that went, nor one that came back from one that stayed.
+/// After a parent is reloaded, a key change cannot be distinguished from a delete, nor a replaced
+/// row from an unchanged one.
 #[tokio::test(flavor = "multi_thread")]
 async fn children_are_copied_again_if_they_missed_what_their_parent_did() {
     for drift in ["apply", "stop"] {
@@ -258,7 +262,7 @@ async fn children_that_go_beyond_the_position_are_no_difference_and_not_verified
     let forum = Forum::new(Kind::Postgres).await;
     forum.follow_a_while().await;
     forum.source.exec(&["DELETE FROM visit LIMIT 1"]).await;
-    // One table is read by then, the five others aren't.
+    // At the fault point, one table has been read and five have not.
     let job = forum.complete(&["-o", "json", "--slots", "1", "--workers", "1"]);
     let delete = ["DELETE FROM member WHERE id = 13"];
     let ended = forum.meanwhile(job, "verify-midway", &delete).await;
@@ -277,7 +281,7 @@ async fn a_backup_is_of_one_moment_unless_a_key_acts_meanwhile() {
     let run = |words: &[&str], state: &str| {
         Sterna::new(dir.path(), words).args(&["--state-dir", &dir.file(state)])
     };
-    // By default such a backup reads a snapshot: see `snapshot::recopy`.
+    // Force replay, because by default such a backup reads a snapshot.
     let replay = ["--set", "follow.mode=\"point-in-time\""];
     let backup = |state| run(&["backup", "create", source, &archive], state).args(&replay);
     let harmless = [

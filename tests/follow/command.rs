@@ -1,5 +1,5 @@
-//! Following without a cluster: `sterna clone --follow`, stopped and gone on with, ended by
-//! `--complete`; `sterna follow` from a position that a copy of one moment named.
+//! CDC without a cluster: `sterna clone --follow` is interrupted, resumed and ended with
+//! `--complete`, and `sterna follow` starts from the position that a point-in-time copy reported.
 
 use serde_json::Value;
 
@@ -10,7 +10,7 @@ use crate::harness::process::{Sterna, soon};
 use crate::harness::workload::audit::{Auditor, assert_whole};
 use crate::harness::workload::{Options, Workload, until_arrived};
 
-/// The exit status of a command that was told to stop.
+/// Exit status after SIGINT.
 const INTERRUPTED: i32 = 130;
 
 fn command(living: &Living, verb: &str, state: &str) -> Sterna {
@@ -74,7 +74,7 @@ async fn stopped_and_gone_on_with_sqlite() {
     Box::pin(stopped_and_gone_on_with(Engine::Sqlite)).await;
 }
 
-/// A copy of one moment, and days later the changes since.
+/// A point-in-time copy is brought up to date later by applying the changes since its position.
 #[tokio::test(flavor = "multi_thread")]
 async fn from_a_position() {
     let set = Set::new(Engine::Mariadb, Engine::Mariadb);

@@ -1,12 +1,14 @@
-//! An application is deployed while its database is followed: its migrations change tables together with what hangs on
-//! them. The engines' own dumps judge, and the application's next inserts.
+//! Application schema migrations during CDC, which change tables together with their dependent
+//! objects. Results are checked with each engine's dump tool and with further inserts on the
+//! target.
 
 use crate::harness::dumps;
 use crate::harness::lab::{Database, Kind, Lab};
 use crate::harness::oracle::values;
 use crate::harness::process::Sterna;
 
-/// The target of a job that was stopped while the `migrations` ran; statements end with a line.
+/// Runs `migrations` while a CDC job is stopped, completes the job, asserts that both databases are
+/// equal, and returns the target. Each line of SQL is one statement.
 async fn deployed(
     lab: &Lab,
     kind: Kind,
@@ -125,8 +127,8 @@ async fn mariadb_has_them_too_and_a_key_that_got_a_wider_type() {
     assert_eq!(target.says(next).await, Ok(true));
 }
 
-/// SQLite puts quotes around the name of a table that it renames, as it does with every new copy; and its newest trigger
-/// fires first, before those that log.
+/// SQLite quotes a table's name when renaming it, which happens in every reload. It also fires the
+/// newest trigger first, before Sterna's change-log triggers.
 #[tokio::test(flavor = "multi_thread")]
 async fn tables_and_triggers_that_came_to_sqlite_are_as_at_the_source() {
     let lab = Lab::new(&[Kind::Sqlite]).await.expect("always there");
@@ -147,7 +149,7 @@ async fn tables_and_triggers_that_came_to_sqlite_are_as_at_the_source() {
     Sterna::new(lab.dir.path(), &verify).ok().await;
 }
 
-/// No table is altered, so nothing is asked of a job that stops at that.
+/// No table is altered, so the job does not stop even without `--drift apply`.
 #[tokio::test(flavor = "multi_thread")]
 async fn views_and_triggers_are_made_as_they_are_in_the_end_without_being_asked() {
     let lab = Lab::new(&[Kind::Sqlite]).await.expect("always there");
@@ -192,7 +194,8 @@ async fn what_hangs_on_tables_that_are_copied_again_together_passes_to_the_new_o
     }
 }
 
-/// Each table's own rows are right all along: what counts is what a parent gives its readers.
+/// Each table's own rows are correct throughout, so the test checks the rows returned through the
+/// parents.
 #[tokio::test(flavor = "multi_thread")]
 async fn heirs_are_where_the_source_has_them() {
     let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
@@ -236,7 +239,8 @@ async fn an_heir_that_is_not_where_it_belongs_is_named() {
     let complete = || lab.follow(&source, &target, &["--complete"]);
     let stopped = complete().run().await;
     assert!(stopped.stderr.contains("--reload 'joins'"), "{stopped}");
-    // Somebody else's heir keeps its parent, also one that is called like it.
+    // A child table that is not part of the job must keep its parent, even if both have the same
+    // name.
     target
         .exec(&["CREATE SCHEMA old; CREATE TABLE old.p () INHERITS (p)"])
         .await;

@@ -1,5 +1,5 @@
-//! The source's tables change while they are followed: applied where the job says so and nothing can
-//! be lost by it, else a stop by name from which the job goes on once the user has decided.
+//! Schema drift during CDC. A change is applied if the job allows that and no data can be lost.
+//! Otherwise the job stops with an error and can be resumed after the user has acted.
 
 use super::living::{Living, Set};
 use crate::faults::hands::texts;
@@ -7,7 +7,7 @@ use crate::faults::pool::Engine;
 use crate::harness::lab::{Kind, Lab};
 use crate::harness::oracle::values;
 
-/// Columns come while the workload runs.
+/// Adds columns while the workload runs.
 async fn altered(living: &Living) {
     living.live_on(60).await;
     living.workload().add_columns().await;
@@ -25,8 +25,8 @@ async fn applied(from: Engine, to: Engine) {
     living.complete().await;
 }
 
-/// PostgreSQL's log has no statements, so it isn't known what a new column holds: its table is copied
-/// again, and behind the others meanwhile, which the audit would see.
+/// PostgreSQL's WAL contains no DDL, so the values of a new column are unknown and its table is
+/// reloaded. The table lags behind the others meanwhile, so the auditor is not started.
 async fn copied(from: Engine, to: Engine) {
     let Some(mut living) = Set::new(from, to).drift("apply").start().await else {
         return;
@@ -37,7 +37,7 @@ async fn copied(from: Engine, to: Engine) {
     living.complete().await;
 }
 
-/// The user makes the same change at the target, and resumes.
+/// Checks that the job stops on a new column and resumes once the user has added it to the target.
 async fn stopped(from: Engine, to: Engine) {
     let Some(mut living) = Set::new(from, to).caught_up().await else {
         return;
@@ -57,9 +57,9 @@ async fn stopped(from: Engine, to: Engine) {
     living.complete().await;
 }
 
-/// Without `--drift apply` indexes, keys and defaults that the source gave up stay at the target, and a check that came
-/// isn't there: the report says so.
-/// A foreign key that came is made, also if what it refers to is unique only since then.
+/// Without `--drift apply`, the target keeps indexes, keys and defaults that were dropped from the
+/// source and lacks new CHECK constraints; the report lists them. A new foreign key is created,
+/// even if the referenced unique key is also new.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_not_carried_is_told() {
     let lab = Lab::new(&[Kind::Mariadb]).await.expect("MariaDB is always available");
@@ -97,9 +97,9 @@ async fn what_is_not_carried_is_told() {
     assert_eq!(target.says(key).await, Ok(true));
 }
 
-/// One table is dropped, one gets a name that the job's patterns don't choose, and is written to on and on: the
-/// others are followed, and neither stays at the target, as it was asked for. That the job names both, and has a rule
-/// for one, is no mistake.
+/// One table is dropped. Another is renamed to a name outside the job's patterns and still receives
+/// writes. CDC continues for the rest, and `--dropped drop` removes both from the target. It is not
+/// an error that the job names both and has a rule for one.
 #[tokio::test(flavor = "multi_thread")]
 async fn tables_that_leave_the_job_go_when_it_is_completed() {
     let lab = Lab::new(&[Kind::Postgres]).await.expect("PostgreSQL is always available");
@@ -132,10 +132,10 @@ async fn tables_that_leave_the_job_go_when_it_is_completed() {
     assert_eq!(texts(&target, rows).await, ["2"], "{ended}");
 }
 
-/// One table gets another name that the job's patterns choose too, another one's key does. What they have is called as
-/// it was, and the old copy, which had these names at the target, goes at the end. So does that of a table in whose
-/// place a view is; where a view was, a table comes. One name differs in upper and lower case alone, which SQLite takes
-/// for the same.
+/// Renames a table and another table's key column, and checks that their indexes, constraints and
+/// sequences keep their names, although the old target tables use those names until the end. Also
+/// replaces a table with a view and a view with a table, and changes only the case of one name,
+/// which SQLite ignores.
 async fn renamed(lab: &Lab, kind: Kind) {
     let source = lab.database(kind, "renamed").await;
     let target = lab.database(kind, "renamed_copy").await;
@@ -204,7 +204,8 @@ async fn what_a_renamed_table_has_keeps_its_names() {
     );
 }
 
-/// A table of SQLite that isn't copied again keeps its foreign keys: what it refers to stays, or it would take no row any more.
+/// A SQLite table keeps its foreign keys unless it is reloaded. The referenced table must therefore
+/// stay, or all inserts would fail.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_a_table_of_sqlite_refers_to_stays() {
     let lab = Lab::new(&[Kind::Postgres]).await.expect("PostgreSQL is always available");

@@ -1,5 +1,5 @@
-//! A table becomes another one after the job was planned and before its rows were read: it is copied again,
-//! alone, and the others with it are none the wiser.
+//! Source changes after a job is planned and before a table is copied or verified. An altered table
+//! is reloaded without affecting the others, or the job stops with a remedy that works.
 
 use crate::harness::hold::Hold;
 use crate::harness::lab::{Database, Kind, Lab};
@@ -51,7 +51,7 @@ async fn a_column_of_mariadb_goes_before_it_was_copied() {
     altered(Kind::Mariadb, Kind::Mariadb, &alter).await;
 }
 
-/// PostgreSQL gets its key after the rows, MariaDB before them.
+/// A PostgreSQL target creates the primary key after loading, and a MariaDB target before.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_key_is_widened_before_its_rows_were_copied() {
     let alter = [
@@ -72,7 +72,7 @@ async fn a_label_of_postgres_comes_before_its_rows_were_copied() {
     altered(Kind::Postgres, Kind::Postgres, &alter).await;
 }
 
-/// The target is sent too few bytes for its integer.
+/// The target receives too few bytes for its integer column.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_number_of_postgres_becomes_a_text_before_it_was_copied() {
     altered(
@@ -83,7 +83,7 @@ async fn a_number_of_postgres_becomes_a_text_before_it_was_copied() {
     .await;
 }
 
-/// The statements run at the source while the job stands at the fault point.
+/// Pauses the job at a fault point, runs `statements` on the source, and lets the job finish.
 async fn meanwhile(job: Sterna, point: &str, source: &Database, statements: &[&str]) -> Finished {
     let (job, hold) = (job.env("STERNA_LOG", "warn"), Hold::new());
     let mut job = job.env("STERNA_FAULT", &hold.at(point)).spawn();
@@ -93,7 +93,8 @@ async fn meanwhile(job: Sterna, point: &str, source: &Database, statements: &[&s
     job.finish(secs(150)).await
 }
 
-/// Its rows are copied and found equal, so nothing else would tell that their keys are given out again.
+/// The new rows are copied and verify as equal, so nothing else would reveal that the target
+/// generates their keys again.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_sequence_that_moves_before_rows_are_read_without_a_log_goes_on_beyond_them() {
     for (kind, next) in [
@@ -138,7 +139,7 @@ async fn a_table_that_goes_before_the_proof_is_dropped_as_the_error_says() {
     Sterna::new(lab.dir.path(), &verify).ok().await;
 }
 
-/// Another table refers to it, so it couldn't just be dropped at the target.
+/// Another table references the dropped table, so it cannot simply be dropped from the target.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_followed_table_that_goes_before_the_proof_is_left_behind_in_one_step() {
     let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
@@ -159,7 +160,8 @@ async fn a_followed_table_that_goes_before_the_proof_is_left_behind_in_one_step(
     assert!(ended.stdout.contains(note), "{ended}");
 }
 
-/// Once those are gone no table is followed for a while, and the one that was made meanwhile is new only once.
+/// After the drops the job briefly replicates no table. The table created meanwhile must be
+/// reported as new only once.
 #[tokio::test(flavor = "multi_thread")]
 async fn tables_that_go_before_they_are_copied_stop_the_job_once() {
     let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
@@ -189,7 +191,7 @@ async fn tables_that_go_before_they_are_copied_stop_the_job_once() {
     assert_eq!(whole, Ok(true));
 }
 
-/// The old copy has the names of indexes that the table which was put aside needs.
+/// The old target table holds index names that the renamed table needs.
 #[tokio::test(flavor = "multi_thread")]
 async fn tables_that_are_swapped_where_no_log_is_read_are_copied_anew_together() {
     let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
@@ -233,7 +235,7 @@ async fn tables_that_are_swapped_where_no_log_is_read_are_copied_anew_together()
     values::assert_same(&source, &target, &[]).await;
 }
 
-/// Read as what it was, it is wrong in the same way for the copy and for its proof.
+/// When read with its old type, the column is equally wrong in the copy and in verification.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_column_of_another_type_is_not_verified_where_no_log_is_read() {
     let lab = Lab::new(&[Kind::Postgres, Kind::Mariadb])
@@ -318,7 +320,8 @@ async fn a_column_of_another_type_is_not_copied_into_a_table_that_was_there() {
     lab.no_leftovers(&target).await;
 }
 
-/// Each gets a rowid beyond all others, while the first partition is read and the last one isn't.
+/// Each replaced row gets a new highest rowid, after the first partition is read and before the
+/// last.
 #[tokio::test(flavor = "multi_thread")]
 async fn rows_of_sqlite_that_are_replaced_during_the_copy_arrive_once() {
     for to in [Kind::Postgres, Kind::Mariadb] {
@@ -351,7 +354,7 @@ async fn rows_of_sqlite_that_are_replaced_during_the_copy_arrive_once() {
     }
 }
 
-/// The triggers that keep SQLite's log are made by the plan.
+/// SQLite's change-log triggers are generated from the plan, which has the old column name.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_column_of_sqlite_that_is_renamed_before_its_log_is_kept_is_named() {
     let lab = Lab::new(&[Kind::Sqlite]).await.expect("never off");
@@ -368,13 +371,13 @@ async fn a_column_of_sqlite_that_is_renamed_before_its_log_is_kept_is_named() {
     let ended = meanwhile(job(), "inspect-midway", &source, &change).await;
     let named = ended.stderr.contains("column t.v was dropped, or got");
     assert!(ended.code == 1 && named, "{ended}");
-    // Its tables are made by now, and no obstacle to whoever mends the source.
+    // The target tables exist by now, and must not block a rerun after the source is fixed.
     source.exec(&["ALTER TABLE t RENAME COLUMN w TO v"]).await;
     job().ok().await;
     values::assert_same(&source, &target, &[]).await;
 }
 
-/// The size of a table is asked under a lock, and is NULL once that is given.
+/// The size query waits for the table's lock and returns NULL once the DROP commits.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_table_that_is_dropped_while_the_catalogue_is_read_is_not_there() {
     let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
@@ -393,8 +396,8 @@ async fn a_table_that_is_dropped_while_the_catalogue_is_read_is_not_there() {
     values::assert_same(&source, &target, &[]).await;
 }
 
-/// Before the source keeps its log for the job, which isn't told to go on by itself.
-/// The copy, which has the source's rows.
+/// Swaps a source table after planning and before the start position is established, without
+/// `--drift apply`. Asserts that the rows match and returns the target.
 async fn swapped_after_the_plan(lab: &Lab, kind: Kind, columns: &str) -> Database {
     let source = lab.database(kind, "outdated").await;
     let target = lab.database(kind, "outdated_copy").await;
@@ -432,13 +435,14 @@ async fn a_table_that_is_swapped_after_the_plan_gets_its_new_definition() {
         let columns: Vec<&str> = columns.map(|column| column.name.as_str()).collect();
         assert_eq!(columns, ["id", "b", "a"], "{kind:?}");
     }
-    // Only the name of its key is another, and a table that comes later may have the old one.
+    // Only the primary key's name differs, which matters because a later table may use the old
+    // name.
     let copy = swapped_after_the_plan(&lab, Kind::Postgres, "a int, b int").await;
     let renamed = "SELECT to_regclass('day_pkey') IS NULL AND to_regclass('next_pkey') IS NOT NULL";
     assert_eq!(copy.says(renamed).await, Ok(true));
 }
 
-/// The first table is being compared, and the second can't be read any more as the job knows it.
+/// While the first table is being verified, the second becomes unreadable with its planned columns.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_column_that_goes_during_the_last_proof_has_its_table_copied_again() {
     let lab = Lab::new(&[Kind::Mariadb]).await.expect("never off");

@@ -1,5 +1,5 @@
-//! The two ends of a living scene: servers of its own from a pool, durable ones, one on a small disk;
-//! what is left there at the end.
+//! Source and target servers for CDC tests: pooled, durable or on a size-limited disk, with a check
+//! for leftovers.
 
 use std::sync::Mutex;
 
@@ -17,7 +17,8 @@ pub async fn proxy(server: Option<&Server>) -> Option<Proxy> {
 
 static POOL: Mutex<Vec<(Engine, Server)>> = Mutex::new(Vec::new());
 
-/// A server of that engine; outer None when MySQL 9 is off, inner None for SQLite.
+/// Borrows or starts a server. Returns `None` if MySQL 9 is needed but disabled, and `Some(None)`
+/// for SQLite.
 pub async fn lend(engine: Engine) -> Option<Option<Server>> {
     if engine == Engine::Sqlite {
         return Some(None);
@@ -28,14 +29,15 @@ pub async fn lend(engine: Engine) -> Option<Option<Server>> {
     }
 }
 
-/// One that nobody has now.
+/// Takes an idle server of `engine` from the pool, if there is one.
 pub fn idle(engine: Engine) -> Option<Server> {
     let mut pool = POOL.lock().expect("never held across a panic");
     let found = pool.iter().position(|(of, _)| *of == engine);
     found.map(|i| pool.swap_remove(i).1)
 }
 
-/// A server with durable settings; as a target it keeps no log of its own. None for SQLite.
+/// Starts a server with durable settings. A MariaDB target writes no binlog. Returns `None` for
+/// SQLite.
 pub async fn durable(engine: Engine, is_source: bool) -> Option<Server> {
     let flushed = "--innodb-flush-log-at-trx-commit=1";
     match engine {
@@ -105,7 +107,7 @@ pub async fn database(
     }
 }
 
-/// Back into the pool; the database goes.
+/// Drops the database and returns the server to the pool.
 pub async fn give_back(engine: Engine, server: Option<Server>, database: &Database) {
     let Some(server) = server else { return };
     server.drop_database(&database.name).await;
@@ -113,7 +115,7 @@ pub async fn give_back(engine: Engine, server: Option<Server>, database: &Databa
     pool.push((engine, server));
 }
 
-/// Nothing of ours is left there.
+/// Asserts that Sterna left nothing in the database or on its server.
 pub async fn clean(server: Option<&Server>, database: &Database) {
     match server {
         Some(server) => server.assert_clean(database).await,

@@ -1,5 +1,5 @@
-//! What a job that follows says while its target keeps it waiting: how far behind it is, and who is in
-//! its way. And that it goes on when the target does.
+//! CDC while the target is locked or read-only: the job reports its lag and the blocking session,
+//! and continues once the target is available.
 
 use serde_json::Value;
 
@@ -18,7 +18,8 @@ fn lags(status: &Value, ms: u64) -> bool {
         .is_some_and(|lag| lag > ms)
 }
 
-/// Somebody locks what every commit of ours needs.
+/// Locks the fence, which every commit needs, and checks that the status names the blocking
+/// session.
 async fn locked(engine: Engine) {
     let Some(mut living) = Set::new(engine, engine).caught_up().await else {
         return;
@@ -43,7 +44,7 @@ async fn locked(engine: Engine) {
     living.complete().await;
 }
 
-/// As while a managed server has no space, or fails over.
+/// A managed server is read-only while it is out of space or failing over.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_target_that_is_read_only_for_a_while_is_waited_for() {
     let engine = Engine::PostgresPrepared;
@@ -84,7 +85,8 @@ async fn who_locks_a_postgres_is_named() {
     Box::pin(locked(Engine::PostgresPrepared)).await;
 }
 
-/// A writer of the source before its log is kept; then a reader of the target, which has no log.
+/// First a writer locks the source before change capture is set up. Then a reader locks the target,
+/// which is not in WAL mode.
 #[tokio::test(flavor = "multi_thread")]
 async fn who_locks_an_sqlite_file_is_named() {
     let lab = Lab::new(&[Kind::Sqlite]).await.expect("always there");
@@ -121,7 +123,8 @@ async fn who_locks_an_sqlite_file_is_named() {
     assert_eq!(target.says("SELECT count(*) = 2 FROM t").await, Ok(true));
 }
 
-/// Autovacuum gives way to who has waited for `deadlock_timeout`, which here is longer than anybody waits.
+/// Autovacuum yields only to a session that has waited for `deadlock_timeout`, which here exceeds
+/// every lock timeout.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_copy_takes_the_place_of_a_table_that_is_being_vacuumed() {
     let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");

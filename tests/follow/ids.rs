@@ -1,5 +1,5 @@
-//! Keys that a database counts up go on at the target where they would at the source: rows that are
-//! gone have had theirs, and other systems may know them.
+//! After CDC, the target generates the same next key as the source. Keys of deleted rows must not
+//! be reused, because other systems may know them.
 
 use super::living::{DONE, JOB, Set};
 use crate::faults::hands::texts;

@@ -1,5 +1,5 @@
-//! The measure itself: the workload keeps its invariants where nothing is copied, and the audit
-//! sees every one of them broken.
+//! Self-tests of the CDC workload and auditor: the workload preserves its invariants without any
+//! replication, and the auditor detects a violation of each.
 
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ async fn keeps_its_invariants(kind: Kind) {
         let (acknowledged, tally) = workload.stop().await;
         until_arrived(&database, &acknowledged, secs(1)).await;
         let found = auditor.assert_clean(3).await;
-        // MySQL ends a snapshot whose table gets a column under it (1412).
+        // MySQL invalidates a snapshot when a column is added to one of its tables (error 1412).
         let altered = round == 0 && kind == Kind::Mysql9;
         assert!(found.unanswered <= if altered { 3 } else { 0 });
         assert!(tally.done.len() >= 8, "{tally:?}");
@@ -72,7 +72,7 @@ async fn the_audit_sees_what_is_broken() {
     let numbers = "INSERT INTO wl_seq VALUES (0, 1), (0, 2), (0, 3)";
     database.exec(&[numbers]).await;
     assert_whole(&database).await;
-    // Into the file itself, so that the file alone is the database.
+    // Leave WAL mode, so that the main file alone contains the database.
     database.exec(&["PRAGMA journal_mode=DELETE"]).await;
     for (what, sql) in [
         ("I1", "UPDATE acct SET bal = bal + 1 WHERE id = 5"),

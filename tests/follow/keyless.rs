@@ -1,11 +1,11 @@
-//! A table without a key that is written to while it is copied: each change arrives once.
+//! A table without a key that receives writes during the copy: each change is applied exactly once.
 
 use crate::harness::lab::{Kind, Lab};
 use crate::harness::oracle::values;
 use crate::harness::process::soon;
 use crate::harness::wait::until;
 
-/// Its rowid would cut it into parts, each of another moment.
+/// Splitting this table by rowid would read each partition at a different time.
 #[tokio::test(flavor = "multi_thread")]
 async fn one_of_sqlite_that_is_large_enough_to_be_cut() {
     let lab = Lab::new(&[Kind::Sqlite]).await.expect("never off");

@@ -1,5 +1,5 @@
-//! An enum type of PostgreSQL gets labels while its table is followed, of which the log has no word: they
-//! come to the target's type, or with a new copy of the table where the target keeps them otherwise.
+//! Values added to a PostgreSQL enum type during CDC, which the WAL does not report. They are added
+//! to the target's type, or the table is reloaded if the target represents enums differently.
 
 use crate::harness::lab::{Database, Kind, Lab};
 use crate::harness::oracle::values;

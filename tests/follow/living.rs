@@ -1,6 +1,5 @@
-//! A living scene: two servers of the test's own, a workload at the source, a cluster with a job
-//! that follows it, the auditor at the target, and the judgement at the end. What goes wrong
-//! meanwhile is not its business.
+//! Fixture for CDC tests: two private servers, a write workload on the source, a cluster with a CDC
+//! job, an auditor on the target, and the final assertions. The caller injects any faults.
 
 use std::time::{Duration, Instant};
 
@@ -23,11 +22,11 @@ use crate::harness::workload::{Options, Tally, Workload, fill, until_arrived};
 /// The job's name.
 pub const JOB: &str = "living";
 const CHUNKS: &str = "[chunk]\npartition_bytes = \"128KiB\"\nbucket_bytes = \"32KiB\"\n";
-/// For every single wait.
+/// Timeout of each wait.
 pub const DONE: Duration = Duration::from_secs(300);
 const ENDS: [&str; 3] = ["Failed", "Completed", "Cancelled"];
 
-/// A scene that is being put together.
+/// Builder for a [`Living`].
 #[derive(Clone)]
 pub struct Set {
     from: Engine,
@@ -44,7 +43,7 @@ pub struct Set {
     lease_ms: Option<&'static str>,
 }
 
-/// A job under way, with everything it has.
+/// A CDC job with its cluster, databases, workload and auditor.
 pub struct Living {
     pub cluster: Cluster,
     pub from: Engine,
@@ -59,7 +58,7 @@ pub struct Living {
     workload: Option<Workload>,
     auditor: Option<Auditor>,
     started: Instant,
-    /// Its servers don't go back into the pool.
+    /// Whether to discard the servers instead of returning them to the pool.
     spoilt: bool,
 }
 
@@ -81,8 +80,8 @@ impl Set {
         }
     }
 
-    /// Workers that die are given up sooner than usual, so that many runs are possible. On a busy machine a
-    /// living one may be, too.
+    /// Shortens the lease, so that dead workers are detected sooner and many runs are feasible. On
+    /// a busy machine a healthy worker may also be declared lost.
     pub fn impatient(mut self) -> Set {
         self.lease_ms = Some("2000");
         self
@@ -108,7 +107,7 @@ impl Set {
         self
     }
 
-    /// A fault of one worker, as STERNA_FAULT takes it.
+    /// Adds a fault to one worker, in `STERNA_FAULT` syntax.
     pub fn armed(mut self, worker: &str, fault: &str) -> Set {
         self.armed.push((worker.to_owned(), fault.to_owned()));
         self
@@ -119,25 +118,26 @@ impl Set {
         self
     }
 
-    /// The target lies on a small disk.
+    /// Puts the target on a size-limited disk.
     pub fn target_disk(mut self) -> Set {
         self.target_disk = true;
         self
     }
 
-    /// Servers of its own, which lose nothing when the machine does.
+    /// Uses dedicated servers that flush every commit to disk.
     pub fn durable(mut self) -> Set {
         self.durable = true;
         self
     }
 
-    /// Statements at the source before anything starts.
+    /// Sets statements to run on the source before the workload and the job start.
     pub fn before(mut self, statements: fn(&Database) -> Vec<&'static str>) -> Set {
         self.before = statements;
         self
     }
 
-    /// Starts everything but the job; None when it can't be had here, which was said aloud.
+    /// Starts the servers and the cluster, but no workload or job. Returns `None`, after reporting
+    /// a skip, if the setup is unavailable on this machine.
     pub async fn stage(&self) -> Option<Living> {
         let mut cluster = Cluster::planned(self.coordinators);
         let disk = if self.target_disk {
@@ -204,7 +204,7 @@ impl Set {
         Some(living)
     }
 
-    /// The same, the workload and the job; the workload runs before the job does.
+    /// Builds the fixture, starts the workload, and then submits the job.
     pub async fn start(&self) -> Option<Living> {
         let mut living = self.stage().await?;
         let workload = Workload::start(&living.source, self.options).await;
@@ -214,7 +214,7 @@ impl Set {
         Some(living)
     }
 
-    /// Without a workload: the job has caught up with a source at rest, and nobody audits.
+    /// Submits the job without a workload or auditor and waits until it has caught up.
     pub async fn caught_up_quietly(&self) -> Option<Living> {
         let living = self.stage().await?;
         living.apply(self.drift).await.expect_ok();
@@ -222,7 +222,7 @@ impl Set {
         Some(living)
     }
 
-    /// The same, and the job has caught up.
+    /// Starts the workload and the job, waits until the job has caught up, and starts the auditor.
     pub async fn caught_up(&self) -> Option<Living> {
         let mut living = self.start().await?;
         living.until_caught_up().await;
@@ -265,7 +265,7 @@ impl Living {
             .expect("an engine with a server")
     }
 
-    /// The servers were changed in a way that isn't taken back.
+    /// Excludes the servers from reuse after a permanent change to them.
     pub fn spoil(&mut self) {
         self.spoilt = true;
     }
@@ -274,7 +274,7 @@ impl Living {
         self.cluster.asked(Question::Job(JOB)).await
     }
 
-    /// Polls the status until it is as wanted; a job that has ended never will be.
+    /// Polls the job status until it satisfies `condition`. Panics if the job ends first.
     pub async fn until(&self, what: &str, condition: impl Fn(&Value) -> bool) -> Value {
         let started = Instant::now();
         let mut last = Value::Null;
@@ -292,7 +292,7 @@ impl Living {
         panic!("timed out after {DONE:?} waiting for {what}: {last:#}");
     }
 
-    /// The same for a job that may have stopped.
+    /// Polls the job status until it satisfies `condition`, even if the job has ended.
     pub async fn status_when(&self, what: &str, condition: impl Fn(&Value) -> bool) -> Value {
         let condition = &condition;
         wait::until(what, DONE, || async {
@@ -301,7 +301,8 @@ impl Living {
         .await
     }
 
-    /// From now on the target shows whole transactions only: the auditor starts.
+    /// Waits for catch-up and starts the auditor, since the target must then show only whole
+    /// transactions.
     pub async fn until_caught_up(&mut self) {
         self.until_following().await;
         self.auditor = Some(Auditor::start(&self.target));
@@ -314,7 +315,7 @@ impl Living {
         .await;
     }
 
-    /// The worker that has the follow task now.
+    /// Returns the name of the worker that runs the CDC task.
     pub async fn follower(&self) -> String {
         wait::until("a worker to run the CDC task", secs(60), || async {
             let events = self.cluster.events(JOB).await;
@@ -329,13 +330,13 @@ impl Living {
         .await
     }
 
-    /// The workload goes on for a while.
+    /// Waits until the workload has run `transactions` more transactions.
     pub async fn live_on(&self, transactions: u64) {
         self.workload().until_more(transactions).await;
     }
 
-    /// The workload ends, and the target gets its last transactions; how many there were, and how long
-    /// that took.
+    /// Stops the workload and waits until its last transactions reach the target. Returns the
+    /// commits per session, the workload's statistics and the time waited.
     pub async fn rest(&mut self) -> (Vec<u64>, Tally, Duration) {
         let workload = self.workload.take().expect("it runs");
         let (acknowledged, tally) = workload.stop().await;
@@ -345,11 +346,12 @@ impl Living {
         (acknowledged, tally, stopped.elapsed())
     }
 
-    /// The workload ends; the target gets everything, and equals the source. What went on is told.
+    /// Stops the workload, waits for zero lag, asserts that the target equals the source, and
+    /// returns statistics.
     pub async fn settle(&mut self) -> (Seen, Tally) {
         let (acknowledged, tally, until_arrived) = self.rest().await;
-        // Every session's last transaction is there; what came after it and isn't counted (a rolled
-        // back one, an addition of the test's own) shows no trace, or shows in the lag.
+        // Every session's last commit has arrived. Later uncounted transactions either left no
+        // trace (rollbacks) or show up as lag (the test's own writes).
         self.until("no lag", |status| status["follow"]["lag_ms"] == 0)
             .await;
         self.assert_same().await;
@@ -367,7 +369,7 @@ impl Living {
         (seen, tally)
     }
 
-    /// Waits for `what`; a job that has ended meanwhile is told.
+    /// Awaits `what`, and panics if the job ends first.
     async fn or_end(&self, what: impl Future<Output = ()>) {
         let ended = self.until("", |status| ENDS.iter().any(|end| status["phase"] == *end));
         tokio::select! {
@@ -376,14 +378,15 @@ impl Living {
         }
     }
 
-    /// The two ends are equal, but for what we keep there while the job lasts.
+    /// Asserts that source and target are equal, ignoring Sterna's own tables.
     pub async fn assert_same(&self) {
         let mut found = values::differences(&self.source, &self.target, &[]).await;
         found.retain(|line| !line.starts_with("sterna"));
         assert!(found.is_empty(), "{}", found.join("\n"));
     }
 
-    /// The user's command; the job ends with an exact copy and nothing of ours is left anywhere.
+    /// Runs `sterna complete` and asserts that the copy is exact and that Sterna left nothing
+    /// behind.
     pub async fn complete(self) {
         self.cluster.sterna(&["complete", "-j", JOB]).ok().await;
         let finished = self.cluster.wait_completed(JOB, DONE).await;
@@ -397,7 +400,8 @@ impl Living {
         self.end().await;
     }
 
-    /// The user gives up: the target keeps its rows, nothing of ours is left.
+    /// Runs `sterna cancel` and asserts that none of Sterna's objects remain. The target keeps its
+    /// rows.
     pub async fn cancel(self) {
         self.cluster.sterna(&["cancel", "-j", JOB]).ok().await;
         let cancelled = |status: &Value| status["phase"] == "Cancelled";
@@ -405,7 +409,8 @@ impl Living {
         self.end().await;
     }
 
-    /// No job of this cluster ran: what another command left is looked for.
+    /// Tears down a fixture whose cluster ran no job, and checks that other commands left nothing
+    /// behind.
     pub async fn discard(self) {
         self.end().await;
     }
@@ -426,14 +431,14 @@ impl Living {
             (self.from, self.source_server.take(), &self.source),
             (self.to, self.target_server.take(), &self.target),
         ];
-        // The cluster first: its sessions keep a database from being dropped.
+        // Stop the cluster first, because its sessions prevent dropping the databases.
         drop(self.cluster);
         for (engine, server, database) in both {
             ends::give_back(engine, server, database).await;
         }
     }
 
-    /// The job stops with this error; its position is kept.
+    /// Waits for the job to end and asserts that it failed with `code`.
     pub async fn until_stopped(&self, code: &str) -> Value {
         let stopped = |status: &Value| ENDS.iter().any(|end| status["phase"] == *end);
         let status = self.until("a stop", stopped).await;
@@ -442,7 +447,7 @@ impl Living {
         status
     }
 
-    /// Waits until a worker's log has the word in it.
+    /// Waits until a worker's log contains `word`.
     pub async fn until_says(&self, word: &str) {
         let workers = &self.cluster.workers;
         wait::until(word, secs(60), || async {
@@ -453,7 +458,7 @@ impl Living {
         .await;
     }
 
-    /// A transaction of `branch` that the source has prepared and nobody has ended.
+    /// Prepares a source transaction that inserts into `branch`, and leaves it unresolved.
     pub async fn prepare(&self, name: &str, row: u32) {
         let insert = format!("INSERT INTO branch VALUES ({row}, '{name}')");
         let statements = match self.source.kind {
@@ -472,7 +477,7 @@ impl Living {
         self.source.exec(&statements).await;
     }
 
-    /// `COMMIT` or `ROLLBACK` of such a one.
+    /// Resolves the prepared transaction `name`. `how` is `COMMIT` or `ROLLBACK`.
     pub async fn end_prepared(&self, how: &str, name: &str) {
         let statement = match self.source.kind {
             Kind::Postgres => format!("{how} PREPARED 'app-{name}'"),

@@ -1,4 +1,5 @@
-//! A plain copy, whose source is changed at one moment of the job in a way that replaying its log can't follow.
+//! A one-time copy whose source changes at a chosen point in a way that change-log replay cannot
+//! reproduce.
 
 use crate::harness::dumps;
 use crate::harness::hold::Hold;
@@ -10,7 +11,7 @@ struct Copy {
     lab: Lab,
     source: Database,
     target: Database,
-    /// Of every command.
+    /// Options passed to every command.
     options: &'static [&'static str],
 }
 
@@ -40,12 +41,14 @@ impl Copy {
             .args(args)
     }
 
-    /// Each pass through the fault point waits until the source has run the statements.
+    /// Runs the job, pausing every pass through the fault point until the source has run
+    /// `statements`.
     async fn run_held(&self, point: &str, statements: &[&str]) -> Finished {
         self.run_with(|hold| hold.at_each(point), statements).await
     }
 
-    /// The job stands at the fault point while the source runs the statements.
+    /// Runs the job, pausing the first pass through the fault point until the source has run
+    /// `statements`.
     async fn run(&self, point: &str, statements: &[&str]) -> Finished {
         self.run_with(|hold| hold.at(point), statements).await
     }
@@ -60,7 +63,7 @@ impl Copy {
         job.finish(soon()).await
     }
 
-    /// It has stopped for table `t`, and ends equal by what it says.
+    /// Asserts that the error advises reloading table `t`, and that doing so gives an equal copy.
     async fn goes_on(&self, stopped: &Finished) {
         assert!(stopped.stderr.contains("--reload 't'"), "{stopped}");
         self.job(&["--reload", "t"]).ok().await;
@@ -68,7 +71,7 @@ impl Copy {
     }
 }
 
-/// Its types are called as they were.
+/// The column type names do not change.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_table_gets_another_character_set() {
     let before = [
@@ -81,7 +84,8 @@ async fn a_table_gets_another_character_set() {
     copy.goes_on(&stopped).await;
 }
 
-/// Only the last proof finds it, when the job has made its triggers.
+/// Only final verification detects the change, after the job has created the triggers on the
+/// target.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_job_s_own_triggers_are_not_in_its_way() {
     let before = [
@@ -100,7 +104,7 @@ async fn the_job_s_own_triggers_are_not_in_its_way() {
     assert_eq!(copy.target.says(is_made).await, Ok(true));
 }
 
-/// After the plan, and before the source is asked to keep its changes.
+/// The table is dropped after planning and before the publication is created.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_table_is_dropped_before_its_changes_are_kept() {
     let before = [
@@ -109,7 +113,7 @@ async fn a_table_is_dropped_before_its_changes_are_kept() {
         "INSERT INTO other VALUES (1)",
     ];
     let copy = Copy::new(Kind::Postgres, &before).await;
-    // It lets readers through, and no publication.
+    // This lock allows reads but blocks creating the publication.
     let mut holder = copy.source.pg().await;
     let lock = sqlx::raw_sql("BEGIN; LOCK t IN SHARE UPDATE EXCLUSIVE MODE");
     lock.execute(&mut holder).await.expect("locked");
@@ -126,7 +130,7 @@ async fn a_table_is_dropped_before_its_changes_are_kept() {
     assert_eq!(copy.target.says(copied).await, Ok(true));
 }
 
-/// The target gets its unique keys last, and has both rows by then.
+/// Unique keys are created last, when the target already has both rows.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_unique_value_is_given_up_past_the_log() {
     let before = [
@@ -144,7 +148,8 @@ async fn a_unique_value_is_given_up_past_the_log() {
     copy.goes_on(&stopped).await;
 }
 
-/// Foreign keys wait for all tables, also for one that never comes, and has no key to refer to.
+/// Foreign key creation waits for all tables, including a dropped one that is never copied and has
+/// no key to reference.
 #[tokio::test(flavor = "multi_thread")]
 async fn foreign_keys_are_made_though_a_table_is_gone() {
     let before = [
@@ -162,7 +167,7 @@ async fn foreign_keys_are_made_though_a_table_is_gone() {
     dumps::assert_same(&copy.source, &copy.target, &[]).await;
 }
 
-/// Rows are equal without them.
+/// Comparing rows alone would not detect the missing keys.
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_that_the_target_has_lost_fail_the_proof() {
     let before = [
@@ -205,7 +210,8 @@ async fn keys_that_the_target_has_lost_fail_the_proof() {
     }
 }
 
-/// Its copy holds the row already, so that the log's is passed over; but not the new column.
+/// The copy already contains the row, so the logged insert is skipped, but the copy lacks the new
+/// column.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_table_without_a_key_gets_a_column_before_it_is_read() {
     let copy = Copy::new(Kind::Mariadb, &["CREATE TABLE t (n int)"]).await;
@@ -216,7 +222,7 @@ async fn a_table_without_a_key_gets_a_column_before_it_is_read() {
     values::assert_same(&copy.source, &copy.target, &[]).await;
 }
 
-/// The partition can't be put in place without it.
+/// The table partition cannot be attached without its renamed parent.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_partition_takes_its_renamed_table_along() {
     let before = [
@@ -234,7 +240,8 @@ async fn a_partition_takes_its_renamed_table_along() {
     let stopped = copy.run("worker-after-prepare", &since).await;
     assert!(stopped.stderr.contains("ST2015"), "{stopped}");
     let again = copy.job(&["--reload", "whole,t,u"]).run().await;
-    // In the source's catalogue a table that got the name looks like one that was swapped in.
+    // In the source's catalog, a renamed table cannot be distinguished from one that was swapped
+    // in.
     if again.code != 0 {
         assert!(again.stderr.contains("--reload 'renamed'"), "{again}");
         copy.job(&["--reload", "renamed"]).ok().await;

@@ -1,8 +1,9 @@
-//! The source keeps living: it is changed while it is copied and followed, and what arrives is
-//! whole transactions, each exactly once. `workload` (harness) changes, its auditor watches the
-//! target, the judge compares at the end.
+//! End-to-end tests of change data capture (CDC). The source receives writes during the copy and
+//! afterwards, and the target must receive whole transactions exactly once. A workload writes to
+//! the source, an auditor watches the target, and both databases are compared at the end.
 
-/// A test for each pair of engines: `name: scene, from, to;`.
+/// Defines one test per engine pair. Each entry is `test_name: function, source_engine,
+/// target_engine;`.
 macro_rules! pairs {
     ($($name:ident: $what:ident, $from:ident, $to:ident;)*) => {
         $(#[tokio::test(flavor = "multi_thread")]

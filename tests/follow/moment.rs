@@ -1,5 +1,5 @@
-//! `sterna clone` of a living source is a copy of one moment: whole transactions up to a position,
-//! and nothing after it.
+//! `sterna clone` of a source that receives writes produces a point-in-time copy: all transactions
+//! up to one position, and none after it.
 
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ use crate::harness::wait::{secs, until};
 use crate::harness::workload::audit::{Look, assert_whole};
 use crate::harness::workload::{Options, Workload};
 
-/// SQLite's log takes triggers at the source: it must be asked for.
+/// Builds the clone command. For SQLite, point-in-time mode must be requested, because it creates
+/// triggers in the source.
 fn command(living: &Living, state: &str) -> Sterna {
     let dir = &living.cluster.dir;
     let (source, target) = (&living.source.url, &living.target.url);
@@ -29,7 +30,7 @@ fn command(living: &Living, state: &str) -> Sterna {
         .args(&["-o", "json", "--partition-size", "128KiB"])
 }
 
-/// The copy begins and ends while the workload runs.
+/// Checks a copy that starts and ends while the workload runs.
 async fn of_a_living_source(from: Engine, to: Engine) {
     let Some(living) = Set::new(from, to).stage().await else {
         return;
@@ -56,7 +57,8 @@ async fn of_a_living_source(from: Engine, to: Engine) {
     living.discard().await;
 }
 
-/// The last transaction of each session that is there was its last at some moment of the copy.
+/// Asserts that each session's last transaction on the target lies between its last commits before
+/// and after the copy.
 fn assert_between(seen: &Look, before: &[u64], after: &[u64]) {
     for (session, (before, after)) in (0..).zip(before.iter().zip(after)) {
         let there = seen.last.get(&session).copied().unwrap_or_default();
@@ -66,7 +68,7 @@ fn assert_between(seen: &Look, before: &[u64], after: &[u64]) {
     }
 }
 
-/// A backup is made while the workload runs, and restored: its files alone are of one moment.
+/// Checks that a backup taken while the workload runs restores to a consistent state.
 async fn of_an_archive(from: Engine, to: Engine) {
     let Some(living) = Set::new(from, to).stage().await else {
         return;
@@ -95,7 +97,7 @@ async fn of_an_archive(from: Engine, to: Engine) {
     living.discard().await;
 }
 
-/// The workload runs while rows are copied and ends before the copy does: the moment is the last.
+/// Checks that the target has the source's final state if the workload stops during the copy.
 async fn of_a_source_that_falls_asleep(from: Engine, to: Engine) {
     let Some(living) = Set::new(from, to).stage().await else {
         return;

@@ -1,12 +1,11 @@
-//! Every pair whose source keeps living: copied, caught up with, followed, and completed, with the
-//! workload running all the time. The target shows whole transactions at every moment after
-//! catch-up, and equals the source once nothing happens any more.
+//! Copy, catch-up, CDC and completion for each engine pair, under a continuous workload. After
+//! catch-up the target always shows whole transactions, and it equals the source once writes stop.
 
 use super::living::{Living, Set};
 use crate::faults::pool::Engine;
 use crate::harness::workload;
 
-/// How many transactions the workload makes while it is followed.
+/// Returns the number of workload transactions to run during CDC.
 fn while_followed() -> u64 {
     if workload::is_full() { 20_000 } else { 400 }
 }
@@ -23,7 +22,7 @@ async fn followed(from: Engine, to: Engine) {
     living.complete().await;
 }
 
-/// A transaction that is larger than what is applied at once.
+/// Runs a transaction that is larger than one apply batch.
 async fn big(living: &Living) {
     living.workload().big().await;
 }

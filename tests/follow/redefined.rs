@@ -1,5 +1,6 @@
-//! `--drift apply`: defaults, indexes and constraints become the source's, whether its log tells of them or not. The
-//! target is asked as an application would ask it.
+//! With `--drift apply`, the target's defaults, indexes and constraints follow the source's,
+//! whether or not the change log records them. The tests probe the target with application
+//! statements.
 
 use crate::apps::Step::{Done, Refused};
 use crate::apps::{all, works};
@@ -13,7 +14,7 @@ fn drop_index(source: &Database, index: &str) -> String {
     format!("DROP INDEX {index}{on}")
 }
 
-/// What the job said, which was stopped while `changes` were made.
+/// Runs `changes` while a CDC job is stopped, completes the job, and returns its output.
 async fn followed(
     lab: &Lab,
     (source, target): (&Database, &Database),
@@ -42,7 +43,8 @@ async fn followed(
     ended.to_string()
 }
 
-/// One index goes and rows come that it would refuse; another becomes unique under its name.
+/// Drops a unique index and inserts rows that it would reject, recreates another index as unique
+/// under the same name, and changes defaults.
 async fn indexes_and_defaults(from: Kind, to: Kind) {
     let Some(lab) = Lab::new(&[from, to]).await else {
         return;
@@ -100,7 +102,7 @@ async fn indexes_and_defaults_between_engines() {
     indexes_and_defaults(Kind::Postgres, Kind::Sqlite).await;
 }
 
-/// The target refuses a row before anybody has seen that the source's table takes it.
+/// The target rejects a row before the job has noticed that the source's constraints changed.
 #[tokio::test(flavor = "multi_thread")]
 async fn constraints_come_with_a_new_copy() {
     let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
@@ -121,7 +123,8 @@ async fn constraints_come_with_a_new_copy() {
     works(&steps, &target, "constraints").await;
 }
 
-/// A comment is no reason to copy a table again, and isn't lost in silence where something else of the table is carried.
+/// A changed comment does not cause a reload, but it must be reported even if other changes to the
+/// table are applied.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_comment_that_is_not_carried_is_named() {
     for (kind, comment) in [
@@ -143,7 +146,7 @@ async fn a_comment_that_is_not_carried_is_named() {
     }
 }
 
-/// MariaDB lets a foreign key refer to the beginning of a key, PostgreSQL doesn't.
+/// MariaDB lets a foreign key reference a prefix of a key; PostgreSQL does not.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_foreign_key_that_the_target_can_t_have_any_more_is_named() {
     let lab = Lab::new(&[Kind::Mariadb, Kind::Postgres]).await;

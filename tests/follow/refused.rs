@@ -1,12 +1,13 @@
-//! What can't be followed is refused by name before anything is touched, or, where the user only
-//! wants a copy, said in a note: keyless tables without old rows, logs without whole rows.
+//! Sources that do not support CDC, such as keyless tables without a full replica identity or
+//! binlogs without full row images. `--follow` is rejected before anything is changed, and a
+//! one-time copy succeeds with a note.
 
 use super::living::{Living, Set};
 use crate::faults::pool::Engine;
 use crate::harness::oracle::values;
 use crate::harness::process::{Finished, Sterna};
 
-/// The exit status of a source whose log can't be used as it is.
+/// Exit status when the source's change log is unusable as configured.
 const LOG_UNUSABLE: i32 = 8;
 
 fn command(living: &Living, state: &str) -> Sterna {
@@ -20,7 +21,8 @@ fn command(living: &Living, state: &str) -> Sterna {
     ])
 }
 
-/// `--follow` is refused with the word in it, and nothing is made at the target.
+/// Asserts that `--follow` fails with an error that contains `word`, and creates nothing on the
+/// target.
 async fn refuses(living: &Living, word: &str) -> Finished {
     let refused = command(living, "refused").args(&["--follow"]).run().await;
     assert_eq!(refused.code, LOG_UNUSABLE, "{refused}");
@@ -34,7 +36,7 @@ async fn refuses(living: &Living, word: &str) -> Finished {
     refused
 }
 
-/// Without `--follow` the same source is copied as before, and the report says what it isn't.
+/// Asserts that a copy without `--follow` succeeds with a note that contains `word`.
 async fn is_copied_with_a_note(living: &Living, word: &str) {
     let copied = command(living, "copied").args(&["-o", "json"]).ok().await;
     let report = copied.json();
@@ -79,7 +81,7 @@ async fn a_binary_log_of_statements() {
     living.discard().await;
 }
 
-/// In PostgreSQL a cascade is logged as any other change.
+/// PostgreSQL writes cascaded changes to the WAL like any other change.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cascade_of_postgres_is_followed() {
     let engine = Engine::PostgresPrepared;

@@ -1,6 +1,5 @@
-//! Tables are copied again, alone, while the others are followed: on the user's word, and by itself
-//! where a table isn't any more what was copied. Whoever reads the target sees whole transactions all
-//! the while.
+//! Reloading tables while CDC continues for the others, on request or automatically after a schema
+//! change. Readers of the target see whole transactions throughout.
 
 use super::living::{DONE, JOB, Living, Set};
 use crate::apps::Step::{Done, Refused};
@@ -13,19 +12,19 @@ use crate::harness::process::Sterna;
 use crate::harness::wait;
 
 impl Living {
-    /// The user's command for some tables.
+    /// Runs `sterna reload` for `tables`.
     pub async fn reload(&self, tables: &[&str]) {
         let tables = tables.join(",");
         let args = ["reload", "-j", JOB, "-t", &tables];
         self.cluster.sterna(&args).ok().await;
     }
 
-    /// New copies of tables are in the place of the old ones.
+    /// Waits until the first reload has swapped in its tables.
     pub async fn until_reloaded(&self) {
         self.until_reloaded_again(1).await;
     }
 
-    /// The same for the last of so many commands.
+    /// Waits until `times` reloads have finished.
     async fn until_reloaded_again(&self, times: usize) {
         wait::until("the tables to be reloaded", DONE, || async {
             let events = self.cluster.events(JOB).await;
@@ -52,8 +51,8 @@ async fn alone(from: Engine, to: Engine) {
     living.complete().await;
 }
 
-/// From SQLite rows are told as they are when the log is read, so the copy may be ahead of the other
-/// tables for a moment: nobody audits.
+/// SQLite CDC reports rows as they are when the change log is read, so a reloaded table may briefly
+/// be ahead of the others. The auditor is therefore not started.
 #[tokio::test(flavor = "multi_thread")]
 async fn alone_from_sqlite() {
     let set = Set::new(Engine::Sqlite, Engine::Sqlite);
@@ -66,13 +65,13 @@ async fn alone_from_sqlite() {
     living.complete().await;
 }
 
-/// Everything that isn't a plain addition, and tables that come and go.
+/// Checks automatic reloads after a type change, a dropped column and a new table.
 async fn by_itself(from: Engine, to: Engine) {
     let set = Set::new(from, to).drift("apply").before(|_| {
         vec![
             "CREATE TABLE two (id int PRIMARY KEY, n int, m int)",
             "INSERT INTO two VALUES (7, 7, 7)",
-            // Names of foreign keys are their database's, in MySQL.
+            // In MySQL, foreign key names must be unique within the database.
             "CREATE TABLE one (id int PRIMARY KEY, n int, m int, CONSTRAINT one_two FOREIGN KEY (m) \
              REFERENCES two (id))",
             "INSERT INTO one VALUES (1, 1, 7), (2, 2, 7)",
@@ -99,7 +98,8 @@ async fn by_itself(from: Engine, to: Engine) {
     living.complete().await;
 }
 
-/// A value that the target can't hold stops the job; mended at the source, it is still in the log.
+/// A value that the target cannot store stops the job. After it is fixed on the source, the change
+/// log still contains it.
 #[tokio::test(flavor = "multi_thread")]
 async fn after_a_value_was_mended() {
     let set = Set::new(Engine::Mariadb, Engine::PostgresPrepared).before(|_| {
@@ -119,8 +119,8 @@ async fn after_a_value_was_mended() {
     living.complete().await;
 }
 
-/// Between two PostgreSQL servers each partition is a table of its own: one alone, one that came, and their
-/// root, whose partitions stay.
+/// Between PostgreSQL servers each table partition is a separate table. Reloads one partition, a
+/// new partition, and the parent, which must keep its partitions.
 #[tokio::test(flavor = "multi_thread")]
 async fn partitions_of_postgres() {
     let engine = Engine::PostgresPrepared;
@@ -152,7 +152,8 @@ async fn partitions_of_postgres() {
     living.complete().await;
 }
 
-/// The key that others refer to gets another type, and so do they; they are copied again one after the other.
+/// A referenced key and its referencing column both change type, and their tables are reloaded in
+/// sequence.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_key_that_is_referred_to_gets_another_type() {
     for kind in [Kind::Mysql9, Kind::Mariadb, Kind::Postgres] {
@@ -199,7 +200,7 @@ async fn a_key_that_is_referred_to_gets_another_type() {
     }
 }
 
-/// MariaDB lets a foreign key refer to the beginning of a key; MySQL does only when it is asked to.
+/// MariaDB lets a foreign key reference a prefix of a key; MySQL does so only with a setting.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_key_that_is_referred_to_gets_another_column() {
     let Some(lab) = Lab::new(&[Kind::Mariadb, Kind::Mysql9]).await else {
@@ -227,7 +228,8 @@ async fn a_key_that_is_referred_to_gets_another_column() {
     .await;
 }
 
-/// As where old months are let go. The target keeps their rows, but not among those of the table.
+/// Typical when old months are purged. The target keeps the rows of such a partition, but detaches
+/// it.
 #[tokio::test(flavor = "multi_thread")]
 async fn partitions_that_were_dropped_or_renamed_leave_their_table() {
     let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
@@ -262,7 +264,8 @@ async fn partitions_that_were_dropped_or_renamed_leave_their_table() {
     }
 }
 
-/// Every partition is equal to the source's all along: what counts is what the table of that name gives its readers.
+/// Each table partition equals the source's throughout, so the test checks the rows returned
+/// through the parent.
 #[tokio::test(flavor = "multi_thread")]
 async fn partitions_go_to_the_table_that_they_are_a_part_of_by_now() {
     let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
@@ -303,7 +306,7 @@ async fn partitions_go_to_the_table_that_they_are_a_part_of_by_now() {
     }
 }
 
-/// Its rows are in no table that is compared, and whoever reads the whole finds them.
+/// The extra partition's rows are in no compared table, but queries on the parent return them.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_partition_that_only_the_target_has_is_a_difference() {
     let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
@@ -326,8 +329,8 @@ async fn a_partition_that_only_the_target_has_is_a_difference() {
     verify().args(&["-x", "visit_old"]).ok().await;
 }
 
-/// A copy has the foreign keys that the source has by now, also one to a table that the job doesn't know of yet. Whether
-/// that table is copied afterwards or left out, the job ends.
+/// A reloaded table gets the source's current foreign keys, including one to a table that is not
+/// yet part of the job. The job completes whether that table is then loaded or excluded.
 #[tokio::test(flavor = "multi_thread")]
 async fn with_a_key_to_a_table_that_is_not_there_yet() {
     let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
@@ -376,7 +379,8 @@ pairs! {
     by_itself_from_postgres: by_itself, PostgresPrepared, PostgresPrepared;
 }
 
-/// SQLite keeps a key whose table is dropped. The child is as the source's after one copy, and not copied for ever.
+/// SQLite keeps a foreign key whose parent table is dropped. The child must match the source after
+/// one reload instead of being reloaded forever.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_child_outlives_its_parent() {
     let set = Set::new(Engine::Sqlite, Engine::Sqlite)

@@ -1,5 +1,5 @@
-//! What a job that follows does to its source: a log that isn't held while nothing happens, a
-//! prepared transaction that is older than the phase, a cancel that leaves nothing.
+//! Interaction of a CDC job with its source: an idle replication slot retains no WAL, prepared
+//! transactions may span job phases, and `cancel` leaves nothing behind.
 
 use super::living::{JOB, Set};
 use crate::faults::hands::texts;
@@ -8,7 +8,8 @@ use crate::faults::pool::Engine;
 use crate::harness::hold::Hold;
 use crate::harness::wait::{secs, until};
 
-/// Nothing happens in what is followed, much elsewhere on the server: the slot moves on.
+/// The replication slot advances while the replicated database is idle and another database is
+/// written.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_idle_slot_does_not_hold_the_log() {
     let engine = Engine::PostgresPrepared;
@@ -28,7 +29,8 @@ async fn an_idle_slot_does_not_hold_the_log() {
     living.complete().await;
 }
 
-/// A paused job reads nothing; its cluster says that it needs the slot.
+/// A paused job does not read its replication slot, but the cluster reports that the slot is still
+/// needed.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_slot_of_a_paused_job_stays() {
     let engine = Engine::PostgresPrepared;
@@ -40,7 +42,7 @@ async fn the_slot_of_a_paused_job_stays() {
     let slots = texts(&living.source, own).await;
     let drop = ["operator", "slot", "drop", &living.source.url, &slots[0]];
     let refused = living.cluster.sterna(&drop).run().await;
-    // At the addresses that were given.
+    // The remedy uses the coordinator addresses that the user gave.
     let way_on = format!("sterna -C {} cancel -j {JOB}", living.cluster.addresses());
     let said = refused.code == 7 && refused.stderr.contains(&way_on);
     assert!(said, "{refused}");
@@ -56,7 +58,8 @@ async fn cancelled(engine: Engine) {
     living.cancel().await;
 }
 
-/// Prepared while rows are copied, committed while they are followed; another one rolled back.
+/// Prepares two source transactions during the copy, then commits one and rolls back the other
+/// during CDC.
 async fn prepared_while_copying(engine: Engine) {
     let set = Set::new(engine, engine).before(matter::for_xa);
     let hold = Hold::new();

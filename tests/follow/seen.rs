@@ -1,9 +1,9 @@
-//! What a living scene measured, and how it is said.
+//! Statistics of a CDC test run and their text format.
 
 use std::fmt;
 use std::time::Duration;
 
-/// What a scene measured.
+/// Transaction count, audit counts and timings of a CDC test run.
 #[derive(Clone, Debug)]
 pub struct Seen {
     pub committed: u64,

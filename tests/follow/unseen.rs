@@ -1,22 +1,24 @@
-//! What a source's log doesn't tell: rows that came, went or changed without a row event. The last
-//! proof believes no log, so that the job ends with equal rows, or stops and names the table.
+//! Source rows that are inserted, deleted or changed without a row event in the change log. Final
+//! verification does not trust the log, so the job either ends with equal rows or stops and names
+//! the table.
 
 use crate::harness::hold::Hold;
 use crate::harness::lab::{Database, Kind, Lab};
 use crate::harness::oracle::values;
 use crate::harness::process::{Finished, soon};
 
-/// The exit status of rows that differ.
+/// Exit status when rows differ.
 const DIFFERS: i32 = 10;
 
-/// One change, and the table that it is about.
+/// An unlogged change, with its setup and the affected table.
 struct Unseen {
     table: &'static str,
     before: &'static [&'static str],
     then: &'static [&'static str],
 }
 
-/// Follows until it is in sync, stops, changes the source, and goes on to the end.
+/// Runs CDC until it is in sync, stops the job, changes the source, and runs the job with
+/// `--complete`.
 async fn followed(lab: &Lab, kind: Kind, case: &Unseen) -> (Database, Database, Finished) {
     let source = lab.database(kind, "unseen").await;
     let target = lab.database(kind, "unseen_copy").await;
@@ -124,8 +126,8 @@ async fn rows_that_postgres_does_not_log() {
     );
 }
 
-/// The proof stands still while all tables are written to, in one transaction: what the log has of it is
-/// known to all once the first of them has asked.
+/// One transaction writes to all tables while verification is paused. The change log is read for
+/// the first table, and the result is shared with the others.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_last_proof_reads_the_log_once_for_all_tables() {
     const TABLES: usize = 6;
@@ -164,7 +166,8 @@ async fn the_last_proof_reads_the_log_once_for_all_tables() {
     assert!(told + 1 >= TABLES, "{ended}");
 }
 
-/// A statement in place of its rows, after the last change that was applied: that rows differ says nothing of the copy.
+/// A write logged as a statement after the last applied change makes verification inconclusive:
+/// differing rows do not show that the copy is wrong.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_statement_beyond_the_position_is_named_by_the_last_proof() {
     let lab = Lab::new(&[Kind::Mariadb]).await.expect("never off");
@@ -177,7 +180,7 @@ async fn a_statement_beyond_the_position_is_named_by_the_last_proof() {
         .exec(&["INSERT INTO a VALUES (1)", "INSERT INTO b VALUES (1)"])
         .await;
     let hold = Hold::new();
-    // The first table is read by then, the second isn't.
+    // At the fault point, the first table has been read and the second has not.
     let last = lab.follow(
         &source,
         &target,

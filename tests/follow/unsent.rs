@@ -1,5 +1,5 @@
-//! Large values that an update didn't touch aren't in PostgreSQL's log: rows that have one get other
-//! keys, are deleted, exchange unique values, while they are copied and after.
+//! Unchanged TOAST values, which PostgreSQL omits from the WAL record of an update. Rows with such
+//! values change keys, are deleted and swap unique values, during and after the copy.
 
 use super::living::{Living, Set};
 use crate::faults::hands::texts;
@@ -19,15 +19,15 @@ fn pages(_: &Database) -> Vec<&'static str> {
     ]
 }
 
-/// Each transaction gives a row another key, deletes one that had got one, and adds a new one: there
-/// are [`ROWS`] at every moment.
+/// Transactions that each change one row's key, delete a previously moved row and insert a new one,
+/// so the table always has [`ROWS`] rows.
 const MOVES: &str = "DO $$ BEGIN FOR i IN 1..6000 LOOP \
      UPDATE page SET id = id + 1000000 WHERE id = i; \
      IF i > 25 THEN DELETE FROM page WHERE id = i - 25 + 1000000; \
      INSERT INTO page VALUES (i + 3000000, repeat('y', 2500), 'n' || i); END IF; \
      COMMIT; PERFORM pg_sleep(0.0005); END LOOP; END $$";
 
-/// The first row's value goes to the second, which is small, and back comes the second's.
+/// Swaps the unique values of a row with a TOAST value and a small row.
 const EXCHANGE: &str = "DO $$ BEGIN \
      INSERT INTO page VALUES (1, repeat(md5('1'), 90), 'x'), (2, 'small', 'y'); COMMIT; \
      UPDATE page SET code = '~' WHERE id = 1; UPDATE page SET code = 'x' WHERE id = 2; \
@@ -67,8 +67,8 @@ async fn following_goes_on_and_ends_equal() {
     living.complete().await;
 }
 
-/// To another engine a generated column is an ordinary one: here it is made from a value that isn't sent and
-/// one that is.
+/// Returns the setup of a table with a column generated from a TOAST value and a small value. On
+/// another engine it becomes an ordinary column.
 fn notes(_: &Database) -> Vec<&'static str> {
     vec![
         "CREATE TABLE note (id int PRIMARY KEY, title varchar(40) NOT NULL, body text, about \
@@ -85,7 +85,7 @@ const RENAMED: &str = "DO $$ BEGIN FOR i IN 1..1500 LOOP \
      IF i % 5 = 0 THEN UPDATE note SET body = repeat(md5(title), 90) WHERE id = i; END IF; \
      COMMIT; PERFORM pg_sleep(0.0005); END LOOP; END $$";
 
-/// Whatever moment the rows are of, this is true for each.
+/// Asserts that every row's generated value matches its inputs, which holds at any point in time.
 async fn assert_made(target: &Database) {
     let wrong = "SELECT concat(count(*), '') FROM note WHERE about <> concat(title, md5(body))";
     assert_eq!(texts(target, wrong).await, ["0"]);
@@ -118,7 +118,7 @@ async fn what_is_made_of_them_is_right_while_they_are_followed() {
     living.complete().await;
 }
 
-/// What the log doesn't tell is read at the source, which has gone on since.
+/// Values missing from the WAL are read from the source table, which has been altered since.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_table_that_is_altered_before_they_are_read_is_copied_again() {
     let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");

@@ -1,4 +1,5 @@
-//! One table is in the way of a job that follows. What its message says to do leads on, and never back to the beginning.
+//! Remedies for a CDC job that a single table has stopped. Following the error's advice lets the
+//! job continue without restarting from scratch.
 
 use crate::harness::hold::Hold;
 use crate::harness::lab::{Database, Kind, Lab};
@@ -7,7 +8,7 @@ use crate::harness::process::{Finished, Sterna, soon};
 
 const APPLY: [&str; 2] = ["--drift", "apply"];
 
-/// Tables `t` and `other`, which were copied and followed by a job that is stopped.
+/// A stopped CDC job that has copied the tables `t` and `other`.
 struct Stopped {
     lab: Lab,
     source: Database,
@@ -40,7 +41,7 @@ impl Stopped {
         job.args(&["--complete"]).run().await
     }
 
-    /// It stops, and says all of that.
+    /// Asserts that completing the job fails with an error that contains all of `words`.
     async fn stops(&self, args: &[&str], words: &[&str]) -> Finished {
         let stopped = self.complete(args).await;
         assert_ne!(stopped.code, 0, "{stopped}");
@@ -85,7 +86,7 @@ async fn all_tables_that_cannot_be_followed_are_named_at_once() {
     }
 }
 
-/// Its old copy isn't one that the source has dropped.
+/// The excluded table still exists in the source, so `--dropped drop` must keep its copy.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_table_that_cannot_be_copied_again_is_left_out() {
     let job = Stopped::new(Kind::Postgres, &APPLY).await;
@@ -103,7 +104,7 @@ async fn a_table_that_cannot_be_copied_again_is_left_out() {
     assert_eq!(job.target.says(both).await, Ok(true));
 }
 
-/// The log doesn't say what the key was before, nor what it has done.
+/// The binlog records neither the foreign key's earlier definition nor its cascaded changes.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_key_that_cascades_unlogged_comes_and_goes_with_a_new_copy() {
     let job = Stopped::new(Kind::Mariadb, &[]).await;
@@ -115,7 +116,7 @@ async fn a_key_that_cascades_unlogged_comes_and_goes_with_a_new_copy() {
     ];
     job.source.exec(&comes).await;
     let (source, target) = (&job.source, &job.target);
-    // Without --complete: it is to follow on afterwards.
+    // Omit --complete, because CDC must continue afterwards.
     let stopped = job.lab.follow(source, target, &[]).run().await;
     for words in ["changes rows without logging", "--reload 't'"] {
         assert!(stopped.stderr.contains(words), "{words}: {stopped}");
@@ -158,7 +159,7 @@ async fn a_table_that_somebody_changed_at_the_target_is_copied_again_alone() {
     }
 }
 
-/// Its counter is asked for after the replay, and before anybody follows.
+/// The table's sequence value is read after the replay and before CDC starts.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_table_that_gets_another_name_while_indexes_are_made_is_copied_by_that() {
     let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
@@ -227,7 +228,7 @@ async fn a_renamed_table_stops_its_job_once() {
         .await;
 }
 
-/// The target's table has all columns of the source's, though nobody has altered it.
+/// The target table has all of the source's columns, although it was not altered to match.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_column_that_was_moved_is_not_taken_for_one_that_the_target_has() {
     let job = Stopped::new(Kind::Mariadb, &[]).await;
@@ -236,7 +237,8 @@ async fn a_column_that_was_moved_is_not_taken_for_one_that_the_target_has() {
     job.ends_equal(&["--reload", "t"]).await;
 }
 
-/// The old table takes the rows of the new one, so nothing shows whether the target's was swapped too.
+/// The old table accepts the new table's rows, so nothing shows whether the target table was
+/// swapped too.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_that_the_target_would_not_show_is_not_taken_for_made_there() {
     let job = Stopped::new(Kind::Mariadb, &[]).await;
@@ -271,7 +273,7 @@ async fn rows_that_were_logged_in_part_are_copied_again() {
     job.ends_equal(&[]).await;
 }
 
-/// The target's own row would go with the table that a new copy replaces.
+/// A reload would delete the row that the target had before the job.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_table_with_rows_of_others_is_not_copied_again() {
     let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
@@ -298,7 +300,7 @@ async fn a_table_with_rows_of_others_is_not_copied_again() {
     );
 }
 
-/// It says nothing of where the job leads.
+/// TLS options do not identify the job's endpoints.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_goes_on_with_other_words_for_tls() {
     let lab = Lab::new(&[Kind::Postgres]).await.expect("never off");
@@ -328,7 +330,8 @@ async fn a_job_goes_on_with_other_words_for_tls() {
     assert!(ended.stderr.contains("going on where"), "{ended}");
 }
 
-/// It is read once for each table that it names, and is prepared before the position the second time.
+/// The transaction is read once per table that it changes. The second time, its PREPARE precedes
+/// the saved position.
 #[tokio::test(flavor = "multi_thread")]
 async fn statements_of_an_xa_transaction_are_all_found() {
     let job = Stopped::new(Kind::Mariadb, &APPLY).await;
@@ -346,7 +349,8 @@ async fn statements_of_an_xa_transaction_are_all_found() {
     job.ends_equal(&APPLY).await;
 }
 
-/// SQLite has a table's UNIQUE from its first row on, and partitions are read at different moments.
+/// A SQLite target enforces UNIQUE from the first row on, and partitions are read at different
+/// times.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_unique_value_that_moves_during_the_copy_costs_its_table_alone() {
     let lab = Lab::new(&[Kind::Sqlite]).await.expect("never off");
@@ -388,7 +392,7 @@ async fn a_unique_value_that_moves_during_the_copy_costs_its_table_alone() {
     }
 }
 
-/// The old copy is dropped after the exchange, with whatever hangs on it by then.
+/// The old table is dropped after the table swap, which must not drop objects that depend on it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reload_takes_nothing_of_the_target_s_own_along() {
     let job = Stopped::new(Kind::Postgres, &[]).await;

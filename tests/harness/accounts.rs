@@ -1,12 +1,14 @@
 //! The database accounts that Sterna uses in end-to-end tests.
 //!
-//! Tests prepare and inspect their databases as `root` or `postgres`, and pass the same URLs to Sterna. Before a
-//! command starts, the harness replaces that superuser, in the arguments and in the job file, by a password account
-//! with the privileges listed in docs/operations.md and docs/cutover.md. A URL is left unchanged if it names another
-//! user, contains a password, or leads neither to a server of the harness nor to a `Proxy` in front of one.
+//! Tests prepare and inspect their databases as `root` or `postgres`, and pass the same URLs to
+//! Sterna. Before a command starts, the harness replaces that superuser, in the arguments and in
+//! the job file, by a password account with the privileges listed in docs/setup/ and
+//! docs/guides/cutover-failback.md. A URL is left unchanged if it names another user, contains a
+//! password, or points neither to a server of the harness nor to a `Proxy` in front of one.
 //!
-//! A test that needs more calls [`use_superuser`] or `Sterna::superuser` with its reason.
-//! `STERNA_TEST_ACCOUNTS=superuser` does so for all tests, to find out whether privileges cause a failure.
+//! A test that needs more privileges calls [`use_superuser`] or `Sterna::superuser` with its
+//! reason. `STERNA_TEST_ACCOUNTS=superuser` does so for all tests, to find out whether privileges
+//! cause a failure.
 
 pub mod mysql;
 
@@ -17,13 +19,14 @@ use std::sync::Mutex;
 use super::ports;
 use super::postgres::ACCOUNT_PASSWORD;
 
-/// The variable that a cluster's job file names as its password. Every process gets it.
+/// The environment variable from which a cluster's job file reads its password. It is set for every
+/// process.
 const PASSWORD_VARIABLE: &str = "TEST_DATABASE_PASSWORD";
 
 /// Profiles chosen by tests, by working directory.
 static PROFILES: Mutex<BTreeMap<PathBuf, Profile>> = Mutex::new(BTreeMap::new());
 
-/// Which accounts a command uses.
+/// The set of database accounts that a command uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Profile {
     /// The default: a source account that can read the binlog or WAL, and a target account.
@@ -36,7 +39,8 @@ pub enum Profile {
     Superuser(&'static str),
 }
 
-/// PostgreSQL's are created with the server (`harness::postgres`), MySQL's on first use ([`mysql`]).
+/// A test account. PostgreSQL accounts are created with the server, and MySQL accounts on first
+/// use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Account {
     Reader,
@@ -124,7 +128,8 @@ pub fn substitute(
                 let is_for_cluster = has("apply") && !has("--drift");
                 sides.extend(substitute_in_job_file(&path, chosen, is_for_cluster));
             }
-            // The URLs are in the plan, which asks for a password only where `verify` had one.
+            // The URLs are in the repair plan, which needs a password only for the sides on which
+            // `verify` used one.
             "--plan" if has("repair") => sides.extend([Side::Source, Side::Target]),
             _ => {}
         }
@@ -177,7 +182,7 @@ fn substitute_in_job_file(path: &Path, chosen: Option<Profile>, is_for_cluster: 
     sides
 }
 
-/// The URL with the account of that side; None if the URL is to stay as it is.
+/// Returns the URL with the account for `side`, or `None` if the URL must stay unchanged.
 fn with_account(text: &str, side: Side, profile: Profile) -> Option<String> {
     let account = side.account(profile)?;
     let url = url::Url::parse(text).ok()?;

@@ -1,6 +1,6 @@
-//! Questions that a test asks while it waits, hundreds of times: a process for each would take as much of the
-//! machine as the job that is waited for. The answers are those that `sterna … -o json` prints; what a command
-//! itself says is asked of the command.
+//! Direct gRPC queries to the admin API, for tests that poll. Starting a CLI process for each poll
+//! would use as much CPU as the job under test. The responses equal the output of
+//! `sterna … -o json`. Tests of CLI output must run the CLI instead.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use serde_json::Value;
 use tonic::transport::Endpoint;
 use tonic::{Response, Status};
 
-/// As a command has them.
+/// The same timeouts that the CLI uses.
 const CONNECT: Duration = Duration::from_secs(2);
 const ANSWER: Duration = Duration::from_millis(CONNECT_DEADLINE_MS);
 
@@ -25,7 +25,7 @@ pub enum Question<'a> {
     Peers,
 }
 
-/// The answer of the first of these coordinators that has one now.
+/// Returns the response of the first coordinator that answers successfully.
 pub async fn ask(addresses: &[&str], question: Question<'_>) -> Option<Value> {
     for address in addresses {
         let answer = tokio::time::timeout(ANSWER, ask_one(address, question)).await;
@@ -36,7 +36,7 @@ pub async fn ask(addresses: &[&str], question: Question<'_>) -> Option<Value> {
     None
 }
 
-/// None = nobody listens there.
+/// Queries one coordinator. Returns `None` if the connection fails.
 async fn ask_one(
     address: &str,
     question: Question<'_>,

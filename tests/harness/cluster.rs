@@ -1,4 +1,4 @@
-//! Clusters: coordinators and workers as processes on loopback, and the questions a test asks them.
+//! Runs a test cluster of coordinator and worker processes on loopback, and queries its state.
 
 use std::time::{Duration, Instant};
 
@@ -9,35 +9,35 @@ use super::ports::free_port;
 use super::process::{Dir, Finished, Running, Sterna};
 use super::wait::{LEAST, secs, until};
 
-/// A running cluster; everything is killed when it is dropped.
+/// A running cluster. Dropping it kills all its processes.
 pub struct Cluster {
     pub dir: Dir,
     pub coordinators: Vec<Coordinator>,
     pub workers: Vec<Running>,
     pub slots: u32,
-    /// Further arguments of every coordinator.
+    /// Additional arguments for every coordinator.
     pub coordinator_args: Vec<String>,
     env: Vec<(String, String)>,
     coordinator_env: Vec<(String, String)>,
 }
 
-/// One coordinator and what is needed to start it again.
+/// A coordinator process and the settings needed to restart it.
 pub struct Coordinator {
     pub name: String,
     pub address: String,
     pub http: String,
-    /// The network namespace it lives in, where it isn't the machine's.
+    /// The coordinator's network namespace, or `None` for the host's.
     pub netns: Option<String>,
     pub process: Option<Running>,
 }
 
 impl Cluster {
-    /// `coordinators` coordinators and `workers` workers, with a leader elected.
+    /// Starts the given numbers of coordinators and workers, and waits for a leader.
     pub async fn start(coordinators: usize, workers: usize) -> Cluster {
         Cluster::with_env(coordinators, workers, &[]).await
     }
 
-    /// The same with environment variables for every process.
+    /// Starts a cluster with additional environment variables for every process.
     pub async fn with_env(coordinators: usize, workers: usize, env: &[(&str, &str)]) -> Cluster {
         let mut cluster = Cluster::planned(coordinators);
         cluster.env = owned(env);
@@ -48,7 +48,7 @@ impl Cluster {
         cluster
     }
 
-    /// One of which nothing runs yet.
+    /// Creates a cluster without starting any process.
     pub fn planned(coordinators: usize) -> Cluster {
         Cluster {
             dir: Dir::new(),
@@ -61,7 +61,7 @@ impl Cluster {
         }
     }
 
-    /// Environment variables of every coordinator that is started from now on.
+    /// Sets the environment variables of coordinators that are started later.
     pub fn set_coordinator_env(&mut self, env: &[(&str, &str)]) {
         self.coordinator_env = owned(env);
     }
@@ -74,7 +74,7 @@ impl Cluster {
         self.leader().await;
     }
 
-    /// Every coordinator's address, as `--join` and `-C` take them.
+    /// Returns the addresses of all coordinators in the format of `--join` and `-C`.
     pub fn addresses(&self) -> String {
         let addresses: Vec<_> = self
             .coordinators
@@ -84,7 +84,7 @@ impl Cluster {
         addresses.join(",")
     }
 
-    /// What every coordinator has beside its name and addresses.
+    /// Adds the arguments and environment variables that all coordinators share.
     fn as_coordinator(&self, mut sterna: Sterna) -> Sterna {
         for arg in &self.coordinator_args {
             sterna = sterna.args(&[arg]);
@@ -102,7 +102,7 @@ impl Cluster {
         sterna
     }
 
-    /// Starts (or restarts on its data) the coordinator at `index`.
+    /// Starts the coordinator at `index`, reusing its data directory if it exists.
     pub fn start_coordinator(&mut self, index: usize) {
         let all = self.addresses();
         let expect = self.coordinators.len().to_string();
@@ -126,7 +126,7 @@ impl Cluster {
         self.coordinators[index].process = Some(process);
     }
 
-    /// Starts one more coordinator that waits to be added; its address.
+    /// Starts another coordinator, which waits to be added to the cluster. Returns its address.
     pub async fn add_coordinator(&mut self) -> String {
         let index = self.coordinators.len();
         let new = Coordinator::new(index + 1);
@@ -144,7 +144,7 @@ impl Cluster {
         self.coordinators[index].address.clone()
     }
 
-    /// Adds a worker; `env` is its own.
+    /// Starts a worker. `env` applies to this worker only.
     pub fn start_worker(&mut self, name: &str, env: &[(&str, &str)]) {
         let slots = self.slots.to_string();
         let all = self.addresses();
@@ -156,31 +156,31 @@ impl Cluster {
         self.workers.push(sterna.spawn());
     }
 
-    /// The worker process of that name.
+    /// Returns the worker process with the given name.
     pub fn worker(&mut self, name: &str) -> &mut Running {
         let found = self.workers.iter_mut().find(|worker| worker.name == name);
         found.unwrap_or_else(|| panic!("there is no worker {name}"))
     }
 
-    /// `sterna ARGS… -C all coordinators`.
+    /// Builds a `sterna` command with `-C` set to all coordinators.
     pub fn sterna(&self, args: &[&str]) -> Sterna {
         Sterna::new(self.dir.path(), args).args(&["-C", &self.addresses()])
     }
 
-    /// What the cluster answers now, without a command; None if nobody does.
+    /// Queries the admin API directly. Returns `None` if no coordinator responds.
     pub async fn asked(&self, question: Question<'_>) -> Option<Value> {
         let coordinators = self.coordinators.iter();
         let addresses: Vec<&str> = coordinators.map(|c| c.address.as_str()).collect();
         ask(&addresses, question).await
     }
 
-    /// The answer of a command as JSON.
+    /// Runs a command with `-o json` and returns its parsed output.
     pub async fn json(&self, args: &[&str]) -> Value {
         let finished = self.sterna(args).args(&["-o", "json"]).ok().await;
         finished.json()
     }
 
-    /// The name of the leader, asked of `address` alone.
+    /// Returns the leader's name according to the coordinator at `address`.
     pub async fn leader_by(&self, address: &str) -> Option<String> {
         let peers = ask(&[address], Question::Peers).await?;
         let peers = peers["peers"].as_array()?;
@@ -188,7 +188,7 @@ impl Cluster {
         leader["name"].as_str().map(str::to_owned)
     }
 
-    /// The name of the leader, by the first running coordinator that knows one which runs.
+    /// Returns the first running leader that any running coordinator reports, without waiting.
     pub async fn leader_now(&self) -> Option<String> {
         for coordinator in self.coordinators.iter().filter(|c| c.process.is_some()) {
             if let Some(name) = self.leader_by(&coordinator.address).await
@@ -202,7 +202,7 @@ impl Cluster {
         None
     }
 
-    /// The name of the leader, once there is one.
+    /// Waits for a leader and returns its name.
     pub async fn leader(&self) -> String {
         until("a leader", secs(30), || self.leader_now()).await
     }
@@ -211,7 +211,8 @@ impl Cluster {
         self.coordinators.iter().position(|c| c.name == name)
     }
 
-    /// `kill -9` of the leader; how long it took until list-peers named another one.
+    /// Kills the leader with SIGKILL. Returns its name and the time until the peer list showed a
+    /// new leader.
     pub async fn kill_leader(&mut self) -> (String, Duration) {
         let old = self.leader().await;
         let index = self.index_of(&old).expect("the leader belongs to this cluster");
@@ -227,7 +228,7 @@ impl Cluster {
         (old, killed.elapsed())
     }
 
-    /// Waits until that many workers are live.
+    /// Waits until at least `count` workers are live.
     pub async fn until_workers(&self, count: usize) {
         until("the workers to join", secs(30), || async {
             let list = self.asked(Question::Workers).await?;
@@ -238,7 +239,7 @@ impl Cluster {
         .await;
     }
 
-    /// Waits until the members are as `condition` wants them.
+    /// Waits until the peer list satisfies `condition`.
     pub async fn until_peers(&self, what: &str, condition: impl Fn(&[Value]) -> bool) {
         let condition = &condition;
         until(what, secs(30), || async move {
@@ -254,7 +255,7 @@ impl Cluster {
         self.sterna(&["apply", "-f", &file]).run().await
     }
 
-    /// A job file of these endpoints; `more` is further TOML for its end.
+    /// Writes a job file for the endpoints, with `more` appended as TOML. Returns its path.
     pub fn job_file(&self, name: &str, source: &str, target: &str, more: &str) -> String {
         let path = self.dir.file(&format!("{name}.toml"));
         let text = format!(
@@ -284,7 +285,8 @@ impl Cluster {
         .await
     }
 
-    /// `sterna wait -j JOB --for Completed`: at once for a job that has ended, however, else at least for [`LEAST`].
+    /// Runs `sterna wait -j JOB --for completed`, which returns as soon as the job ends in any
+    /// phase. The timeout is at least [`LEAST`].
     pub async fn wait_completed(&self, job: &str, deadline: Duration) -> Finished {
         let timeout = format!("{}s", deadline.max(LEAST).as_secs());
         let args = [
@@ -299,7 +301,7 @@ impl Cluster {
         self.sterna(&args).run().await
     }
 
-    /// The events of a job, oldest first.
+    /// Returns the events of a job, oldest first.
     pub async fn events(&self, job: &str) -> Vec<Value> {
         let finished = self.sterna(&["events", "-j", job, "-o", "json"]).ok().await;
         let parse = |line: &str| -> Value {
@@ -313,7 +315,8 @@ impl Cluster {
             .collect()
     }
 
-    /// Everything any process of the cluster and any command wrote, for secrets.
+    /// Returns the path and content of every file in the cluster's directory, for checks that no
+    /// secret leaked.
     pub fn everything_written(&self) -> Vec<(String, Vec<u8>)> {
         let mut found = Vec::new();
         let mut dirs = vec![self.dir.path().to_owned()];
@@ -331,11 +334,11 @@ impl Cluster {
     }
 }
 
-/// Passes through a point that can have a pause of their own.
+/// Number of fault point hits for which a stall is configured.
 const PAUSES: u32 = 1_500;
 
-/// What makes a worker take its time over every partition, as STERNA_FAULT takes it: few rows keep a
-/// job going as long as a test needs.
+/// Returns a `STERNA_FAULT` value that delays every partition by `pause`, so that a small job runs
+/// as long as a test needs.
 pub fn unhurried(pause: Duration) -> String {
     let ms = pause.as_millis();
     let pauses = (1..=PAUSES).map(|n| format!("worker-before-prepare=stall:{ms}@{n}"));
@@ -361,7 +364,7 @@ impl Coordinator {
     }
 }
 
-/// A GET without any library: (status, body).
+/// Sends a minimal HTTP GET request. Returns the status code and body, or `None` on failure.
 pub async fn http_get(address: &str, path: &str) -> Option<(u16, String)> {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let mut stream = tokio::net::TcpStream::connect(address).await.ok()?;

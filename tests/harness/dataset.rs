@@ -1,13 +1,14 @@
-//! Generated databases: a small shop with every kind of key and type, and large tables of one
-//! shape each. The servers make the rows themselves, so two million take seconds.
+//! Generated test databases: a small shop schema with many kinds of keys and types, and large
+//! single-purpose tables. Rows are generated on the server, so two million take only seconds.
 
 use sqlx::Connection;
 
 use super::server::Server;
 use super::wait::secs;
 
-/// A shop for MariaDB: decimals, dates, foreign keys (one to itself), composite and text keys
-/// under a case-insensitive collation, latin1, exact floats, bytes, JSON, enum, set, bit, NULLs.
+/// The shop schema and data for MariaDB: decimals, dates, foreign keys (one self-referencing),
+/// composite keys, case-insensitive text keys, latin1, exact floats, binary data, JSON, ENUM, SET,
+/// BIT and NULLs.
 const SHOP_MYSQL: &[&str] = &[
     "CREATE TABLE staff (id INT AUTO_INCREMENT PRIMARY KEY, name VARCHAR(60) NOT NULL, \
      boss INT NULL, hired DATE, FOREIGN KEY (boss) REFERENCES staff (id) ON DELETE SET NULL)",
@@ -47,8 +48,8 @@ const SHOP_MYSQL: &[&str] = &[
     "INSERT INTO `odd ``name` VALUES (-1, NULL), (0, ''), (1, 'NULL'), (2, '\\\\N')",
 ];
 
-/// The same idea in SQLite's words; several statements are run at once. The keys of `label` differ
-/// only by case, by a space at the end, or under collations that know German.
+/// The shop schema and data for SQLite, as one script. The keys of `label` differ only in case, in
+/// a trailing space or in `ß` versus `ss`, which some collations treat as equal.
 const SHOP_SQLITE: &str = "
 CREATE TABLE artist (artist_id INTEGER NOT NULL PRIMARY KEY, name NVARCHAR(120));
 CREATE TABLE album (album_id INTEGER NOT NULL PRIMARY KEY, title NVARCHAR(160) NOT NULL,
@@ -79,20 +80,20 @@ WITH RECURSIVE n(i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM n WHERE i < 3999)
 INSERT INTO label VALUES ('a', 'x'), ('A', 'y'), ('b ', NULL), ('b', ''), ('ß', 'z'), ('ss', 'z');
 ";
 
-/// Fills a new database of the server with the shop; its URL.
+/// Creates a MariaDB database with the shop data and returns its URL.
 pub async fn shop_mysql(server: &Server, database: &str) -> String {
     let url = server.create(database).await;
     server.exec(database, SHOP_MYSQL).await;
     url
 }
 
-/// Makes a SQLite file with the shop; its URL.
+/// Creates a SQLite file with the shop data and returns its URL.
 pub async fn shop_sqlite(path: &str) -> String {
     sqlite_exec(path, SHOP_SQLITE).await;
     format!("sqlite:{path}")
 }
 
-/// Runs statements on a SQLite file, which is made if it isn't there.
+/// Runs statements on a SQLite file, creating the file if necessary.
 pub async fn sqlite_exec(path: &str, statements: &str) {
     let options = sqlx::sqlite::SqliteConnectOptions::new()
         .filename(path)
@@ -109,7 +110,8 @@ pub async fn sqlite_exec(path: &str, statements: &str) {
     conn.close().await.expect("closed");
 }
 
-/// `rows` narrow rows (about 60 bytes) in table `narrow`, key `id` with gaps.
+/// Creates a database whose single table has `rows` rows of about 60 bytes and an integer key with
+/// gaps. Returns its URL.
 pub async fn narrow(server: &Server, database: &str, rows: u64) -> String {
     let url = server.create(database).await;
     let fill = format!(
@@ -123,7 +125,7 @@ pub async fn narrow(server: &Server, database: &str, rows: u64) -> String {
     url
 }
 
-/// `rows` rows of about 5 kB in table `wide`.
+/// Creates a database whose single table has `rows` rows of about 5 kB. Returns its URL.
 pub async fn wide(server: &Server, database: &str, rows: u64) -> String {
     let url = server.create(database).await;
     let fill = format!(
@@ -136,7 +138,8 @@ pub async fn wide(server: &Server, database: &str, rows: u64) -> String {
     url
 }
 
-/// `rows` rows in table `keyed` under a composite key of case-insensitive text and a date.
+/// Creates a database whose single table has `rows` rows and a composite key of case-insensitive
+/// text and a date. Returns its URL.
 pub async fn text_keyed(server: &Server, database: &str, rows: u64) -> String {
     let url = server.create(database).await;
     let fill = format!(
@@ -150,7 +153,7 @@ pub async fn text_keyed(server: &Server, database: &str, rows: u64) -> String {
     url
 }
 
-/// `rows` rows in table `t` of a new SQLite file; its URL.
+/// Creates a SQLite file with `rows` rows in table `t` and returns its URL.
 pub async fn numbers_sqlite(path: &str, rows: u64) -> String {
     let statements = format!(
         "CREATE TABLE t (id INTEGER PRIMARY KEY, name TEXT NOT NULL, half REAL);
@@ -162,7 +165,8 @@ pub async fn numbers_sqlite(path: &str, rows: u64) -> String {
     format!("sqlite:{path}")
 }
 
-/// The same with nothing but keys, in a file that is read and written to at once.
+/// Creates a SQLite file with `rows` key-only rows in table `t` and returns its URL. The file uses
+/// WAL mode to allow concurrent reads and writes.
 pub async fn ids_sqlite(path: &str, rows: u64) -> String {
     let statements = format!(
         "PRAGMA journal_mode = WAL; CREATE TABLE t (id INTEGER PRIMARY KEY); WITH RECURSIVE n(i) AS (SELECT 1 \

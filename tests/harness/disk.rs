@@ -1,8 +1,8 @@
-//! A small file system of a test's own, in memory, that can be full and have space again. Needs
-//! root and Linux; where it can't be mounted the test is skipped by name, aloud.
+//! A private, resizable tmpfs for disk-full tests. Requires Linux and root; otherwise the test is
+//! reported as skipped.
 //!
-//! A watchdog (a shell that reads from a pipe held by this process) unmounts it when it is dropped
-//! or the test binary ends, however it ends.
+//! A watchdog shell reads from a pipe held by this process. It unmounts the file system when the
+//! value is dropped or the test binary exits for any reason.
 
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -10,18 +10,19 @@ use std::process::{Child, Command, Stdio};
 
 use super::skip::skipped;
 
-/// While nothing is wrong with it. Only what is used takes memory.
+/// Normal size of the file system. Only the used part consumes memory.
 const ROOMY_MIB: u64 = 2048;
 const BLOCK: u64 = 4096;
 
-/// A mounted file system.
+/// A mounted tmpfs.
 pub struct Disk {
     path: PathBuf,
     watchdog: Child,
 }
 
 impl Disk {
-    /// A roomy one at `path`, which is made if it isn't there; None = this machine doesn't allow it.
+    /// Mounts a tmpfs at `path`, creating the directory if necessary. Returns `None` if mounting is
+    /// not permitted.
     pub fn mount(path: &Path) -> Option<Disk> {
         std::fs::create_dir_all(path).expect("the mount point can be created");
         let size = format!("size={ROOMY_MIB}m,mode=0755");
@@ -41,7 +42,8 @@ impl Disk {
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
-            // What ends this process's group must not end the watchdog with it.
+            // Use a separate process group, so that the watchdog survives signals sent to the
+            // test's group.
             .process_group(0)
             .spawn()
             .expect("sh runs");
@@ -55,7 +57,7 @@ impl Disk {
         &self.path
     }
 
-    /// Bytes that are in use.
+    /// Returns the number of bytes in use.
     pub fn used(&self) -> u64 {
         let output = Command::new("df")
             .args(["--output=used", "--block-size=1"])
@@ -70,9 +72,10 @@ impl Disk {
         used.unwrap_or_else(|| panic!("df said {text:?}"))
     }
 
-    /// From now on only `bytes` more can be written.
+    /// Shrinks the file system so that only about `bytes` more can be written.
     pub fn leave(&self, bytes: u64) {
-        // Somebody may be writing meanwhile, and a size below what is in use is refused.
+        // Retry with more headroom: writes may be in progress, and a size below the current usage
+        // is rejected.
         for spare in 0..20 {
             let size = self.used() + bytes + spare * 64 * BLOCK;
             if self.resize(size.div_ceil(BLOCK) * BLOCK) {
@@ -82,7 +85,7 @@ impl Disk {
         panic!("cannot shrink {}", self.path.display());
     }
 
-    /// There is space again.
+    /// Restores the normal size of the file system.
     pub fn free(&self) {
         assert!(self.resize(ROOMY_MIB << 20), "cannot grow the tmpfs");
     }

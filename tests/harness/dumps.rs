@@ -1,5 +1,5 @@
-//! Schema dumps by the engines' own tools: pg_dump -s, SHOW CREATE …, sqlite_schema. Says what
-//! differs, object by object; what is allowed to differ is the caller's list, with reasons.
+//! Compares schemas object by object, using each engine's native dump (`pg_dump -s`, `SHOW CREATE`,
+//! `sqlite_schema`). The caller lists the expected differences with reasons.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -12,13 +12,13 @@ use super::oracle::read_mysql::ticked;
 use super::oracle::sqlite;
 use super::postgres;
 
-/// Each object's definition, by its kind and name.
+/// Object definitions, keyed by object kind and name.
 pub type Dump = BTreeMap<String, String>;
 
-/// A difference that is as it should be: the start of the object's key, and why.
+/// An expected difference: a prefix of the object's key, and the reason.
 pub type Allowed = (&'static str, &'static str);
 
-/// Asserts that both have the same objects with the same definitions but for what is allowed.
+/// Asserts that both databases have the same objects and definitions, except for `allowed`.
 pub async fn assert_same(source: &Database, target: &Database, allowed: &[Allowed]) {
     let (left, right) = (dump(source).await, dump(target).await);
     let mut found = Vec::new();
@@ -114,10 +114,10 @@ async fn of_mysql(database: &Database) -> Dump {
         };
         let text: Option<String> = row.get(column);
         let text = text.unwrap_or_default();
-        // MySQL repeats the character set of a column that was made with it in so many words; the
-        // collation beside it says the same.
+        // MySQL prints a column's character set if it was declared explicitly. The collation
+        // already implies it.
         let text = without_charset(&text);
-        // A view names its database; the copy has another name.
+        // View definitions include the database name, which differs on the target.
         let text = text.replace(&format!("{}.", ticked(&database.name)), "");
         dump.insert(format!("{kind} {name}"), text);
     }
@@ -125,7 +125,7 @@ async fn of_mysql(database: &Database) -> Dump {
     dump
 }
 
-/// Leaves `CHARACTER SET x` out where `COLLATE x_…` follows.
+/// Removes each `CHARACTER SET x` that is followed by `COLLATE x_…`.
 pub fn without_charset(text: &str) -> String {
     let mut parts = text.split(" CHARACTER SET ");
     let mut whole = parts.next().unwrap_or_default().to_owned();
@@ -175,7 +175,8 @@ async fn of_postgres(database: &Database) -> Dump {
     dump
 }
 
-/// `t_num; Type: TABLE; Schema: torture; Owner: x` as `TABLE torture t_num`.
+/// Converts a pg_dump header such as `t_num; Type: TABLE; Schema: torture; Owner: x` to the key
+/// `TABLE torture t_num`.
 fn by_kind(header: &str) -> String {
     let (name, rest) = header.split_once("; Type: ").unwrap_or((header, ""));
     let (kind, rest) = rest.split_once("; Schema: ").unwrap_or((rest, ""));

@@ -1,9 +1,9 @@
-//! Something stands still until a test lets it go on, and not until a time is over: what happens meanwhile
-//! takes longer on a busy machine.
+//! Blocks a Sterna process at a fault point until the test releases it. A fixed delay would be
+//! unreliable on a busy machine.
 
 use tempfile::TempPath;
 
-/// What processes wait for at a fault point. They go on when it is dropped.
+/// A barrier on which processes wait at a fault point. Dropping it releases them.
 pub struct Hold(TempPath);
 
 impl Hold {
@@ -12,12 +12,13 @@ impl Hold {
         Hold(file.expect("a temporary file").into_temp_path())
     }
 
-    /// As STERNA_FAULT takes it.
+    /// Returns a `STERNA_FAULT` value that blocks at `point`.
     pub fn at(&self, point: &str) -> String {
         format!("{point}=hold:{}", self.0.display())
     }
 
-    /// The same for as many passes through the point as a job of a test has.
+    /// Returns a `STERNA_FAULT` value that blocks each of the first 200 hits of `point`, which is
+    /// enough for any test job.
     pub fn at_each(&self, point: &str) -> String {
         let passes = (1..=200).map(|pass| format!("{}@{pass}", self.at(point)));
         passes.collect::<Vec<_>>().join(",")

@@ -1,6 +1,8 @@
-//! One way to speak of a database of any kind: make an empty one, run SQL in it, copy it with the
-//! real binary. A MariaDB and a MySQL 9 belong to one test at a time; the PostgreSQL server is
-//! shared, as everything Sterna keeps there is inside the database. Doesn't judge.
+//! An engine-independent test environment: creates databases, runs SQL in them and copies them with
+//! the real binary.
+//!
+//! Each MariaDB and MySQL 9 server is used by one test at a time. The PostgreSQL server is shared,
+//! because Sterna keeps all its state inside the database.
 
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -23,18 +25,18 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// Both speak the MySQL dialect.
+    /// Returns true for MariaDB and MySQL.
     pub fn is_mysql(self) -> bool {
         matches!(self, Kind::Mariadb | Kind::Mysql9)
     }
 
-    /// Whether `sterna` takes the two for one engine.
+    /// Returns true if Sterna treats both kinds as the same engine.
     pub fn same_engine(self, other: Kind) -> bool {
         self == other || (self.is_mysql() && other.is_mysql())
     }
 }
 
-/// The servers a test works with, and its directory.
+/// The database servers and the temporary directory of a test.
 pub struct Lab {
     pub dir: Dir,
     pub mariadb: Option<Lent>,
@@ -42,26 +44,26 @@ pub struct Lab {
     pub postgres: Option<&'static postgres::Server>,
 }
 
-/// A database of any kind.
+/// A test database on any engine.
 #[derive(Clone, Debug)]
 pub struct Database {
     pub kind: Kind,
-    /// As `sterna` takes it.
+    /// The URL to pass to `sterna`.
     pub url: String,
-    /// Its name; a path for SQLite.
+    /// The database name, or the file path for SQLite.
     pub name: String,
 }
 
 static COUNT: AtomicU32 = AtomicU32::new(0);
 
-/// Idle servers: as many are started as tests need one at once.
+/// Idle MySQL 9 servers. The pool grows to the number of tests that need one concurrently.
 static MYSQL9S: Mutex<Vec<Mysql9>> = Mutex::new(Vec::new());
 
-/// A MySQL 9 that belongs to one test.
+/// A pooled MySQL 9 server that one test uses exclusively.
 pub struct LentMysql9(Option<Mysql9>);
 
 impl LentMysql9 {
-    /// The URL of a database for `sterna`, as root without a password.
+    /// Returns the URL of a database, for root without a password.
     pub fn url(&self, database: &str) -> String {
         let server = self.0.as_ref().expect("taken only by drop");
         format!("mysql://root@127.0.0.1:{}/{database}", server.port)
@@ -69,7 +71,7 @@ impl LentMysql9 {
 }
 
 impl Drop for LentMysql9 {
-    /// Back for the next test, unless this one failed.
+    /// Returns the server to the pool, unless the test failed.
     fn drop(&mut self) {
         if let Some(server) = self.0.take()
             && !std::thread::panicking()
@@ -82,9 +84,9 @@ impl Drop for LentMysql9 {
     }
 }
 
-/// One that is idle, or a new one; None when MySQL 9 is off.
+/// Takes an idle server from the pool or starts one. Returns `None` if MySQL 9 tests are disabled.
 async fn lend_mysql9() -> Option<LentMysql9> {
-    // Asked here, on the test's own thread.
+    // Check on the test's thread, so that a skip is reported under the test's name.
     if !Mysql9::is_wanted() {
         return None;
     }
@@ -96,19 +98,20 @@ async fn lend_mysql9() -> Option<LentMysql9> {
         }
     };
     let lent = LentMysql9(Some(server));
-    // What another test left isn't this one's fault.
+    // Remove metadata left by a previous test.
     mysql_exec(&lent.url(""), &["DROP DATABASE IF EXISTS sterna"]).await;
     Some(lent)
 }
 
-/// The server all tests share, each in databases of its own.
+/// Returns the PostgreSQL server that all tests share. Each test uses its own databases.
 pub fn shared_postgres() -> &'static postgres::Server {
     static SHARED: OnceLock<postgres::Server> = OnceLock::new();
     SHARED.get_or_init(|| postgres::Server::start_shared(&[]))
 }
 
 impl Lab {
-    /// None when a kind isn't to be tested here (`STERNA_TEST_MYSQL9=off`), which is said aloud.
+    /// Acquires a server for each kind. Reports a skip and returns `None` if a kind is disabled
+    /// (`STERNA_TEST_MYSQL9=off`).
     pub async fn new(kinds: &[Kind]) -> Option<Lab> {
         let mut lab = Lab {
             dir: Dir::new(),
@@ -134,7 +137,7 @@ impl Lab {
         Some(lab)
     }
 
-    /// A fresh, empty database; `name` is only a hint for people.
+    /// Creates an empty database with a unique name that starts with `name`.
     pub async fn database(&self, kind: Kind, name: &str) -> Database {
         let name = format!("{name}_{}", COUNT.fetch_add(1, Ordering::Relaxed));
         let (name, url) = match kind {
@@ -164,7 +167,7 @@ impl Lab {
         Database { kind, url, name }
     }
 
-    /// `sterna clone` of one into the other, with a state directory of its own.
+    /// Builds a `sterna clone` command with a new state directory.
     pub fn clone(&self, from: &Database, to: &Database, args: &[&str]) -> Sterna {
         let number = COUNT.fetch_add(1, Ordering::Relaxed);
         let state = self.dir.file(&format!("state-{number}"));
@@ -173,7 +176,8 @@ impl Lab {
             .args(args)
     }
 
-    /// `sterna clone --follow` of one into the other, which goes on with what an earlier one left.
+    /// Builds a `sterna clone --follow` command. It reuses the state directory of earlier runs with
+    /// the same target, so it resumes their job.
     pub fn follow(&self, from: &Database, to: &Database, args: &[&str]) -> Sterna {
         let name = to.name.rsplit('/').next().unwrap_or_default();
         let state = self.dir.file(&format!("follows-{name}"));
@@ -182,7 +186,7 @@ impl Lab {
             .args(args)
     }
 
-    /// The same, stopped once it is in sync.
+    /// Runs `sterna clone --follow` until the target is in sync, then interrupts it.
     pub async fn follow_a_while(&self, from: &Database, to: &Database, args: &[&str]) {
         let mut first = self.follow(from, to, args).spawn();
         first.says("in sync", soon()).await;
@@ -190,7 +194,7 @@ impl Lab {
         first.finish(soon()).await;
     }
 
-    /// Copies and expects success and no leftovers.
+    /// Runs `sterna clone` and asserts that it succeeds and leaves no Sterna objects on the target.
     pub async fn copy(&self, from: &Database, to: &Database, args: &[&str]) -> Finished {
         let finished = self.clone(from, to, args).run().await;
         assert_eq!(
@@ -202,7 +206,7 @@ impl Lab {
         finished
     }
 
-    /// Nothing of ours is left where `database` is.
+    /// Asserts that no Sterna objects, prepared transactions or sessions remain for `database`.
     pub async fn no_leftovers(&self, database: &Database) {
         match database.kind {
             Kind::Sqlite => leftovers::none_in_sqlite(&database.name).await,
@@ -216,7 +220,7 @@ impl Lab {
 }
 
 impl Database {
-    /// Runs statements, one after the other, in one session.
+    /// Runs statements in order in one session.
     pub async fn exec<S: AsRef<str>>(&self, statements: &[S]) {
         match self.kind {
             Kind::Sqlite => {
@@ -238,7 +242,8 @@ impl Database {
         }
     }
 
-    /// Whether a statement says yes: true or 1 in its first cell. Err = it was refused.
+    /// Runs a query and returns whether its first value is true or 1. Returns the server's error if
+    /// the query fails.
     pub async fn says(&self, statement: &str) -> Result<bool, String> {
         let first = match self.kind {
             Kind::Sqlite => {
@@ -262,7 +267,8 @@ impl Database {
         Ok(matches!(first.as_deref(), Some("1" | "t")))
     }
 
-    /// Runs a script of the engine's own client (`DELIMITER`, `\copy`, …).
+    /// Runs a script that may use commands of the engine's command-line client, such as `DELIMITER`
+    /// or `\copy`.
     pub async fn script(&self, text: &str) {
         match self.kind {
             Kind::Sqlite => super::dataset::sqlite_exec(&self.name, text).await,
@@ -283,7 +289,7 @@ impl Database {
         }
     }
 
-    /// A connection of the test's own to a PostgreSQL database.
+    /// Opens a connection to this PostgreSQL database.
     pub async fn pg(&self) -> sqlx::PgConnection {
         let url = self.url.split('?').next().unwrap_or_default();
         match sqlx::PgConnection::connect(url).await {
@@ -298,7 +304,8 @@ impl Database {
     }
 }
 
-/// Runs statements as root in one session, in which everything is allowed.
+/// Runs statements as root in one session whose SQL mode allows invalid dates and zero
+/// AUTO_INCREMENT values.
 pub async fn mysql_exec<S: AsRef<str>>(url: &str, statements: &[S]) {
     let mut conn = mysql(url).await;
     for statement in statements {
@@ -310,7 +317,7 @@ pub async fn mysql_exec<S: AsRef<str>>(url: &str, statements: &[S]) {
     let _ = conn.disconnect().await;
 }
 
-/// A connection of the test's own.
+/// Opens a MySQL or MariaDB connection with the session settings of the tests.
 pub async fn mysql(url: &str) -> mysql_async::Conn {
     let opts = mysql_async::OptsBuilder::from_opts(
         mysql_async::Opts::from_url(url).expect("a URL of ours"),

@@ -1,10 +1,10 @@
-//! A network of a test's own: each coordinator in a network namespace with an address, all on one
-//! bridge with the machine itself. A way between two of them can be closed in one direction alone:
-//! what one sends to the other goes to a station that doesn't exist, without a word to anybody.
-//! Needs root and Linux; where it isn't allowed the test is skipped by name, aloud.
+//! A virtual network for one-way network partition tests. Each coordinator runs in its own network
+//! namespace, connected to the host by a bridge. One direction of a link is blocked by sending its
+//! packets to a nonexistent MAC address, so they are dropped silently. Requires Linux and root;
+//! otherwise the test is reported as skipped.
 //!
-//! A watchdog (a shell that reads from a pipe held by this process) removes it all when it is
-//! dropped or the test binary ends, however it ends.
+//! A watchdog shell reads from a pipe held by this process. It removes the network when the value
+//! is dropped or the test binary exits for any reason.
 
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
@@ -15,18 +15,18 @@ use super::skip::skipped;
 
 const NOBODY: &str = "02:00:00:00:00:99";
 
-/// Who may be cut off from whom.
+/// A node of the virtual network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Party {
     /// The coordinator at this index.
     Coordinator(usize),
-    /// The machine: workers, clients, databases.
+    /// The host, which runs the workers, clients and databases.
     Machine,
 }
 
-/// A bridge and its namespaces.
+/// A network bridge and its namespaces.
 pub struct Lan {
-    /// Prefix of all names.
+    /// Prefix of the interface and namespace names.
     tag: String,
     net: String,
     size: usize,
@@ -35,7 +35,7 @@ pub struct Lan {
 }
 
 impl Lan {
-    /// For so many coordinators; None = this machine doesn't allow it.
+    /// Creates a network for `size` coordinators. Returns `None` if that is not permitted.
     pub fn build(size: usize) -> Option<Lan> {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let number = COUNT.fetch_add(1, Ordering::Relaxed);
@@ -49,7 +49,8 @@ impl Lan {
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
-            // What ends this process's group must not end the watchdog with it.
+            // Use a separate process group, so that the watchdog survives signals sent to the
+            // test's group.
             .process_group(0)
             .spawn()
             .expect("sh runs");
@@ -90,7 +91,7 @@ impl Lan {
         Ok(())
     }
 
-    /// The namespace of the coordinator at `index`.
+    /// Returns the namespace of the coordinator at `index`.
     pub fn netns(&self, index: usize) -> String {
         format!("{}n{index}", self.tag)
     }
@@ -102,7 +103,7 @@ impl Lan {
         }
     }
 
-    /// What `from` sends to `to` is lost from now on; the other way is open.
+    /// Drops all packets from `from` to `to`. The opposite direction is unaffected.
     pub fn cut(&self, from: Party, to: Party) {
         let lost = format!("lladdr {NOBODY} nud permanent");
         self.neighbour("replace", from, to, &lost);
@@ -112,7 +113,7 @@ impl Lan {
             .push((from, to));
     }
 
-    /// Everybody hears everybody again.
+    /// Unblocks all links.
     pub fn heal(&self) {
         let cut = std::mem::take(&mut *self.cut.lock().expect("the mutex is not poisoned"));
         for (from, to) in cut {

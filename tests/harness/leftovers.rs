@@ -1,4 +1,5 @@
-//! What may not be there after a job: prepared transactions, bookkeeping, sessions.
+//! Asserts that a finished job left no prepared transactions, metadata objects or sessions in a
+//! database.
 
 use mysql_async::prelude::Queryable;
 use sqlx::Connection;
@@ -8,7 +9,8 @@ use super::oracle::sqlite;
 use super::server::Server;
 use super::wait::{secs, until};
 
-/// Asserts that the server, which the test has for itself, holds nothing of ours.
+/// Asserts that a MariaDB server has no Sterna objects, prepared transactions or sessions. The test
+/// must have exclusive use of the server.
 pub async fn none_on(server: &Server) {
     assert_eq!(
         prepared(server).await,
@@ -31,14 +33,15 @@ pub async fn none_on(server: &Server) {
         .expect("a list");
     let _ = conn.disconnect().await;
     assert!(tables.is_empty(), "Sterna tables remain: {tables:?}");
-    // The server notices a closed connection a moment later than the client closed it.
+    // The server detects a closed connection with a short delay.
     until("Sterna's sessions to end", secs(10), || async {
         sessions(server).await.is_empty().then_some(())
     })
     .await;
 }
 
-/// The same for a server known by its URL, in the words of MySQL 9.
+/// Asserts that the MySQL 9 server at `url` has no Sterna objects, prepared transactions or
+/// sessions.
 pub async fn none_at(url: &str) {
     let mut conn = mysql(url).await;
     let prepared: Vec<mysql_async::Row> = conn.query("XA RECOVER").await.expect("a list");
@@ -76,7 +79,8 @@ pub async fn none_at(url: &str) {
     .await;
 }
 
-/// Asserts that a PostgreSQL database, which the test has for itself, holds nothing of ours.
+/// Asserts that a PostgreSQL database has no Sterna objects, publications, replication slots,
+/// prepared transactions or sessions. The test must have exclusive use of the database.
 pub async fn none_in_postgres(database: &Database) {
     let mut conn = database.pg().await;
     let found: Vec<String> = sqlx::query_scalar(
@@ -108,7 +112,7 @@ pub async fn none_in_postgres(database: &Database) {
     .await;
 }
 
-/// The prepared XA transactions the server lists.
+/// Returns the ids of the server's prepared XA transactions.
 pub async fn prepared(server: &Server) -> Vec<String> {
     let mut conn = server.connect("").await;
     let rows: Vec<(i64, i64, i64, Vec<u8>)> = conn.query("XA RECOVER").await.expect("a list");
@@ -118,7 +122,7 @@ pub async fn prepared(server: &Server) -> Vec<String> {
         .collect()
 }
 
-/// Client sessions other than the asking one, as `id user db state`.
+/// Returns all other client sessions, each as `id user db command info`.
 pub async fn sessions(server: &Server) -> Vec<String> {
     let mut conn = server.connect("").await;
     let rows: Vec<String> = conn
@@ -132,7 +136,7 @@ pub async fn sessions(server: &Server) -> Vec<String> {
     rows
 }
 
-/// Asserts that a SQLite file holds no table and no trigger of ours.
+/// Asserts that a SQLite file has no Sterna tables or triggers.
 pub async fn none_named_in_sqlite(path: &str) {
     let mut conn = sqlite(path).await;
     let names: Vec<String> =
@@ -143,7 +147,7 @@ pub async fn none_named_in_sqlite(path: &str) {
     assert!(names.is_empty(), "Sterna objects remain: {names:?}");
 }
 
-/// The same of a target, and no journal lies beside it.
+/// Asserts that a SQLite target has no Sterna objects and no nonempty journal or WAL file.
 pub async fn none_in_sqlite(path: &str) {
     none_named_in_sqlite(path).await;
     for suffix in ["-journal", "-wal"] {

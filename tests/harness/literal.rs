@@ -1,16 +1,17 @@
-//! Literals of each engine, as the tests write them; shares nothing with the product's quoting.
+//! Formats SQL literals and identifiers for each engine, independently of the production quoting
+//! code.
 
 use super::lab::Kind;
 use super::oracle::hex;
 
-/// A character string of any content the engine's text can hold.
+/// Returns a string literal for any text that the engine can store.
 pub fn text(kind: Kind, text: &str) -> String {
     match kind {
         Kind::Sqlite if text.contains('\0') => {
             format!("CAST(X'{}' AS TEXT)", hex(text.as_bytes()))
         }
         Kind::Sqlite | Kind::Postgres => format!("'{}'", text.replace('\'', "''")),
-        // As hex: then no rule about backslashes matters.
+        // Hex notation avoids any dependence on backslash escaping rules.
         Kind::Mariadb | Kind::Mysql9 if text.is_empty() => "''".to_owned(),
         Kind::Mariadb | Kind::Mysql9 => format!("_utf8mb4 X'{}'", hex(text.as_bytes())),
     }
@@ -23,7 +24,7 @@ pub fn bytes(kind: Kind, bytes: &[u8]) -> String {
     }
 }
 
-/// A name in the engine's quotes.
+/// Returns a quoted identifier.
 pub fn name(kind: Kind, name: &str) -> String {
     if kind.is_mysql() {
         format!("`{}`", name.replace('`', "``"))

@@ -1,4 +1,5 @@
-//! What the scenarios stand on: servers, processes, clusters, data, and an independent judge.
+//! Support for integration tests: database servers, Sterna processes, network faults, test data,
+//! write workloads and an independent oracle.
 
 pub mod accounts;
 pub mod asks;

@@ -1,8 +1,8 @@
-//! A private MySQL 9 for tests that must see more than MariaDB, run by `tests/servers/mysql`.
+//! Private MySQL 9 servers, managed by `tests/servers/mysql`, for behavior that MariaDB does not
+//! cover.
 //!
-//! Uses the standard library, `ports` and `skip` only: the worker's tests include this file by its path. The
-//! server and its data go with the test process, however that ends. Where it can't be started a test
-//! fails; `STERNA_TEST_MYSQL9=off` skips such tests, and says so.
+//! The server and its data are removed when the test process exits for any reason. A test fails if
+//! the server cannot be started. `STERNA_TEST_MYSQL9=off` reports such tests as skipped.
 
 #![allow(dead_code)]
 
@@ -14,35 +14,36 @@ use std::sync::OnceLock;
 use super::ports::database_port;
 use super::skip::skipped;
 
-/// Starts the server, says its URL, and removes it once this process is gone.
+/// Script that starts the server, prints its URL and removes the server when this process exits.
 const WATCH: &str = r#"
 bash "$SCRIPT" start "$NAME" "$PORT" || { bash "$SCRIPT" wipe "$NAME"; exit 1; }
 read -r _
 bash "$SCRIPT" wipe "$NAME"
 "#;
 
-/// The second half: with its usual caches an idle server takes half a gigabyte.
+/// Default mysqld options. Caches are reduced because an idle server otherwise uses half a
+/// gigabyte.
 const OPTIONS: &str = "--max-allowed-packet=256M --innodb-flush-log-at-trx-commit=2 \
     --log-bin-trust-function-creators=1 \
     --innodb-log-buffer-size=8M --table-open-cache=256 --table-definition-cache=400 \
     --performance-schema-error-size=0 --performance-schema-digests-size=100";
 
-/// A running server.
+/// A running MySQL 9 server.
 pub struct Mysql9 {
     pub port: u16,
     name: String,
     options: String,
-    /// Reads from us; removes the server when we are gone.
+    /// Removes the server when its stdin pipe from this process closes.
     watchdog: Child,
 }
 
 impl Mysql9 {
-    /// A server of this test's own; None = the tests were told to do without.
+    /// Starts a private server. Returns `None` if MySQL 9 tests are disabled.
     pub fn start() -> Option<Mysql9> {
         Mysql9::with(&[])
     }
 
-    /// Whether the tests weren't told to do without.
+    /// Returns true if MySQL 9 tests are enabled. Otherwise reports the current test as skipped.
     pub fn is_wanted() -> bool {
         let wanted = std::env::var("STERNA_TEST_MYSQL9").as_deref() != Ok("off");
         if !wanted {
@@ -51,7 +52,8 @@ impl Mysql9 {
         wanted
     }
 
-    /// The same; `extra` are further options of mysqld, without spaces.
+    /// Starts a private server with additional mysqld options, which must not contain spaces.
+    /// Returns `None` if MySQL 9 tests are disabled.
     pub fn with(extra: &[&str]) -> Option<Mysql9> {
         if !Mysql9::is_wanted() {
             return None;
@@ -69,7 +71,8 @@ impl Mysql9 {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
-            // What ends this process's group must not end the watchdog with it: mysqld would stay.
+            // Use a separate process group, so that the watchdog survives signals sent to the
+            // test's group and can stop mysqld.
             .process_group(0)
             .spawn()
             .expect("bash runs");
@@ -92,17 +95,17 @@ impl Mysql9 {
         })
     }
 
-    /// `kill -9`; [`Mysql9::run`] brings it back.
+    /// Kills the server with SIGKILL. [`Mysql9::run`] starts it again.
     pub fn kill(&self) {
         self.script("kill", &[]);
     }
 
-    /// An orderly shutdown; [`Mysql9::run`] brings it back.
+    /// Shuts the server down cleanly. [`Mysql9::run`] starts it again.
     pub fn stop(&self) {
         self.script("stop", &[]);
     }
 
-    /// Starts it again on its port and data, and waits until it answers.
+    /// Restarts the server with the same port and data, and waits until it accepts connections.
     pub fn run(&self) {
         self.script("start", &[&self.port.to_string()]);
     }
@@ -119,10 +122,10 @@ impl Mysql9 {
         assert!(ran.success(), "MySQL 9 {}: {verb} failed", self.name);
     }
 
-    /// One server for all tests of a binary.
+    /// Returns the server shared by all tests of this binary.
     pub fn shared() -> Option<&'static Mysql9> {
         static SHARED: OnceLock<Option<Mysql9>> = OnceLock::new();
-        // Asked here: each test that does without is to be told of, not the first alone.
+        // Check on every call, so that each skipped test is reported rather than only the first.
         if !Mysql9::is_wanted() {
             return None;
         }

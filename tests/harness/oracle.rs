@@ -1,6 +1,6 @@
-//! The judge: is the target what the source is? Reads both through plain driver calls, never
-//! through the product's code, and compares rows as sorted text (small tables) or by aggregates
-//! the server computes per key range (large ones).
+//! The test oracle, which checks that a target equals its source. It reads both through the
+//! database drivers and shares no code with Sterna. Small tables are compared as normalized text,
+//! and large tables by server-side checksums per key range.
 
 pub mod meaning;
 pub mod read_mysql;
@@ -17,7 +17,7 @@ use sqlx::{Column, Connection, Row, TypeInfo, ValueRef};
 use super::oracle_schema::{Column as Col, Kind, Schema};
 use super::wait::secs;
 
-/// One side: where its rows are.
+/// A database to compare: a SQLite path or a MySQL URL.
 #[derive(Clone, Debug)]
 pub enum Side {
     Sqlite(String),
@@ -25,7 +25,7 @@ pub enum Side {
 }
 
 impl Side {
-    /// By the URL given to `sterna`.
+    /// Parses a URL in the format that `sterna` accepts.
     pub fn of(url: &str) -> Side {
         match url.strip_prefix("sqlite:") {
             Some(path) => Side::Sqlite(path.to_owned()),
@@ -41,22 +41,23 @@ impl Side {
     }
 }
 
-/// A row: each cell's normal text, None = NULL.
+/// A row as the normalized text of each value, with `None` for NULL.
 pub type DumpRow = Vec<Option<String>>;
 
-/// Asserts that every table of the source (or of `only`) is at the target with the same rows,
-/// columns, keys, indexes and foreign keys, and that the target holds no other table.
+/// Asserts that the target has exactly the source's tables, with the same rows, columns, keys,
+/// indexes and foreign keys.
 pub async fn assert_equal(source: &str, target: &str) {
     assert_equal_without(source, target, &[]).await;
 }
 
-/// The same, but `left_out` tables of the source must be missing at the target.
+/// Like [`assert_equal`], but the tables in `left_out` must be absent from the target.
 pub async fn assert_equal_without(source: &str, target: &str, left_out: &[&str]) {
     let same_engine = Side::of(source).engine() == Side::of(target).engine();
     compare(source, target, left_out, same_engine).await;
 }
 
-/// The same, for a copy that went through another engine and may spell its types differently.
+/// Like [`assert_equal`], but allows column types to differ, as they may after a copy through
+/// another engine.
 pub async fn assert_same_content(source: &str, target: &str) {
     compare(source, target, &[], false).await;
 }
@@ -85,8 +86,8 @@ async fn compare(source: &str, target: &str, left_out: &[&str], same_engine: boo
     }
 }
 
-/// The target's spelling of the column names with the source's kinds: the source says what a cell
-/// means.
+/// Combines the target's column names with the source's value kinds, since the source determines
+/// how values are compared.
 fn renamed(source: &[Col], target: &[Col]) -> Vec<Col> {
     let pairs = source.iter().zip(target);
     pairs
@@ -123,7 +124,7 @@ fn assert_rows(table: &str, columns: &[Col], left: &[DumpRow], right: &[DumpRow]
     );
 }
 
-/// Every row of a table in normal text.
+/// Reads all rows of a table as normalized text.
 pub async fn rows(side: &Side, table: &str, columns: &[Col]) -> Vec<DumpRow> {
     let raw = match side {
         Side::Mysql(url) => mysql_rows(url, table, columns).await,
@@ -160,7 +161,8 @@ async fn mysql_rows(url: &str, table: &str, columns: &[Col]) -> Vec<DumpRow> {
         .collect()
 }
 
-/// Text and bytes as hex, so that no charset is in the way; a FLOAT as the double it is.
+/// Returns the SQL expression that reads a column. Text and binary values are read as hex to avoid
+/// character set conversion, and FLOAT is widened to DOUBLE.
 fn mysql_expression(column: &Col) -> String {
     let name = ticked(&column.name);
     match column.kind {
@@ -198,7 +200,7 @@ fn sqlite_row(row: &sqlx::sqlite::SqliteRow, columns: &[Col]) -> DumpRow {
             (true, _) => None,
             (_, "INTEGER") => Some(row.get_unchecked::<i64, _>(i).to_string()),
             (_, "REAL") => Some(row.get_unchecked::<f64, _>(i).to_string()),
-            // More digits than SQLite's numbers have.
+            // Numbers beyond SQLite's precision are stored as BLOBs of digits.
             (_, "BLOB") if column.kind == Kind::Number => {
                 let digits = row.get_unchecked::<Vec<u8>, _>(i);
                 Some(String::from_utf8_lossy(&digits).into_owned())
@@ -216,7 +218,7 @@ fn sqlite_row(row: &sqlx::sqlite::SqliteRow, columns: &[Col]) -> DumpRow {
     cells
 }
 
-/// A read-only connection to a SQLite file.
+/// Opens a read-only connection to a SQLite file.
 pub async fn sqlite(path: &str) -> sqlx::SqliteConnection {
     let options = sqlx::sqlite::SqliteConnectOptions::new()
         .filename(path)
@@ -227,13 +229,13 @@ pub async fn sqlite(path: &str) -> sqlx::SqliteConnection {
         .unwrap_or_else(|error| panic!("the oracle cannot open {path}: {error}"))
 }
 
-/// Upper-case hex, as the servers write it.
+/// Encodes bytes as upper-case hex, like the servers' `HEX()`.
 pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02X}")).collect()
 }
 
-/// Asserts that two MariaDB tables hold the same rows without reading them out: count, sum of
-/// CRC32 and xor of half an MD5 over every column, per range of 100,000 keys.
+/// Asserts that two MariaDB tables have the same rows without transferring them. Compares the row
+/// count, the sum of CRC32 and the XOR of 64 bits of MD5 for each range of 100,000 keys.
 pub async fn assert_large_equal(source: &str, target: &str, table: &str, key: &str) {
     let columns = Schema::read(&Side::of(source)).await.tables[table]
         .columns
@@ -255,8 +257,8 @@ pub async fn assert_large_equal(source: &str, target: &str, table: &str, key: &s
     );
 }
 
-/// How many rows a table has, and the sum of their hashes, by which the server itself tells that two are
-/// equal; None = it can't put some row together.
+/// Returns a table's row count and the sum of its row hashes, computed by the server. Returns
+/// `None` if the server cannot concatenate the values of some row.
 async fn sums(url: &str, table: &str, columns: &[Col]) -> Option<(u64, String)> {
     let query = format!(
         "SELECT COUNT(*), COUNT(*) - COUNT(hash), \

@@ -1,5 +1,5 @@
-//! What the judge knows about tables: columns, keys, indexes and foreign keys, read from
-//! information_schema and PRAGMA, in one shape for both engines.
+//! The oracle's schema comparison for MySQL and SQLite. Reads columns, keys, indexes and foreign
+//! keys from information_schema and PRAGMA into a common model.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,19 +8,20 @@ use sqlx::Row;
 
 use super::oracle::{Side, sqlite};
 
-/// What a cell of a column means, by its declared type; decides how text is made comparable.
+/// The category of a column's declared type, which determines how values are normalized for
+/// comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Integers and decimals: any number of digits, trailing zeros don't count.
+    /// Integers and decimals of any precision. Trailing fractional zeros are ignored.
     Number,
-    /// Binary floating point: equal only if the bits are.
+    /// Floating-point numbers, compared bit by bit.
     Real,
-    /// Characters, compared as hex of their UTF-8.
+    /// Text, compared as hex-encoded UTF-8.
     Text,
     Bytes,
     /// A BIT(n), as a number.
     Bits,
-    /// Dates and times: a fraction of zeros doesn't count.
+    /// Dates and times. Trailing zeros in fractional seconds are ignored.
     Time,
 }
 
@@ -37,7 +38,7 @@ impl Kind {
         }
     }
 
-    /// SQLite's affinity rules, with dates told apart.
+    /// Classifies a type by SQLite's affinity rules, with a separate category for dates and times.
     fn sqlite(declared: &str) -> Kind {
         let declared = declared.to_ascii_uppercase();
         let has = |words: &[&str]| words.iter().any(|word| declared.contains(word));
@@ -56,7 +57,7 @@ impl Kind {
         }
     }
 
-    /// The one text for equal cells.
+    /// Returns the canonical text of a value.
     pub fn normal(self, text: &str) -> String {
         match self {
             Kind::Text | Kind::Bytes | Kind::Bits => text.to_owned(),
@@ -80,13 +81,13 @@ pub struct Column {
     pub name: String,
     pub kind: Kind,
     pub nullable: bool,
-    /// Everything the engine says about it; compared only between equal engines.
+    /// The full native column definition. Compared only if both sides use the same engine.
     pub exact: String,
 }
 
-/// (unique, columns)
+/// An index as (is unique, columns).
 type Index = (bool, Vec<String>);
-/// (columns, referenced table, referenced columns, on delete, on update)
+/// A foreign key as (columns, referenced table, referenced columns, ON DELETE, ON UPDATE).
 type ForeignKey = (Vec<String>, String, Vec<String>, String, String);
 
 #[derive(Debug, Default)]
@@ -110,7 +111,7 @@ impl Schema {
         }
     }
 
-    /// What the copy lacks or has too much, a line each.
+    /// Returns one line for each difference between this schema and its copy.
     pub fn differences(&self, copy: &Schema, same_engine: bool) -> Vec<String> {
         let mut found = Vec::new();
         for name in copy.tables.keys() {
@@ -164,7 +165,7 @@ impl Table {
                 copy.indexes
             ));
         }
-        // Another engine may add an index of its own for a foreign key.
+        // A different engine may create an implicit index for a foreign key.
         if same_engine && self.indexes.len() != copy.indexes.len() {
             found.push(format!("{name}: indexes {:?} too many", copy.indexes));
         }
@@ -263,7 +264,8 @@ async fn mysql_foreign_keys(conn: &mut mysql_async::Conn, schema: &mut Schema) {
     }
 }
 
-/// RESTRICT and NO ACTION are one thing in InnoDB and, for us, in SQLite.
+/// Maps NO ACTION to RESTRICT. They are equivalent in InnoDB, and the oracle treats them as equal
+/// in SQLite too.
 fn rule(text: &str) -> String {
     text.replace("NO ACTION", "RESTRICT")
 }
@@ -283,7 +285,7 @@ async fn read_sqlite(path: &str) -> Schema {
     schema
 }
 
-/// The rows of one PRAGMA.
+/// Returns the rows of a table-valued PRAGMA function.
 async fn pragma(
     conn: &mut sqlx::SqliteConnection,
     what: &str,

@@ -1,5 +1,5 @@
-//! PgBouncer in front of a test's own server, and the hook that moves it. It goes with the test process,
-//! however that ends.
+//! Runs PgBouncer in front of a test server and provides the cutover hook that redirects it.
+//! PgBouncer stops when the test process exits for any reason.
 
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
@@ -21,16 +21,16 @@ wait "$pid"
 rm -rf "$DIR"
 "#;
 
-/// See the module.
+/// A running PgBouncer in transaction pooling mode.
 pub struct Pooler {
     pub port: u16,
     dir: PathBuf,
-    /// Reads from us; ends PgBouncer when we are gone.
+    /// Stops PgBouncer when its stdin pipe from this process closes.
     watchdog: Child,
 }
 
 impl Pooler {
-    /// Shows `database` of the server at `port` under the name `shop`.
+    /// Starts a PgBouncer that exposes `database` of the server at `port` under the name `shop`.
     pub fn start(port: u16, database: &str) -> Pooler {
         let own = free_port();
         let dir = std::env::temp_dir().join(format!("sterna-pooler-{own}"));
@@ -60,12 +60,13 @@ impl Pooler {
         }
     }
 
-    /// Where applications connect.
+    /// Returns the URL to which applications connect.
     pub fn url(&self) -> String {
         format!("postgres://postgres@127.0.0.1:{}/shop", self.port)
     }
 
-    /// The hook, and what it must be told of this PgBouncer.
+    /// Returns the path of the cutover hook and the environment variables that point it to this
+    /// PgBouncer.
     pub fn hook(&self) -> (PathBuf, [(&'static str, String); 4]) {
         let console = format!(
             "host=127.0.0.1 port={} user=postgres dbname=pgbouncer",
@@ -83,7 +84,7 @@ impl Pooler {
     }
 }
 
-/// A hook of `deploy/switch`.
+/// Returns the path of a hook script in `deploy/switch`.
 pub fn script(name: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
         .join("deploy/switch")

@@ -1,6 +1,4 @@
-//! Ports of 127.0.0.1 for servers that tests start, and start again where they were.
-//!
-//! Uses the standard library only: other crates' tests include this file by its path.
+//! Allocates loopback ports for test servers. A port stays available while its server restarts.
 
 #![allow(dead_code)]
 
@@ -9,14 +7,14 @@ use std::net::TcpListener;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// Below the ports that outgoing connections are given (from 32768 on): no client of another test can
-/// take one before the server starts, or while it is down.
+/// The ports to allocate from. They are below the ephemeral range (32768 and above), so no outgoing
+/// connection can take one while its server is not running.
 const PORTS: std::ops::Range<u32> = 10_240..32_240;
 
-/// A port that nobody listens on and that no other test of this process was given.
+/// Returns an unused port that has not been allocated to another test in this process.
 pub fn free_port() -> u16 {
     static GIVEN: AtomicU32 = AtomicU32::new(0);
-    // Two runs at once begin apart.
+    // Concurrent test processes start at different offsets.
     let first = std::process::id().wrapping_mul(997);
     loop {
         let step = first.wrapping_add(GIVEN.fetch_add(1, Ordering::Relaxed));
@@ -27,17 +25,17 @@ pub fn free_port() -> u16 {
     }
 }
 
-/// The port of a database server, by each port that leads to it.
+/// Maps each database or proxy port to the port of the database server behind it.
 static DATABASE_SERVERS: Mutex<BTreeMap<u16, u16>> = Mutex::new(BTreeMap::new());
 
-/// A free port for a database server.
+/// Allocates a free port and registers it as a database server.
 pub fn database_port() -> u16 {
     let port = free_port();
     set_database_server(port, Some(port));
     port
 }
 
-/// Records which database server `port` leads to, if any.
+/// Records the database server behind `port`, or removes the record.
 pub fn set_database_server(port: u16, server: Option<u16>) {
     let mut servers = DATABASE_SERVERS.lock().expect("never held across a panic");
     match server {
@@ -46,7 +44,7 @@ pub fn set_database_server(port: u16, server: Option<u16>) {
     };
 }
 
-/// The port of the database server that `port` leads to, directly or through a proxy.
+/// Returns the port of the database server that `port` reaches, directly or through a proxy.
 pub fn database_server(port: u16) -> Option<u16> {
     let servers = DATABASE_SERVERS.lock().expect("never held across a panic");
     servers.get(&port).copied()

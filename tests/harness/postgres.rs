@@ -1,8 +1,8 @@
-//! Private PostgreSQL servers: started in a temporary directory on a free port of 127.0.0.1, killed
-//! and started again at will. Knows only std, `ports` and `template`, which every test binary can include by path.
+//! Private PostgreSQL servers that tests can kill and restart. Each runs in a temporary directory
+//! on a free loopback port.
 //!
-//! A watchdog (a shell that reads from a pipe held by this process) stops the server by its pid and
-//! removes the directory when the server is dropped or the test binary ends, however it ends.
+//! A watchdog shell reads from a pipe held by this process. It stops the server and removes the
+//! directory when the value is dropped or the test binary exits for any reason.
 
 #![allow(dead_code)]
 
@@ -15,32 +15,35 @@ use std::sync::OnceLock;
 use super::ports::{database_port, free_port};
 use super::template::{self, Template};
 
-/// Settings of every server. Nothing here survives a crash of the machine, all of a `kill -9`. They
-/// are in its file, not on its command line: ALTER SYSTEM has the last word, as elsewhere.
+/// Settings of every test server. With these settings, data survives `kill -9` but not a machine
+/// crash. They go into postgresql.conf rather than the command line, so that ALTER SYSTEM can
+/// override them.
 const SETTINGS: &[&str] = &[
     "fsync=off",
     "listen_addresses=127.0.0.1",
-    // Four tests at once share one server, each with a job's sessions, its workload's and its own.
+    // Four concurrent tests share one server, each with sessions for the job, the workload and the
+    // test itself.
     "max_connections=200",
     "shared_buffers=64MB",
     "max_prepared_transactions=200",
     "wal_level=logical",
-    // A job that stopped keeps its slot: it may go on.
+    // A stopped job keeps its replication slot so that it can resume.
     "max_replication_slots=400",
     "max_wal_senders=60",
     "max_wal_size=512MB",
     "log_min_messages=warning",
 ];
 
-/// The password of the accounts that Sterna uses (`harness::accounts`).
+/// The password of the test accounts with which Sterna connects.
 pub const ACCOUNT_PASSWORD: &str = "account-pw-7Qx";
 
-/// Creates a cluster with the accounts of `harness::accounts`.
+/// Script that creates a database cluster with the test accounts.
 ///
-/// `postgres` owns what tests create, so membership in it stands for "owns the database and its tables". It is not the
-/// bootstrap superuser: its members get no access to the system catalogs, and attributes are never inherited.
-/// `job_source` is a member of `job_target` because one job's target can be the next job's source.
-/// The verifier is that of [`ACCOUNT_PASSWORD`] with 16 iterations, which keeps connections cheap.
+/// `postgres` owns the objects that tests create, so membership in it stands for "owns the database
+/// and its tables". It is not the bootstrap superuser: its members get no access to the system
+/// catalogs, and attributes are never inherited. `job_source` is a member of `job_target` because
+/// one job's target can be the next job's source. The verifier is that of [`ACCOUNT_PASSWORD`] with
+/// 16 iterations, which keeps connections cheap.
 const INIT: &str = r#"
 set -e
 mkdir -p "$DIR"
@@ -64,7 +67,7 @@ END
 $AS sed -i '1i host all job_reader,job_source,job_target,job_cutover 127.0.0.1/32 scram-sha-256' "$DIR/data/pg_hba.conf"
 "#;
 
-/// A new log, with the number that `pg_control` has now.
+/// Script that resets the WAL to match the system identifier in `pg_control`.
 const NEW_LOG: &str = r#"$AS "$BIN/pg_resetwal" -D "$DIR/data""#;
 
 const BASE_BACKUP: &str = r#"
@@ -83,7 +86,8 @@ const STOP: &str = r#"
 $AS "$BIN/pg_ctl" -D "$DIR/data" -s -w -t 300 -m fast stop
 "#;
 
-/// All processes at once: a child that outlives the postmaster would keep its memory.
+/// Script that kills all server processes together. A child that outlived the postmaster would keep
+/// the shared memory attached.
 const KILL: &str = r#"
 pid=$(head -n 1 "$DIR/data/postmaster.pid") || exit 1
 kill -STOP "$pid"
@@ -93,7 +97,7 @@ for gone in "$pid" $children; do timeout 120 tail --pid="$gone" -f /dev/null; do
 rm -f "$DIR/data/postmaster.pid"
 "#;
 
-/// Nothing but TLS from now on, as hosted servers have it.
+/// Script that makes the server accept only TLS connections, as managed services do.
 const ONLY_TLS: &str = r#"
 set -e
 cd "$DIR/data"
@@ -105,7 +109,7 @@ $AS "$BIN/pg_ctl" -D . reload
 timeout 120 sh -c 'until "$BIN/psql" -XAtqU postgres -h 127.0.0.1 -p "$PORT" -c "SHOW ssl" | grep -q on; do :; done'
 "#;
 
-/// One user is known by a certificate, which `$AUTHORITY` has signed.
+/// Script that requires one user to authenticate with a client certificate signed by `$AUTHORITY`.
 const ONLY_CERTIFICATES: &str = r#"
 set -e
 cd "$DIR/data"
@@ -145,28 +149,28 @@ fi
 rm -rf "$DIR"
 "#;
 
-/// One PostgreSQL server that belongs to its holder.
+/// A PostgreSQL server that is removed when dropped.
 pub struct Server {
     pub port: u16,
     dir: PathBuf,
-    /// Reads from us; ends the server when we are gone.
+    /// Stops the server when its stdin pipe from this process closes.
     watchdog: Child,
 }
 
 impl Server {
-    /// A new server; `settings` are further ones, as `max_prepared_transactions=0`.
+    /// Starts a server with additional settings such as `max_prepared_transactions=0`.
     pub fn start(settings: &[&str]) -> Server {
         let dir = format!("sterna-pg-{}-{}", std::process::id(), free_port());
         Server::start_in(std::env::temp_dir().join(dir), settings)
     }
 
-    /// One for many tests, each of which leaves its databases there: autovacuum would begin a process for each of
-    /// them every minute.
+    /// Starts a server for many tests. Autovacuum runs rarely, because it would otherwise start a
+    /// process every minute for each leftover test database.
     pub fn start_shared(settings: &[&str]) -> Server {
         Server::start(&[&["autovacuum_naptime=1h"], settings].concat())
     }
 
-    /// As [`Server::start`], in a directory that is empty or not there, and the server's from now on.
+    /// Starts a server in `dir`, which must be empty or absent and is removed with the server.
     pub fn start_in(dir: PathBuf, settings: &[&str]) -> Server {
         static INSTALLED: OnceLock<Template> = OnceLock::new();
         template::copy(&INSTALLED, |dir| shell(INIT, dir, &[]), &dir);
@@ -174,7 +178,7 @@ impl Server {
         Server::with_data(dir, settings)
     }
 
-    /// A new server of another version, whose programs are in `bin`.
+    /// Starts a server of another PostgreSQL version, whose binaries are in `bin`.
     pub fn start_of(bin: &Path) -> Server {
         let dir = format!("sterna-pg-{}-{}", std::process::id(), free_port());
         let dir = std::env::temp_dir().join(dir);
@@ -184,7 +188,7 @@ impl Server {
         Server::with_data(dir, &[])
     }
 
-    /// A hot standby of this one, that answers as soon as it can.
+    /// Starts a hot standby of this server and waits until it accepts connections.
     pub fn standby(&self) -> Server {
         let dir = format!("sterna-pg-{}-{}", std::process::id(), free_port());
         let dir = std::env::temp_dir().join(dir);
@@ -199,7 +203,8 @@ impl Server {
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
-            // What ends this process's group must not end the watchdog with it.
+            // Use a separate process group, so that the watchdog survives signals sent to the
+            // test's group.
             .process_group(0)
             .spawn()
             .expect("sh runs");
@@ -227,33 +232,33 @@ impl Server {
         shell(START, &self.dir, &[("OPTIONS", &options)]);
     }
 
-    /// `kill -9` of every process of the server.
+    /// Kills all processes of the server with SIGKILL.
     pub fn kill(&self) {
         shell(KILL, &self.dir, &[]);
     }
 
-    /// Whether it has a postmaster that wasn't told to end.
+    /// Returns true if the server has a postmaster PID file.
     pub fn is_running(&self) -> bool {
         self.dir.join("data/postmaster.pid").exists()
     }
 
-    /// An orderly shutdown that doesn't wait for clients to leave.
+    /// Performs a fast shutdown, which does not wait for clients to disconnect.
     pub fn stop(&self) {
         shell(STOP, &self.dir, &[]);
     }
 
-    /// Starts it again after [`Server::kill`] or [`Server::stop`], on the same port and data.
+    /// Restarts a killed or stopped server with the same port and data.
     pub fn restart(&self) {
         self.begin();
     }
 
-    /// It refuses whoever doesn't come over TLS from now on.
+    /// Makes the server reject connections without TLS.
     pub fn take_only_tls(&self) {
         let port = self.port.to_string();
         shell(ONLY_TLS, &self.dir, &[("PORT", &port)]);
     }
 
-    /// From now on the user `known` needs a certificate that this one has signed.
+    /// Requires the user "known" to present a client certificate signed by `authority`.
     pub fn take_only_certificates(&self, authority: &str) {
         self.take_only_tls();
         let port = self.port.to_string();
@@ -264,7 +269,7 @@ impl Server {
         );
     }
 
-    /// The port of a PgBouncer in front, with that `pool_mode`.
+    /// Starts a PgBouncer with the given `pool_mode` in front of the server and returns its port.
     pub fn pool(&self, mode: &str) -> u16 {
         let port = free_port();
         let (at, server) = (port.to_string(), self.port.to_string());
@@ -276,22 +281,22 @@ impl Server {
         port
     }
 
-    /// Makes it a standby of nobody, from the next start on.
+    /// Makes the server a standby without a primary at its next start.
     pub fn stand_by(&self) {
         std::fs::write(self.dir.join("data/standby.signal"), "").expect("written");
     }
 
-    /// Where the server writes its log.
+    /// Returns the path of the server's log file.
     pub fn log(&self) -> PathBuf {
         self.dir.join("log")
     }
 
-    /// URL of a database, as its superuser.
+    /// Returns the URL of a database, for the superuser.
     pub fn url(&self, database: &str) -> String {
         format!("postgres://postgres@127.0.0.1:{}/{database}", self.port)
     }
 
-    /// Makes an empty database.
+    /// Creates an empty database.
     pub fn create(&self, database: &str) {
         self.sql(
             "postgres",
@@ -299,14 +304,14 @@ impl Server {
         );
     }
 
-    /// Runs statements by psql, stopping at the first error. Returns what it printed: cells
-    /// separated by `|`, a row a line.
+    /// Runs statements with psql and panics at the first error. Returns one line per row, with
+    /// values separated by `|`.
     pub fn sql(&self, database: &str, script: &str) -> String {
         self.try_sql(database, script)
             .unwrap_or_else(|said| panic!("{database}: {said}"))
     }
 
-    /// As [`Server::sql`]; Err = what psql complained about.
+    /// Runs statements with psql. Returns its output, or its error output if a statement fails.
     pub fn try_sql(&self, database: &str, script: &str) -> Result<String, String> {
         let mut psql = Command::new(bin().join("psql"))
             .args(["-XAtq", "-v", "ON_ERROR_STOP=1", "-U", "postgres"])
@@ -320,10 +325,11 @@ impl Server {
             .expect("psql runs");
         let mut input = psql.stdin.take().expect("piped");
         let script = script.as_bytes().to_vec();
-        // From a thread: psql may fill its output before it has read everything.
+        // Write from a separate thread, because psql may fill its output pipe before it has read
+        // all input.
         let writer = std::thread::spawn(move || input.write_all(&script));
         let output = psql.wait_with_output().expect("psql ends");
-        // psql that stops at an error closes its input early.
+        // psql closes its input early if it stops at an error.
         let _ = writer.join().expect("the writer thread does not panic");
         if output.status.success() {
             Ok(String::from_utf8_lossy(&output.stdout)
@@ -342,13 +348,13 @@ impl Drop for Server {
     }
 }
 
-/// Makes a copied data directory another system than the one it was copied from, as PostgreSQL's own
-/// `pg_createsubscriber` does: by that number servers are told apart.
+/// Gives a copied data directory a new system identifier, as `pg_createsubscriber` does. Servers
+/// are distinguished by this identifier.
 fn make_other(dir: &Path) {
     let path = dir.join("data/global/pg_control");
     let mut control = std::fs::read(&path).expect("initdb created pg_control");
     let sum = |bytes: &[u8]| crc32c(bytes).to_ne_bytes();
-    // How much stands before its checksum differs between versions.
+    // The offset of the checksum differs between versions.
     let mut places = (8..512usize).step_by(4);
     let place = places.find(|at| sum(&control[..*at]) == control[*at..*at + 4]);
     let place = place.expect("pg_control has a checksum");
@@ -360,7 +366,7 @@ fn make_other(dir: &Path) {
     shell(NEW_LOG, dir, &[]);
 }
 
-/// Castagnoli's, bit by bit: it is of some hundred bytes.
+/// Computes CRC-32C bit by bit, which is fast enough for a few hundred bytes.
 fn crc32c(bytes: &[u8]) -> u32 {
     let bit = |sum: u32| match sum & 1 {
         0 => sum >> 1,
@@ -370,8 +376,8 @@ fn crc32c(bytes: &[u8]) -> u32 {
     !bytes.iter().fold(!0, byte)
 }
 
-/// Where PostgreSQL's programs are: STERNA_TEST_POSTGRES_BIN (to test another version), the newest
-/// of Debian's directories, else PATH.
+/// Returns the directory of the PostgreSQL binaries: `STERNA_TEST_POSTGRES_BIN` if set, else the
+/// newest Debian installation, else a directory in `PATH`.
 pub fn bin() -> PathBuf {
     if let Some(bin) = std::env::var_os("STERNA_TEST_POSTGRES_BIN") {
         return PathBuf::from(bin);
@@ -396,7 +402,8 @@ pub fn bin() -> PathBuf {
         .expect("PostgreSQL's initdb is in /usr/lib/postgresql/*/bin or in PATH")
 }
 
-/// A shell script about the server in `dir`; PostgreSQL refuses to run as root.
+/// Builds a shell command for the server in `dir`. `$AS` drops privileges, because PostgreSQL
+/// refuses to run as root.
 fn command(script: &str, dir: &Path) -> Command {
     let mut command = Command::new("sh");
     command

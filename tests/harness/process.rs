@@ -1,5 +1,5 @@
-//! Processes of the product: started, watched, stopped, frozen, killed. Output goes to files, so
-//! that a chatty process never blocks on a pipe nobody reads.
+//! Starts, monitors, signals and kills `sterna` processes. Output goes to files, so that a process
+//! never blocks on a full pipe.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -12,29 +12,30 @@ use tokio::process::{Child, Command};
 use super::accounts::{self, Profile};
 use super::wait::{LEAST, secs, until};
 
-/// How long a command that should end by itself may take: a whole copy beside three other tests, too.
+/// Timeout for a command that exits by itself. It allows for a full copy while three other tests
+/// run.
 const COMMAND_DEADLINE: Duration = Duration::from_secs(900);
 
-/// A `sterna` command line that is being put together.
+/// A builder for a `sterna` command.
 pub struct Sterna {
     command: Command,
     args: Vec<String>,
-    /// Overrides the profile of the directory.
+    /// Overrides the account profile of the working directory.
     profile: Option<Profile>,
     name: String,
     dir: PathBuf,
 }
 
-/// A finished command.
+/// The exit status and output of a finished command.
 #[derive(Debug)]
 pub struct Finished {
-    /// The exit status; 128 + N when signal N ended it, as a shell says it.
+    /// The exit status, or 128 + N if signal N terminated the process.
     pub code: i32,
     pub stdout: String,
     pub stderr: String,
 }
 
-/// A running `sterna`; killed when dropped.
+/// A running `sterna` process, which is killed when dropped.
 pub struct Running {
     pub name: String,
     child: Child,
@@ -43,22 +44,22 @@ pub struct Running {
 }
 
 impl Sterna {
-    /// `sterna ARGS…` with its output under `dir`, and nothing of the caller's environment that
-    /// could change what it does.
+    /// Builds a `sterna` command that runs in `dir` and writes its output there. Environment
+    /// variables that could affect its behavior are removed.
     pub fn new(dir: &Path, args: &[&str]) -> Sterna {
         let command = Command::new(binary());
         Sterna::of(command, dir, args)
     }
 
-    /// The same in a network namespace.
+    /// Builds a `sterna` command that runs in a network namespace.
     pub fn within(netns: &str, dir: &Path, args: &[&str]) -> Sterna {
         let mut command = Command::new("ip");
         command.args(["netns", "exec", netns, &binary()]);
         Sterna::of(command, dir, args)
     }
 
-    /// A shell script, to which `$BINARY` is `sterna`, with mounts, a network and processes of its own: what it
-    /// has started ends with it.
+    /// Builds a command that runs a shell script in new mount, network and PID namespaces, with
+    /// `$BINARY` set to `sterna`. All processes that the script starts end with it.
     pub fn unshared(dir: &Path, script: &str) -> Sterna {
         let mut command = Command::new("env");
         command.arg(format!("BINARY={}", binary()));
@@ -77,9 +78,9 @@ impl Sterna {
                 command.env_remove(key);
             }
         }
-        // No test asks the machine it runs on for a role.
+        // Tests must never query the instance metadata service for credentials.
         command.env("AWS_EC2_METADATA_DISABLED", "true");
-        // Tests share their servers: they would hold each other back.
+        // Tests share servers, so automatic throttling would make them slow each other down.
         command.env("STERNA_NO_GOVERNOR", "true");
         command.current_dir(dir).kill_on_drop(true);
         Sterna {
@@ -96,7 +97,7 @@ impl Sterna {
         self
     }
 
-    /// Lets this command connect as the superuser of its URLs; see [`accounts`].
+    /// Lets this command connect as the superuser of its URLs instead of a test account.
     pub fn superuser(mut self, reason: &'static str) -> Sterna {
         self.profile = Some(Profile::Superuser(reason));
         self
@@ -112,7 +113,7 @@ impl Sterna {
         self
     }
 
-    /// Starts it.
+    /// Starts the command in the background.
     pub fn spawn(mut self) -> Running {
         for (name, password) in accounts::substitute(&self.dir, &mut self.args, self.profile) {
             let is_set = self
@@ -142,12 +143,12 @@ impl Sterna {
         }
     }
 
-    /// Runs it to its end.
+    /// Runs the command to completion.
     pub async fn run(self) -> Finished {
         self.spawn().finish(COMMAND_DEADLINE).await
     }
 
-    /// Runs it; panics with its output unless it ends with 0.
+    /// Runs the command and panics with its output unless the exit status is 0.
     pub async fn ok(self) -> Finished {
         let finished = self.run().await;
         assert_eq!(finished.code, 0, "{finished}");
@@ -168,7 +169,7 @@ impl Running {
         read(&self.stderr)
     }
 
-    /// Still there?
+    /// Returns true if the process has not exited.
     pub fn is_running(&mut self) -> bool {
         matches!(self.child.try_wait(), Ok(None))
     }
@@ -182,12 +183,12 @@ impl Running {
         assert!(status.expect("sh runs").success(), "{script}");
     }
 
-    /// `kill -9`, and gone when this returns.
+    /// Kills the process with SIGKILL and waits for it to exit.
     pub async fn kill(&mut self) {
         self.child.kill().await.expect("the process can be killed");
     }
 
-    /// Waits until stdout or stderr holds `text`.
+    /// Waits until stdout or stderr contains `text`. Panics if the process exits first.
     pub async fn says(&mut self, text: &str, deadline: Duration) {
         let what = format!("{} to say {text:?}", self.name);
         let found = until(&what, deadline, || {
@@ -205,7 +206,7 @@ impl Running {
         );
     }
 
-    /// Waits for its end, at least for [`LEAST`].
+    /// Waits for the process to exit. The timeout is at least [`LEAST`].
     pub async fn finish(mut self, deadline: Duration) -> Finished {
         let deadline = deadline.max(LEAST);
         let ended = tokio::time::timeout(deadline, self.child.wait()).await;
@@ -225,7 +226,7 @@ impl Running {
         }
     }
 
-    /// Peak resident memory so far, in bytes.
+    /// Returns the peak resident memory so far, in bytes.
     pub fn peak_memory(&self) -> u64 {
         let status = read(Path::new(&format!("/proc/{}/status", self.pid())));
         let line = status.lines().find(|line| line.starts_with("VmHWM:"));
@@ -247,12 +248,12 @@ impl std::fmt::Display for Finished {
 }
 
 impl Finished {
-    /// Panics with its output unless it ended with 0.
+    /// Panics with the command's output unless the exit status is 0.
     pub fn expect_ok(&self) {
         assert_eq!(self.code, 0, "{self}");
     }
 
-    /// Stdout as one JSON value.
+    /// Parses stdout as one JSON value.
     pub fn json(&self) -> serde_json::Value {
         match serde_json::from_str(&self.stdout) {
             Ok(value) => value,
@@ -270,14 +271,15 @@ fn code_of(status: std::process::ExitStatus) -> i32 {
     }
 }
 
-/// A file's text, whatever is in it; empty if it isn't there.
+/// Reads a file as lossy UTF-8. Returns an empty string if the file cannot be read.
 pub fn read(path: &Path) -> String {
     std::fs::read(path)
         .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
         .unwrap_or_default()
 }
 
-/// A directory of the test's own, removed at its end (kept if it fails, and said where).
+/// A temporary directory that is removed when dropped. If the test fails, the directory is kept and
+/// its path is printed.
 pub struct Dir(Option<tempfile::TempDir>);
 
 impl Dir {
@@ -290,7 +292,7 @@ impl Dir {
         self.0.as_ref().expect("taken only by drop").path()
     }
 
-    /// A path in it, as text for a command line.
+    /// Returns the path of a file in the directory as a string.
     pub fn file(&self, name: &str) -> String {
         self.path().join(name).display().to_string()
     }
@@ -306,18 +308,19 @@ impl Drop for Dir {
     }
 }
 
-/// A `sterna clone` with its state in the test's directory and no terminal in the way.
+/// Builds a `sterna clone` command that keeps its state in the test directory.
 pub fn clone(dir: &Dir, source: &str, target: &str) -> Sterna {
     let state = dir.file("state");
     Sterna::new(dir.path(), &["clone", source, target]).args(&["--state-dir", &state])
 }
 
-/// The deadline of things that take a second on an idle machine.
+/// Returns the timeout for operations that take about a second on an idle machine.
 pub fn soon() -> Duration {
     secs(30)
 }
 
-/// The program under test: `STERNA_TEST_BINARY`, or the one that Cargo built with the tests.
+/// Returns the path of the program under test: `STERNA_TEST_BINARY`, or the binary that Cargo built
+/// with the tests.
 fn binary() -> String {
     std::env::var("STERNA_TEST_BINARY").unwrap_or_else(|_| env!("CARGO_BIN_EXE_sterna").to_owned())
 }

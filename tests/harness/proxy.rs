@@ -1,9 +1,8 @@
-//! A TCP proxy between two processes that cuts, delays, holds back and swallows: the network a
-//! test can break at will. It knows bytes and connections, no protocol; what it looks for in a
-//! client's bytes is given as text.
+//! A TCP proxy that injects network faults: it closes connections and delays, holds or discards
+//! data. It is protocol-agnostic and triggers faults on byte patterns in client requests.
 //!
-//! Held back is not lost: what a side sent while its direction was held arrives when it is
-//! released, however late, as TCP does after a partition. A close doesn't pass either.
+//! Held data is not lost. It is delivered on release, however late, as TCP does after a network
+//! partition. A connection close is held as well.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,7 +16,7 @@ use tokio::task::JoinSet;
 
 use super::ports;
 
-/// Which way bytes go.
+/// A direction of traffic through the proxy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Way {
     ToServer,
@@ -25,22 +24,23 @@ pub enum Way {
     Both,
 }
 
-/// What becomes of the connection on which a client says what a trap waits for.
+/// The fault to inject when a client request matches a pattern.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trap {
-    /// The server gets it and answers; the answer is lost, and the connection cut with it.
+    /// Forwards the request, then discards the response and closes the connection.
     LoseAnswer,
-    /// The server never gets it: cut before.
+    /// Closes the connection without forwarding the request.
     LoseRequest,
-    /// The server gets it; the client hears nothing any more, and no close.
+    /// Forwards the request, then discards all responses while keeping the connection open.
     Silence,
-    /// The server never gets it; the client hears this, and the connection ends.
+    /// Sends these bytes to the client instead of forwarding the request, then closes the
+    /// connection.
     Answer(&'static [u8]),
 }
 
-/// A trap that is set: it springs once.
+/// An armed fault, which triggers once.
 struct Set {
-    /// Only a connection that has said this before.
+    /// Restricts the fault to connections that have previously sent this pattern.
     after: Option<Vec<u8>>,
     pattern: Vec<u8>,
     trap: Trap,
@@ -52,16 +52,16 @@ struct Held {
     to_client: bool,
 }
 
-/// What is wrong with the line; every field may change while connections are open.
+/// The fault settings of a proxy. All fields may change while connections are open.
 #[derive(Default)]
 struct Line {
     delay_ms: AtomicU64,
-    /// Bytes from the server are read and thrown away.
+    /// Whether data from the server is discarded.
     deaf: AtomicBool,
-    /// So many new connections are closed at once.
+    /// Number of new connections still to be closed immediately.
     refuse: AtomicU64,
     traps: Mutex<Vec<Set>>,
-    /// How often one has sprung.
+    /// Number of armed faults that have triggered.
     sprung: AtomicU64,
 }
 
@@ -70,15 +70,15 @@ impl Line {
         self.traps.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What is to be done with a client that has just said `sent`; `said` are the texts it has
-    /// said before.
+    /// Removes and returns the armed fault that the request `sent` triggers, if any. `said` records
+    /// the prerequisite patterns seen on this connection.
     fn spring(&self, sent: &[u8], said: &mut Vec<Vec<u8>>) -> Option<Trap> {
         let mut traps = self.traps();
         let ready = |set: &Set, said: &[Vec<u8>]| match &set.after {
             Some(after) => said.contains(after),
             None => true,
         };
-        // Statements come one at a time: what is said now doesn't make its own trap ready.
+        // Statements arrive one at a time, so a request cannot satisfy its own prerequisite.
         let found = (traps.iter()).position(|set| ready(set, said) && contains(sent, &set.pattern));
         for after in traps.iter().filter_map(|set| set.after.as_ref()) {
             if contains(sent, after) {
@@ -91,7 +91,7 @@ impl Line {
     }
 }
 
-/// A proxy on a port of its own; its tasks end when it is dropped.
+/// A fault-injecting TCP proxy. Its tasks end when it is dropped.
 pub struct Proxy {
     pub port: u16,
     line: Arc<Line>,
@@ -101,12 +101,12 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// A proxy to a port of this machine.
+    /// Starts a proxy to a local port, listening on any free port.
     pub async fn to(port: u16) -> Proxy {
         Proxy::at(0, port).await
     }
 
-    /// The same, on a port of the caller's choice.
+    /// Starts a proxy to a local port, listening on port `own`.
     pub async fn at(own: u16, port: u16) -> Proxy {
         let listener = TcpListener::bind(("127.0.0.1", own))
             .await
@@ -133,29 +133,30 @@ impl Proxy {
         }
     }
 
-    /// Cuts every connection that is open now.
+    /// Closes all open connections.
     pub fn cut(&self) {
         self.cut.send_modify(|count| *count += 1);
     }
 
-    /// The next so many connections are closed as soon as they are made; 0 = none any more.
+    /// Closes the next `connections` connections immediately after accepting them. 0 restores
+    /// normal operation.
     pub fn refuse(&self, connections: u64) {
         self.line.refuse.store(connections, Ordering::SeqCst);
     }
 
-    /// No connection works from now on: those there are cut, new ones closed.
+    /// Closes all open connections and refuses new ones.
     pub fn down(&self) {
         self.refuse(u64::MAX);
         self.cut();
     }
 
-    /// Every piece of data waits that long, both ways.
+    /// Delays every chunk of data in both directions.
     pub fn delay(&self, delay: Duration) {
         let ms = u64::try_from(delay.as_millis()).unwrap_or(u64::MAX);
         self.line.delay_ms.store(ms, Ordering::SeqCst);
     }
 
-    /// Holds back everything that goes that way, closes too: half open.
+    /// Holds all data and closes in the given direction, simulating a half-open connection.
     pub fn hold(&self, way: Way) {
         self.held.send_modify(|held| {
             held.to_server |= way != Way::ToClient;
@@ -163,22 +164,22 @@ impl Proxy {
         });
     }
 
-    /// Lets pass again what was held back, and all else.
+    /// Delivers the held data and resumes forwarding.
     pub fn release(&self) {
         self.held.send_replace(Held::default());
     }
 
-    /// From now on (or no longer) the clients hear nothing from the server.
+    /// Starts or stops discarding all data from the server.
     pub fn blackhole(&self, on: bool) {
         self.line.deaf.store(on, Ordering::SeqCst);
     }
 
-    /// Sets a trap for the first connection that says `pattern`.
+    /// Arms a fault for the first connection that sends `pattern`.
     pub fn trap(&self, pattern: &[u8], trap: Trap) {
         self.trap_after(None, pattern, trap);
     }
 
-    /// The same for a connection that has said `after` before.
+    /// Arms a fault for the first connection that sends `pattern` and has previously sent `after`.
     pub fn trap_after(&self, after: Option<&[u8]>, pattern: &[u8], trap: Trap) {
         let set = Set {
             after: after.map(<[u8]>::to_vec),
@@ -188,12 +189,12 @@ impl Proxy {
         self.line.traps().push(set);
     }
 
-    /// How often a trap has sprung.
+    /// Returns the number of armed faults that have triggered.
     pub fn sprung(&self) -> u64 {
         self.line.sprung.load(Ordering::SeqCst)
     }
 
-    /// Connections and the listener that are still served.
+    /// Returns true if the proxy still has its listener task.
     pub fn is_serving(&self) -> bool {
         !self.tasks.is_empty()
     }
@@ -205,7 +206,7 @@ impl Drop for Proxy {
     }
 }
 
-/// What every connection of a proxy works with.
+/// The state shared by all connections of a proxy.
 #[derive(Clone)]
 struct Wires {
     server: SocketAddr,
@@ -234,13 +235,13 @@ async fn accept(listener: TcpListener, wires: Wires) {
     }
 }
 
-/// A connection's own state: what its trap has done to it.
+/// The effects of triggered faults on one connection.
 #[derive(Default)]
 struct Sprung {
     deaf: AtomicBool,
-    /// The next answer ends the connection.
+    /// Whether the next response closes the connection instead of being forwarded.
     last: AtomicBool,
-    /// Told in the server's place.
+    /// The response to send to the client on behalf of the server.
     answer: OnceLock<&'static [u8]>,
 }
 
@@ -248,7 +249,7 @@ async fn serve(client: TcpStream, mut wires: Wires) {
     let Ok(server) = TcpStream::connect(wires.server).await else {
         return;
     };
-    // Small statements must not wait for one another's acknowledgement.
+    // Disable Nagle's algorithm, which would delay small statements.
     let _ = (client.set_nodelay(true), server.set_nodelay(true));
     let (mut from_client, mut to_client) = client.into_split();
     let (mut from_server, mut to_server) = server.into_split();
@@ -259,7 +260,7 @@ async fn serve(client: TcpStream, mut wires: Wires) {
         let mut buffer = vec![0; 64 << 10];
         let mut said = Vec::new();
         while let Ok(n) = from_client.read(&mut buffer).await {
-            // Before it is passed on: the answer may come back faster than we look.
+            // Match before forwarding, or the response could pass before the fault takes effect.
             match line.spring(&buffer[..n], &mut said) {
                 Some(Trap::LoseRequest) => return,
                 Some(Trap::LoseAnswer) => sprung.last.store(true, Ordering::SeqCst),
@@ -310,7 +311,8 @@ async fn wait(line: &Line) {
     }
 }
 
-/// Rows pass here too: the first byte is looked for alone, which is fast without optimisation.
+/// Returns true if `haystack` contains `needle`. Scans for the first byte alone, which keeps bulk
+/// row traffic fast in unoptimized builds.
 fn contains(haystack: &[u8], needle: &[u8]) -> bool {
     let Some(first) = needle.first() else {
         return true;

@@ -1,8 +1,8 @@
-//! An S3 server for tests, run by `tests/servers/s3`. A bucket is a folder, an object a file in it.
+//! A local S3 server, managed by `tests/servers/s3`, that stores buckets as directories and objects
+//! as files.
 //!
-//! Uses the standard library and `ports` only: the worker's tests include this file by its path. The
-//! server goes with the test process, however that ends. Where it can't be started a test fails;
-//! `STERNA_TEST_S3=off` skips such tests, and says so.
+//! The server stops when the test process exits for any reason. A test fails if the server cannot
+//! be started. `STERNA_TEST_S3=off` reports such tests as skipped.
 
 #![allow(dead_code)]
 
@@ -13,7 +13,8 @@ use std::process::{Child, Command, Stdio};
 use super::ports::free_port;
 use super::skip::skipped;
 
-/// Its only user. Nothing else is ever asked for credentials, least of all the machine's role.
+/// Environment variables with the credentials of the server's only user. They also disable
+/// credential lookup through instance metadata.
 pub const VARIABLES: [(&str, &str); 3] = [
     ("AWS_ACCESS_KEY_ID", "sterna"),
     ("AWS_SECRET_ACCESS_KEY", "secret"),
@@ -28,7 +29,7 @@ pub struct S3 {
 }
 
 impl S3 {
-    /// Serves what lies in `root`; None = the tests were told to do without.
+    /// Starts a server that stores its data in `root`. Returns `None` if S3 tests are disabled.
     pub fn start(root: &Path) -> Option<S3> {
         if std::env::var("STERNA_TEST_S3").as_deref() == Ok("off") {
             skipped("STERNA_TEST_S3=off, nothing was tested on S3");
@@ -59,12 +60,13 @@ impl S3 {
         })
     }
 
-    /// The bucket's files.
+    /// Returns the directory that contains the bucket's objects.
     pub fn folder(&self) -> PathBuf {
         self.root.join("test")
     }
 
-    /// An archive in the bucket, over a port that leads to the server.
+    /// Returns the URL of an archive in the bucket. `port` belongs to the server or to a proxy in
+    /// front of it.
     pub fn url(port: u16, folder: &str) -> String {
         format!("s3://test/{folder}?endpoint=http://127.0.0.1:{port}&region=us-east-1")
     }

@@ -1,9 +1,9 @@
-//! Private MariaDB servers. A test takes one out of the pool and has it for itself: it may look
-//! for leftovers, make users and even kill it. A server that is given back in order is emptied and
-//! used again, so a run starts about as many as there are test threads.
+//! A pool of private MariaDB servers. A test has exclusive use of a server, so it can check for
+//! leftovers, create users and kill the server. Healthy servers are emptied and reused, so a run
+//! starts about one per test thread.
 //!
-//! A watchdog (a shell that reads from a pipe held by this process) ends the server and removes
-//! its directory when the test binary ends, however it ends.
+//! A watchdog shell reads from a pipe held by this process. It kills the server and removes its
+//! directory when the test binary exits for any reason.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -19,10 +19,10 @@ static POOL: Mutex<Vec<Server>> = Mutex::new(Vec::new());
 
 const SYSTEM_DATABASES: [&str; 4] = ["mysql", "sys", "information_schema", "performance_schema"];
 
-/// A running server that belongs to one test.
+/// A pooled MariaDB server that one test uses exclusively.
 pub struct Lent(Option<Server>);
 
-/// Takes a server out of the pool, or starts one.
+/// Takes an idle server from the pool or starts a new one.
 pub async fn lend() -> Lent {
     let idle = POOL.lock().expect("never held across a panic").pop();
     Lent(Some(match idle {
@@ -45,13 +45,13 @@ impl std::ops::DerefMut for Lent {
 }
 
 impl Drop for Lent {
-    /// Back into the pool, unless the test failed or the server can't be emptied.
+    /// Returns the server to the pool, unless the test failed or the server cannot be emptied.
     fn drop(&mut self) {
         let Some(server) = self.0.take() else { return };
         if std::thread::panicking() {
             return;
         }
-        // Its own thread and runtime: drop may run inside the test's.
+        // Use a separate thread and runtime, because drop may run inside the test's runtime.
         let emptied = std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_all()
@@ -65,18 +65,18 @@ impl Drop for Lent {
     }
 }
 
-/// One mariadbd on 127.0.0.1 with its data in a temporary directory.
+/// A mariadbd process on 127.0.0.1 with its data in a temporary directory.
 pub struct Server {
     pub port: u16,
     dir: PathBuf,
     extra: Vec<String>,
     process: Option<Child>,
-    /// Reads from us; ends the server when we are gone.
+    /// Kills the server when its stdin pipe from this process closes.
     watchdog: Option<Child>,
 }
 
 impl Server {
-    /// A new server; `extra` are further options of mariadbd.
+    /// Starts a server with the additional mariadbd options in `extra`.
     pub async fn start(extra: &[&str]) -> Server {
         let dir = tempfile::Builder::new()
             .prefix("sterna-mariadb-")
@@ -85,7 +85,7 @@ impl Server {
         Server::start_in(dir.keep(), extra).await
     }
 
-    /// The same in an empty directory, which is the server's from now on.
+    /// Starts a server in the empty directory `dir`, which is removed with the server.
     pub async fn start_in(dir: PathBuf, extra: &[&str]) -> Server {
         static INSTALLED: OnceLock<Template> = OnceLock::new();
         template::copy(&INSTALLED, install, &dir);
@@ -100,7 +100,7 @@ impl Server {
         server
     }
 
-    /// Starts the process on the data that is there and waits until it answers.
+    /// Starts mariadbd on the existing data directory and waits until it accepts connections.
     pub async fn run(&mut self) {
         let log = std::fs::File::create(self.dir.join("error.log")).expect("writable");
         let mut command = Command::new(find("mariadbd", "mysqld"));
@@ -150,7 +150,7 @@ impl Server {
         self.watchdog = Some(command.spawn().expect("sh starts"));
     }
 
-    /// Ends the watchdog without letting it act.
+    /// Kills the watchdog without triggering its cleanup.
     fn unwatch(&mut self) {
         if let Some(mut watchdog) = self.watchdog.take() {
             let _ = watchdog.kill();
@@ -158,7 +158,7 @@ impl Server {
         }
     }
 
-    /// `kill -9`; `run` brings it back.
+    /// Kills the server with SIGKILL and keeps its data for a restart.
     pub fn kill(&mut self) {
         if let Some(mut process) = self.process.take() {
             process.kill().expect("it runs");
@@ -166,7 +166,8 @@ impl Server {
         }
     }
 
-    /// An orderly shutdown, as a service manager does it; `run` brings it back.
+    /// Shuts the server down with SIGTERM, as a service manager does, and keeps its data for a
+    /// restart.
     pub async fn stop(&mut self) {
         let Some(mut process) = self.process.take() else {
             return;
@@ -181,7 +182,7 @@ impl Server {
         .await;
     }
 
-    /// The URL of a database for `sterna`, as root without a password.
+    /// Returns the URL of a database, for root without a password.
     pub fn url(&self, database: &str) -> String {
         format!("mysql://root@127.0.0.1:{}/{database}", self.port)
     }
@@ -194,7 +195,7 @@ impl Server {
         mysql_async::Conn::from_url(url).await.ok()
     }
 
-    /// A root connection of the test's own.
+    /// Opens a connection as root.
     pub async fn connect(&self, database: &str) -> mysql_async::Conn {
         match self.try_connect(database).await {
             Some(conn) => conn,
@@ -202,7 +203,7 @@ impl Server {
         }
     }
 
-    /// Runs statements as root, one after the other.
+    /// Runs statements in order as root.
     pub async fn exec(&self, database: &str, statements: &[&str]) {
         let mut conn = self.connect(database).await;
         for statement in statements {
@@ -213,14 +214,14 @@ impl Server {
         let _ = conn.disconnect().await;
     }
 
-    /// Makes an empty database and returns its URL.
+    /// Creates an empty database and returns its URL.
     pub async fn create(&self, database: &str) -> String {
         self.exec("", &[&format!("CREATE DATABASE `{database}`")])
             .await;
         self.url(database)
     }
 
-    /// Rows of `database.table` that others can see; 0 if it isn't there (yet).
+    /// Returns the number of committed rows in `database.table`, or 0 if the table does not exist.
     pub async fn count(&self, table: &str) -> u64 {
         let mut conn = self.connect("").await;
         let query = format!("SELECT COUNT(*) FROM {table}");
@@ -229,7 +230,7 @@ impl Server {
         found.unwrap_or_default()
     }
 
-    /// The names of the databases that aren't the server's own.
+    /// Returns the names of all non-system databases.
     pub async fn databases(&self) -> Vec<String> {
         let mut conn = self.connect("").await;
         let all: Vec<String> = conn.query("SHOW DATABASES").await.expect("a list");
@@ -239,7 +240,7 @@ impl Server {
             .collect()
     }
 
-    /// Drops everything a test made; false if it didn't work out.
+    /// Drops all databases and users that a test created. Returns false on failure.
     async fn wipe(&self) -> bool {
         let Some(mut conn) = self.try_connect("").await else {
             return false;
@@ -256,7 +257,7 @@ impl Server {
         for user in users {
             let _ = conn.query_drop(format!("DROP USER {user}")).await;
         }
-        // The binary log of two million rows needn't be kept for the next test.
+        // Purge the binlog, which may hold millions of rows.
         conn.query_drop("RESET MASTER").await.is_ok()
     }
 }
@@ -272,7 +273,8 @@ impl Drop for Server {
     }
 }
 
-/// The first of these programs that is installed; the distributions disagree about the name.
+/// Returns the path of whichever of two programs is installed. The name differs between
+/// distributions.
 fn find(name: &str, other: &str) -> PathBuf {
     for dir in ["/usr/sbin", "/usr/bin", "/usr/local/sbin", "/usr/local/bin"] {
         for name in [name, other] {
@@ -288,7 +290,7 @@ fn find(name: &str, other: &str) -> PathBuf {
     );
 }
 
-/// As root the server runs as the package's user; as anybody else it runs as that.
+/// Returns the arguments that run the server as the mysql user if this process is root.
 fn user_args() -> Vec<String> {
     if is_root() {
         vec!["--user=mysql".to_owned()]
@@ -297,7 +299,7 @@ fn user_args() -> Vec<String> {
     }
 }
 
-/// Whether this process is root (its own /proc entry is).
+/// Returns true if this process runs as root, judging by the owner of `/proc/self`.
 pub fn is_root() -> bool {
     use std::os::unix::fs::MetadataExt;
     std::fs::metadata("/proc/self").is_ok_and(|meta| meta.uid() == 0)
@@ -316,7 +318,8 @@ fn install(dir: &Path) {
         .args(["--no-defaults", "--basedir=/usr", "--skip-test-db"])
         .arg("--auth-root-authentication-method=normal")
         .arg(format!("--datadir={}", dir.join("data").display()))
-        // Two servers that are installed at once mix up their temporary tables in a shared folder.
+        // Concurrent installations would overwrite each other's temporary tables in a shared
+        // directory.
         .arg(format!("--tmpdir={}", dir.display()))
         .args(user_args())
         .output()

@@ -1,11 +1,10 @@
-//! What a run leaves out is said aloud, and told to `.ci/run` by `STERNA_TEST_SKIPPED`: the test harness takes
-//! a test that returns for one that has passed.
-//!
-//! Uses the standard library only: other crates' tests include this file by its path.
+//! Reports skipped tests on stderr and in the file named by `STERNA_TEST_SKIPPED`, which `.ci/run`
+//! reads. Rust's test runner would otherwise count a test that returns early as passed.
 
 use std::io::Write;
 
-/// To be called on the test's own thread, which has its name.
+/// Reports the current test as skipped. Must be called on the test's thread, whose name identifies
+/// the test.
 pub fn skipped(why: &str) {
     eprintln!("SKIPPED: {why}");
     let Some(path) = std::env::var_os("STERNA_TEST_SKIPPED") else {

@@ -1,15 +1,15 @@
-//! Data directories of servers that are made once for this process and copied for each server: to make
-//! one takes seconds.
+//! Template data directories for database servers. Initialization takes seconds, so each template
+//! is created once per process and copied for each server.
 
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::OnceLock;
 
-/// A directory that is removed when this process is gone, however it ends.
+/// A template directory that is removed when this process exits for any reason.
 pub struct Template {
     dir: PathBuf,
-    /// Reads from us.
+    /// Removes the directory when its stdin pipe from this process closes.
     _watchdog: Child,
 }
 
@@ -24,7 +24,8 @@ impl Template {
             .args(["-c", "read -r _; rm -rf \"$DIR\""])
             .env("DIR", &dir)
             .stdin(Stdio::piped())
-            // What ends this process's group must not end the watchdog with it.
+            // Use a separate process group, so that the watchdog survives signals sent to the
+            // test's group.
             .process_group(0)
             .spawn()
             .expect("sh runs");
@@ -36,8 +37,8 @@ impl Template {
     }
 }
 
-/// Copies what `make` leaves in the directory it is given, owners included, into `dir`. Only the first
-/// call makes it.
+/// Copies the template into `dir`, preserving ownership. The first call creates the template with
+/// `make`.
 pub fn copy(template: &OnceLock<Template>, make: impl FnOnce(&Path), dir: &Path) {
     let made = template.get_or_init(|| Template::new(make));
     let copied = Command::new("cp")

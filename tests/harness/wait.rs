@@ -1,16 +1,19 @@
-//! Waiting for a condition with a deadline: the only place of the tests where time passes.
+//! Polls for conditions with a deadline. Tests sleep only through this module.
 
 use std::future::Future;
 use std::time::{Duration, Instant};
 
-/// After so long (ms) a condition is looked at again every so often (ms): a look is often a process.
+/// Polling intervals as (elapsed ms, interval ms). The interval grows because a poll often starts a
+/// process.
 const POLL: [(u64, u64); 3] = [(4_000, 250), (1_000, 100), (0, 25)];
 
-/// No wait is given up earlier, whatever its deadline says: a machine may be slow and compute for other tests, and
-/// a long deadline costs nothing where all is well. What must happen *fast* is measured, not waited for.
+/// The minimum timeout of every wait, regardless of the requested deadline. Test machines may be
+/// slow or busy, and a long timeout costs nothing when a test passes. Tests of latency must measure
+/// it instead of relying on a timeout.
 pub const LEAST: Duration = Duration::from_secs(240);
 
-/// Looks until `check` returns something; panics with `what` when the deadline (or [`LEAST`]) has passed.
+/// Polls `check` until it returns `Some`. Panics with the description `what` after `deadline` or
+/// [`LEAST`], whichever is longer.
 pub async fn until<T, F, Fut>(what: &str, deadline: Duration, mut check: F) -> T
 where
     F: FnMut() -> Fut,
@@ -34,12 +37,12 @@ where
     }
 }
 
-/// Lets time pass: between two looks of a watcher, two writes of a load.
+/// Sleeps for `time`. Intended for pacing polls and workload writes.
 pub async fn pause(time: Duration) {
     tokio::time::sleep(time).await;
 }
 
-/// Seconds, for deadlines that read well.
+/// Returns a duration of `n` seconds.
 pub fn secs(n: u64) -> Duration {
     Duration::from_secs(n)
 }

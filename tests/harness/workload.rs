@@ -1,8 +1,8 @@
-//! A source that keeps living: seeded sessions that change a few tables at once, with everything in
-//! it that is hard to follow (key changes, unique swaps, delete and insert, savepoints, identical
-//! rows), and invariants that hold at every commit. `base` makes the tables, `ops` the
-//! transactions, `audit` looks whether a database shows whole transactions only. Knows databases,
-//! nothing of the product.
+//! A concurrent, seeded write workload for CDC tests, independent of Sterna's code.
+//!
+//! Sessions run multi-table transactions with changes that are hard to replicate: key updates,
+//! swaps of unique values, delete and reinsert, savepoints and identical rows. Invariants hold at
+//! every commit, so an auditor can detect partially applied transactions.
 
 pub mod audit;
 mod base;
@@ -23,32 +23,33 @@ use super::wait::{LEAST, secs, until};
 
 pub use self::base::fill;
 
-/// Rows of `acct` and of `wl_uniq`.
+/// Number of rows in `acct`. `UNIQUES` is the number of rows in `wl_uniq`.
 const ACCOUNTS: i64 = 1_000;
 const UNIQUES: i64 = 500;
-/// How long a session looks for its server after it was lost.
+/// Time for which a session tries to reconnect after losing the server.
 const AWAY: Duration = Duration::from_secs(300);
-/// So much longer are the pauses while no test waits for transactions: the machine has other work to do.
+/// Factor by which pauses grow while no test waits for transactions, to leave CPU time for other
+/// work.
 const UNHURRIED: u32 = 5;
-/// So many of a hundred transactions are rolled back at their end.
+/// Percentage of transactions that are rolled back instead of committed.
 const ROLLED_BACK: u64 = 10;
 
-/// How much happens.
+/// The size, rate and seed of a workload.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     pub sessions: u32,
     pub seed: u64,
-    /// Between two transactions of a session that are waited for.
+    /// Pause between the transactions of a session while a test waits for them.
     pub pace: Duration,
-    /// Rows of `bulk` at the start.
+    /// Initial number of rows in `bulk`.
     pub bulk_rows: u32,
-    /// Rows that [`Workload::big`] inserts and updates again in one transaction.
+    /// Number of rows that [`Workload::big`] inserts and then updates in one transaction.
     pub big_rows: u32,
 }
 
 impl Options {
-    /// A hundred transactions a second and more while they are waited for; with `STERNA_LIVING=full` as much as
-    /// the source can do, on 100,000 rows.
+    /// Returns options for at least 100 transactions per second while a test waits. With
+    /// `STERNA_LIVING=full`, the workload runs without pauses on 100,000 rows.
     pub fn new(seed: u64) -> Options {
         if is_full() {
             Options {
@@ -70,21 +71,21 @@ impl Options {
     }
 }
 
-/// Whether `STERNA_LIVING=full` asks for the full sizes.
+/// Returns true if `STERNA_LIVING=full` selects the full-size workload.
 pub fn is_full() -> bool {
     std::env::var("STERNA_LIVING").is_ok_and(|text| text == "full")
 }
 
-/// What the sessions and the test both see.
+/// State shared between the sessions and the test.
 struct Shared {
     stop: AtomicBool,
-    /// A test waits for transactions.
+    /// Whether a test is waiting for more transactions.
     awaited: AtomicBool,
-    /// Of each session, the number of its last transaction whose COMMIT was answered.
+    /// Sequence number of each session's last acknowledged commit.
     acknowledged: Vec<AtomicU64>,
 }
 
-/// Sessions at work.
+/// A running write workload.
 pub struct Workload {
     database: Database,
     options: Options,
@@ -92,17 +93,17 @@ pub struct Workload {
     sessions: JoinSet<Tally>,
 }
 
-/// What came of them.
+/// Counts of a workload's finished and failed transactions.
 #[derive(Clone, Debug, Default)]
 pub struct Tally {
-    /// By the name of the operation.
+    /// Finished transactions by operation name.
     pub done: BTreeMap<String, u64>,
-    /// By what the server said; expected, as sessions get into each other's way.
+    /// Failed transactions by error message. Failures are expected, because sessions conflict.
     pub failed: BTreeMap<String, u64>,
 }
 
 impl Workload {
-    /// Starts the sessions on a database that [`fill`] has filled.
+    /// Starts the sessions on a database prepared by [`fill`].
     pub async fn start(database: &Database, options: Options) -> Workload {
         let mut link = Link::open(database).await.expect("the source accepts connections");
         let most = "SELECT coalesce(max(id), 0) FROM bulk";
@@ -135,13 +136,13 @@ impl Workload {
         }
     }
 
-    /// Of each session, how many of its transactions are committed for sure.
+    /// Returns the number of acknowledged commits of each session.
     pub fn acknowledged(&self) -> Vec<u64> {
         let counts = self.shared.acknowledged.iter();
         counts.map(|n| n.load(Ordering::SeqCst)).collect()
     }
 
-    /// Waits until so many more are.
+    /// Waits until `more` additional transactions have committed.
     pub async fn until_more(&self, more: u64) {
         let sum = || self.acknowledged().iter().sum::<u64>();
         let wanted = sum() + more;
@@ -153,7 +154,8 @@ impl Workload {
         self.shared.awaited.store(false, Ordering::SeqCst);
     }
 
-    /// One transaction of twice [`Options::big_rows`] row changes beside the sessions.
+    /// Runs one transaction with twice [`Options::big_rows`] row changes, concurrently with the
+    /// sessions.
     pub async fn big(&self) {
         let mut link = Link::open(&self.database)
             .await
@@ -179,7 +181,7 @@ impl Workload {
         link.close().await;
     }
 
-    /// The two additions of a column that the workload knows.
+    /// Adds a column with a default to each of two workload tables.
     pub async fn add_columns(&self) {
         let mut link = Link::open(&self.database)
             .await
@@ -193,7 +195,8 @@ impl Workload {
         link.close().await;
     }
 
-    /// Lets every session end its transaction and go. The counts are final then.
+    /// Stops all sessions after their current transaction. Returns the final commit counts and
+    /// statistics.
     pub async fn stop(mut self) -> (Vec<u64>, Tally) {
         self.shared.stop.store(true, Ordering::SeqCst);
         let mut all = Tally::default();
@@ -210,7 +213,7 @@ impl Workload {
     }
 }
 
-/// Waits until a database has every transaction that was acknowledged at the source.
+/// Waits until a database contains every transaction that the source acknowledged.
 pub async fn until_arrived(database: &Database, acknowledged: &[u64], deadline: Duration) {
     let what = format!("{acknowledged:?} to arrive");
     let mut last = Vec::new();
@@ -241,7 +244,7 @@ async fn arrived(database: &Database, sessions: usize) -> Option<Vec<u64>> {
     Some(all)
 }
 
-/// The number of the session's last transaction in this database.
+/// Returns the sequence number of the last transaction of session `no` in the connected database.
 async fn acknowledged(link: &mut Link, no: u32) -> Result<u64, String> {
     let query = format!("SELECT coalesce(max(n), 0) FROM wl_seq WHERE s={no}");
     let rows = link.numbers(&query).await?;
@@ -266,7 +269,7 @@ async fn session(database: Database, mut ops: Ops, options: Options, shared: Arc
                 *tally.failed.entry(said).or_default() += 1;
                 if link.run("ROLLBACK").await.is_err() && !link.is_alive().await {
                     link = again(&database).await;
-                    // Whether the last COMMIT took effect is what the source says now.
+                    // Read from the source whether the last COMMIT took effect.
                     if let Ok(there) = acknowledged(&mut link, ops.session).await {
                         own.store(there, Ordering::SeqCst);
                     }
@@ -284,7 +287,8 @@ async fn session(database: Database, mut ops: Ops, options: Options, shared: Arc
     tally
 }
 
-/// Its name, and whether it was committed (else: rolled back on purpose).
+/// Runs one transaction. Returns the operation name and whether it was committed rather than
+/// deliberately rolled back.
 async fn transaction(
     link: &mut Link,
     ops: &mut Ops,
@@ -306,7 +310,7 @@ async fn transaction(
     Ok((name, true))
 }
 
-/// A new connection, as soon as the server is back.
+/// Opens a new connection, retrying until the server is available again.
 async fn again(database: &Database) -> Link {
     let started = Instant::now();
     loop {

@@ -122,7 +122,7 @@ async fn a_cluster_starts_with_invalid_entries_in_its_log() {
             "{failed}"
         );
     }
-    // The original file takes the patterns back.
+    // Reapplying the original job file removes the invalid patterns.
     shop.apply(live, "Following").await;
     shop.cluster.sterna(&["complete", "-j", "shop"]).ok().await;
     assert_eq!(

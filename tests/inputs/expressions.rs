@@ -7,7 +7,7 @@ use serde_json::json;
 use super::chained_replace;
 use super::fuzz::{awkward_name, for_each_seed, mutate, pick};
 
-/// True for all strings `a` and `b`.
+/// Expressions that are true for all strings `a` and `b`.
 const IDENTITIES: [&str; 8] = [
     "a.split(b).join(b) == a",
     "a.replace(b, b) == a && a.replace('', b, 1) == b + a",

@@ -35,7 +35,7 @@ pub fn pick<'a>(rng: &mut Rng, options: &[&'a str]) -> &'a str {
     options[rng.usize(..options.len())]
 }
 
-/// A short name made of characters that are special to globs, shells or terminals.
+/// Returns a short name made of characters that are special to globs, shells or terminals.
 pub fn awkward_name(rng: &mut Rng) -> String {
     let alphabet: Vec<char> = "ab1.*?[]{},\\/!^-'\"$` \n\u{1b}é\u{202e}".chars().collect();
     (0..rng.usize(1..8))
@@ -43,7 +43,8 @@ pub fn awkward_name(rng: &mut Rng) -> String {
         .collect()
 }
 
-/// `sample` after a few deletions, repetitions, nestings and insertions of the space-separated `tokens`.
+/// Returns `sample` after a few deletions, repetitions, nestings and insertions of the
+/// space-separated `tokens`.
 pub fn mutate(rng: &mut Rng, sample: &str, tokens: &str) -> String {
     let tokens: Vec<&str> = tokens.split(' ').collect();
     let mut chars: Vec<char> = sample.chars().collect();

@@ -1,4 +1,4 @@
-//! What users hand to Sterna: job files, patterns, expressions, names and existing target tables.
+//! Validation of user input: job files, patterns, expressions, names and existing target tables.
 
 mod admission;
 mod apply;
@@ -79,7 +79,7 @@ fn nested_braces(depth: usize) -> String {
     "{a,".repeat(depth) + "b" + &"}".repeat(depth)
 }
 
-/// Grows elevenfold with each of its 12 calls.
+/// Returns an expression whose string grows elevenfold with each of its 12 calls.
 fn chained_replace() -> String {
     "'a'".to_owned() + &".replace('', 'aaaaaaaaaa')".repeat(12) + " == ''"
 }

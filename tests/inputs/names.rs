@@ -1,4 +1,5 @@
-//! Table names stay text on the terminal, in patterns and in suggested commands.
+//! Special characters in table names are not interpreted by the terminal, in patterns or in
+//! suggested shell commands.
 
 use std::process::Command;
 

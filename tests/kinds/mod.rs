@@ -1,6 +1,6 @@
-//! What becomes of each kind of object that a database can hold, at each target: docs/objects.md. One of each
-//! is made, and the plan has a statement for it or names it; and whatever a server's catalogue has must be in
-//! these lists.
+//! Tests how each kind of database object is migrated to each target engine, and generates the
+//! tables in docs/reference/objects.md. One object of each kind is created, and the plan must
+//! either create or report it. The lists must cover every system catalog of the server.
 
 mod mysql;
 mod postgres;
@@ -12,18 +12,18 @@ use std::fmt::Write;
 use crate::harness::lab::{Database, Kind, Lab};
 use crate::harness::process::Sterna;
 
-/// What becomes of it at a target.
+/// The handling of an object on one target engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// The plan makes it.
+    /// The plan creates the object.
     Made,
-    /// The plan names it: it stays behind, or becomes something else.
+    /// The plan reports that the object is not migrated or is converted to something else.
     Named,
-    /// Made where both servers are MariaDB, or both MySQL; else named.
+    /// The object is created if both servers are MariaDB or both are MySQL, and reported otherwise.
     Like,
 }
 
-/// Targets, in the order of [`Object::fates`].
+/// Target engines, in the order of the array in [`Object`].
 const TARGETS: [(Kind, &str); 4] = [
     (Kind::Postgres, "PostgreSQL"),
     (Kind::Mariadb, "MariaDB"),
@@ -31,12 +31,12 @@ const TARGETS: [(Kind, &str); 4] = [
     (Kind::Sqlite, "SQLite"),
 ];
 
-/// Made, by its initial.
+/// Shorthand for the object lists.
 pub const M: Fate = Fate::Made;
 pub const N: Fate = Fate::Named;
 
-/// Where the catalogue has it, what people call it, statements that make one (empty: this server may be
-/// without it), a word that is in its name, and its fates.
+/// A kind of object: its catalogs, its description, SQL that creates an example (empty if the
+/// server may not support it), the text to search for in the plan, and its handling on each target.
 pub type Object = (
     &'static str,
     &'static str,
@@ -45,10 +45,11 @@ pub type Object = (
     [Fate; 4],
 );
 
-/// Parts of a catalogue that hold nothing of a database's schema, with the reason.
+/// The reason why some catalogs hold no schema objects, and the names of those catalogs.
 pub type Rest = (&'static str, &'static [&'static str]);
 
-/// Everything that is wrong about what the plans of `source` say.
+/// Creates the objects in `source` and asserts that the plan for each target engine handles them as
+/// listed.
 async fn check(lab: &Lab, source: &Database, objects: &[Object]) {
     let made: Vec<&str> = objects.iter().map(|object| object.2).collect();
     let made: Vec<&str> = made.into_iter().filter(|sql| !sql.is_empty()).collect();
@@ -87,7 +88,7 @@ async fn check(lab: &Lab, source: &Database, objects: &[Object]) {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// What the catalogue has, and the lists don't.
+/// Asserts that every catalog in `found` appears in one of the two lists.
 fn complete(found: impl IntoIterator<Item = String>, objects: &[Object], rest: &[Rest]) {
     let places = objects.iter().flat_map(|object| object.0.split(", "));
     let known: BTreeSet<&str> = { rest.iter() }

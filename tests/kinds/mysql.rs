@@ -1,11 +1,12 @@
-//! What a MariaDB or MySQL database can hold. Places are the tables of information_schema.
+//! Kinds of objects in a MySQL or MariaDB database. Catalogs are identified by their table names in
+//! `information_schema`.
 
 use mysql_async::prelude::Queryable;
 
 use super::{Fate, M, N, Object, Rest, check, complete};
 use crate::harness::lab::{self, Database, Kind, Lab};
 
-/// Both servers have it.
+/// Created on both MySQL and MariaDB targets.
 const OWN: [Fate; 4] = [N, M, M, N];
 const LIKE: [Fate; 4] = [N, Fate::Like, Fate::Like, N];
 const ALL: [Fate; 4] = [M; 4];
@@ -227,7 +228,7 @@ async fn of(kind: Kind) {
     let source: Database = lab.database(kind, "src").await;
     check(&lab, &source, OBJECTS).await;
     let mut conn = lab::mysql(&source.url).await;
-    // InnoDB and the pool of threads show what they have within.
+    // Skip the tables that expose InnoDB and thread pool internals.
     let sql = "SELECT UPPER(table_name) FROM information_schema.tables WHERE table_schema = 'information_schema' \
                AND table_name NOT LIKE 'INNODB%' AND table_name NOT LIKE 'THREAD_POOL%' AND table_name NOT LIKE \
                'TP_THREAD%'";

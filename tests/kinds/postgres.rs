@@ -1,5 +1,5 @@
-//! What a PostgreSQL database can hold. Places are system catalogues, with the code of a kind where one holds
-//! several.
+//! Kinds of objects in a PostgreSQL database. Each is identified by its system catalog, followed by
+//! the kind code if the catalog holds several kinds.
 
 use super::{Fate, M, N, Object, Rest, check, complete};
 use crate::harness::lab::{Kind, Lab};
@@ -409,7 +409,7 @@ async fn of_postgres() {
     let source = lab.database(Kind::Postgres, "src").await;
     check(&lab, &source, OBJECTS).await;
     let server = lab.postgres.expect("asked for");
-    // A catalogue whose rows are of several kinds counts as all of them.
+    // For catalogs that hold several kinds of objects, each kind must be listed.
     let several = [
         ("pg_class", "relkind"),
         ("pg_type", "typtype"),

@@ -1,5 +1,5 @@
-//! What an SQLite file can hold. Places are the types of its schema, settings that its header keeps, and
-//! modules of virtual tables.
+//! Kinds of objects in an SQLite database. Each is identified by its schema object type, file
+//! header setting or virtual table module.
 
 use sqlx::Connection;
 

@@ -1,11 +1,11 @@
-//! A music shop in the shape of the Chinook sample: its eleven tables and relations with rows of
-//! our own, and three tables that migrations trip over: no key, a unique key with NULLs, a
-//! generated column. Written once, spelled for each engine.
+//! A music store fixture with the eleven tables and relations of the Chinook sample database and
+//! generated rows. Three more tables cover common migration problems: no key, a unique key with
+//! NULLs, and a generated column. The schema is defined once and rendered for each engine.
 
 use crate::apps::session::{Answer, Session};
 use crate::harness::lab::{Database, Kind};
 
-/// A column's type, spelled by each engine in its own way.
+/// An engine-independent column type.
 #[derive(Clone, Copy, Debug)]
 enum Ty {
     Int,
@@ -20,11 +20,11 @@ enum Ty {
     Bytes,
 }
 
-/// A value to be written.
+/// A value to insert.
 #[derive(Clone, Debug)]
 enum Value {
     Null,
-    /// Digits of any kind, without quotes.
+    /// An unquoted literal, such as a number.
     Plain(String),
     Text(String),
     Bytes(Vec<u8>),
@@ -33,7 +33,8 @@ enum Value {
 struct Shape {
     name: &'static str,
     columns: &'static [(&'static str, Ty)],
-    /// Keys, as they follow the columns; `""` quotes are turned into the engine's.
+    /// Key constraints that follow the column list. Double quotes are replaced with the engine's
+    /// identifier quotes.
     keys: &'static str,
 }
 
@@ -151,13 +152,13 @@ const SHAPES: &[Shape] = &[
     },
 ];
 
-/// What the shop's staff asks; the answer is yes. Sums are rounded, as SQLite adds floating-point numbers.
+/// Queries that must return true. Sums are rounded because SQLite adds floating-point numbers.
 const QUESTIONS: &[&str] = &[
     r#"SELECT round(sum("Total"), 2) = 84227.22 FROM "Invoice""#,
     r#"SELECT round(sum(l."UnitPrice" * "Quantity"), 2) = 214.92 FROM "InvoiceLine" l JOIN "Track" USING ("TrackId")
        JOIN "Album" USING ("AlbumId") JOIN "Artist" a USING ("ArtistId") WHERE a."Name" = 'Motörhead'"#,
     r#"SELECT "CustomerId" = 59 FROM "Invoice" GROUP BY "CustomerId" ORDER BY sum("Total") DESC LIMIT 1"#,
-    // As texts, 99.99 would be the largest.
+    // If the totals were compared as text, 99.99 would be the largest.
     r#"SELECT max("Total") = 407.88 FROM "Invoice""#,
     r#"SELECT count(*) = 30 FROM "Invoice" WHERE "InvoiceDate" >= '2024-02-10' AND "InvoiceDate" < '2024-02-20'"#,
     r#"SELECT "InvoiceId" = 1000000007 FROM "Invoice" WHERE "InvoiceDate" = '1999-02-02 01:07:01'"#,
@@ -166,7 +167,7 @@ const QUESTIONS: &[&str] = &[
     r#"SELECT count(*) = 88 FROM "Track" LEFT JOIN "Album" USING ("AlbumId") WHERE "Title" IS NULL"#,
 ];
 
-/// Asks all of them.
+/// Asserts that every query in [`QUESTIONS`] returns true.
 pub async fn answers(at: &Database, title: &str) {
     let mut session = Session::open(at).await;
     for question in QUESTIONS {
@@ -176,13 +177,13 @@ pub async fn answers(at: &Database, title: &str) {
     session.close().await;
 }
 
-/// The names of its tables.
+/// Returns the names of the fixture's tables.
 pub fn tables() -> Vec<&'static str> {
     let plain = SHAPES.iter().map(|shape| shape.name);
     plain.chain(["rounded"]).collect()
 }
 
-/// Fills an empty database with the shop.
+/// Creates and populates the fixture's tables in an empty database.
 pub async fn fill(database: &Database) {
     let kind = database.kind;
     let mut statements = Vec::new();
@@ -265,7 +266,7 @@ fn text(text: impl Into<String>) -> Value {
     Value::Text(text.into())
 }
 
-/// Hundredths with two digits after the point.
+/// Formats a number of hundredths as a decimal with two fractional digits.
 fn price(hundredths: i64) -> Value {
     Value::Plain(format!("{}.{:02}", hundredths / 100, hundredths % 100))
 }

@@ -1,5 +1,5 @@
-//! The part of each torture database that another engine can hold: everything but the tables
-//! listed here, each with the reason. What isn't listed must arrive with every value.
+//! Copies each edge-case database to the other engines. Tables that the target engine cannot
+//! represent are listed here with the reason; every value of every other table must be preserved.
 
 use mysql_async::prelude::Queryable;
 
@@ -10,7 +10,7 @@ use crate::torture;
 
 use Kind::{Mariadb, Mysql9, Postgres, Sqlite};
 
-/// A table that stays behind, and why.
+/// The name of a table that is not copied, and the reason.
 type LeftOut = (&'static str, &'static str);
 
 const FROM_MYSQL: &[LeftOut] = &[
@@ -18,9 +18,10 @@ const FROM_MYSQL: &[LeftOut] = &[
     ("CaseTable", "collides with casetable in SQLite"),
 ];
 const MYSQL_TO_SQLITE: &[LeftOut] = &[("pk_ubig", "keys above 2^63")];
-/// Where the server hands it out: MySQL 9 does, MariaDB 10.11.14 too, 10.11.19 doesn't.
+/// Excluded only if the server returns negative zero. MySQL 9 and MariaDB 10.11.14 do; MariaDB
+/// 10.11.19 does not.
 const NEGATIVE_ZERO: LeftOut = ("t_num", "-0, whose sign SQLite drops");
-/// In PostgreSQL, further ones.
+/// Additional exclusions for a PostgreSQL target.
 const MYSQL_TO_POSTGRES: &[LeftOut] = &[
     ("t_time", "zero and impossible dates"),
     ("pk_ts", "a zero date in the key"),
@@ -86,7 +87,7 @@ fn left_out(from: Kind, to: Kind) -> Vec<&'static str> {
     all.map(|(name, _)| *name).collect()
 }
 
-/// A glob that matches that name only.
+/// Returns a glob pattern for a table name, with each special character replaced by `?`.
 fn glob(name: &str) -> String {
     let special = |c: char| "*?[]{}!\\".contains(c);
     name.chars()
@@ -104,11 +105,11 @@ async fn has_negative_zero(kind: Kind, source: &Database) -> bool {
     found > Some(0)
 }
 
-/// A torture database, and what of it the other engine can't hold.
+/// An edge-case source database and its tables that the target engine cannot represent.
 pub struct Hostile {
     pub source: Database,
     pub left_out: Vec<String>,
-    /// Patterns of these tables.
+    /// Glob patterns that match the excluded tables.
     globs: Vec<String>,
 }
 
@@ -128,7 +129,7 @@ impl Hostile {
         }
         let mut left_out: Vec<String> = out.into_iter().map(str::to_owned).collect();
         let tables = values::tables(&source, View::Meaning).await;
-        // PostgreSQL's other schemas aren't the source's default one.
+        // Exclude PostgreSQL tables outside the source's default schema.
         let others = tables.into_iter().map(|table| table.name);
         left_out.extend(others.filter(|name| name.starts_with("We ird\"S'; --.")));
         Hostile {
@@ -138,13 +139,13 @@ impl Hostile {
         }
     }
 
-    /// Leaves these tables out.
+    /// Returns the `-x` arguments for the excluded tables.
     pub fn args(&self) -> Vec<&str> {
         let globs = self.globs.iter();
         globs.flat_map(|glob| ["-x", glob.as_str()]).collect()
     }
 
-    /// Every other table is there with every value.
+    /// Asserts that every table that is not excluded has the same values in `target`.
     pub async fn assert_there(&self, target: &Database) {
         let out: Vec<&str> = self.left_out.iter().map(String::as_str).collect();
         values::assert_same(&self.source, target, &out).await;

@@ -1,6 +1,6 @@
-//! Every ordered pair of PostgreSQL, MariaDB, MySQL 9 and SQLite, with the music shop and the film rental:
-//! copied by the real binary, each value compared by the judge, questions answered alike, and on to a round trip
-//! that must end where it began. The torture databases' part that other engines can hold is in `hostile`.
+//! Round-trip tests for every ordered pair of PostgreSQL, MariaDB, MySQL 9 and SQLite. The real
+//! binary copies the Chinook and Sakila fixtures, the test oracle compares every value, and queries
+//! must give the same results. Copying back must reproduce the original data.
 
 pub mod chinook;
 pub mod hostile;
@@ -13,7 +13,7 @@ use crate::prove::ask;
 
 use Kind::{Mariadb, Mysql9, Postgres, Sqlite};
 
-/// Shop and rental from `a` to `b` and back.
+/// Copies both fixtures from engine `a` to engine `b` and back, and checks each copy.
 async fn there_and_back(a: Kind, b: Kind) {
     let Some(lab) = Lab::new(&[a, b]).await else {
         return;
@@ -35,7 +35,7 @@ async fn there_and_back(a: Kind, b: Kind) {
         );
     }
     lab.copy(&start, &middle, &[]).await;
-    // Into the others `hostile` and `torture` compare databases that have more in them.
+    // For the other target engines, the edge-case tests run `sterna verify` on more varied data.
     if b == Mysql9 {
         ask::assert_equal(&lab, &start, &middle, &[]).await;
     }

@@ -1,6 +1,6 @@
-//! A film rental in the shape of the Sakila sample, with rows of our own: each engine's port of it has its
-//! own types for the same things (enumerations, sets, years, small numbers without sign), and its customers'
-//! questions have one answer everywhere.
+//! A film rental fixture modeled on the Sakila sample database, with its own rows. Each engine's
+//! schema uses different types for enums, sets, years and small unsigned integers, but the queries
+//! give the same results on all engines.
 
 use crate::apps::Step::{self, Yes};
 use crate::apps::all;
@@ -73,7 +73,7 @@ const SQLITE: &[&str] = &[
      UPDATE CASCADE)",
 ];
 
-/// What the rental's staff asks.
+/// Queries that must return true.
 pub const QUESTIONS: &[Step] = &[
     Yes(all(
         "SELECT count(*) = 2 FROM film WHERE rating = 'PG-13' AND rental_rate < 4",
@@ -86,7 +86,7 @@ pub const QUESTIONS: &[Step] = &[
         "SELECT customer_id = 2 FROM payment JOIN rental ON rental.rental_id = payment.rental_id GROUP BY customer_id \
          ORDER BY sum(amount) DESC LIMIT 1",
     )),
-    // What should have come back.
+    // Overdue rentals.
     Yes([
         "SELECT count(*) = 1 FROM rental JOIN film ON film.film_id = rental.film_id WHERE return_date IS NULL AND \
          rental_date + rental_duration * INTERVAL '1 day' < '2005-06-10'",
@@ -100,7 +100,7 @@ pub const QUESTIONS: &[Step] = &[
     )),
 ];
 
-/// Adds the rental to a database.
+/// Creates and populates the fixture's tables.
 pub async fn fill(database: &Database) {
     let (schema, features) = match database.kind {
         Kind::Mariadb | Kind::Mysql9 => (MYSQL, "'Trailers,Deleted Scenes'"),

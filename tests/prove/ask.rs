@@ -1,9 +1,9 @@
-//! `sterna verify` of two databases as the tests ask for it.
+//! Helpers that run `sterna verify` and assert that it finds no differences.
 
 use crate::harness::lab::{Database, Lab};
 use crate::harness::process::{Finished, Sterna};
 
-/// The command, with a state directory of its own, and a report for scripts.
+/// Builds a `sterna verify` command with a new state directory and JSON output.
 pub fn verify(lab: &Lab, source: &Database, target: &Database, args: &[&str]) -> Sterna {
     let state = tempfile::tempdir_in(lab.dir.path()).expect("a directory");
     let state = state.keep().display().to_string();
@@ -12,7 +12,7 @@ pub fn verify(lab: &Lab, source: &Database, target: &Database, args: &[&str]) ->
         .args(args)
 }
 
-/// Nothing is told of two databases that are equal. `args` are the clone's.
+/// Asserts that `sterna verify` finds no differences. `args` must be the options used for the copy.
 pub async fn assert_equal(lab: &Lab, source: &Database, target: &Database, args: &[&str]) {
     let finished = verify(lab, source, target, args).run().await;
     let (from, to) = (source.kind, target.kind);
@@ -20,7 +20,7 @@ pub async fn assert_equal(lab: &Lab, source: &Database, target: &Database, args:
     assert_nothing(&finished);
 }
 
-/// The report of an equal pair names no difference, and compares something.
+/// Asserts that the report covers at least one table and lists no differences.
 pub fn assert_nothing(finished: &Finished) {
     let report = finished.json();
     assert_eq!(report["outcome"], "equal", "{report:#}");

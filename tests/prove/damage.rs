@@ -1,15 +1,17 @@
-//! A small database of every kind of value, and one planted fault of each kind at its copy.
+//! Data for the repair tests: a small database with several value types, statements that damage its
+//! copy, and the expected differences.
 
 use crate::harness::lab::Kind;
 
 const ROWS: u32 = 200;
 
-/// Statements that make the source: `t` (a row has its number), `p` (two key columns), `k` (none).
+/// Returns statements that create the source tables `t` (integer key), `p` (composite key) and `k`
+/// (no key).
 pub fn source(kind: Kind, _to: Kind) -> Vec<String> {
     let (bytes, double, moment, decimal) = match kind {
         Kind::Mariadb | Kind::Mysql9 => ("BLOB", "DOUBLE", "DATETIME", "DECIMAL(38,20)"),
         Kind::Postgres => ("BYTEA", "DOUBLE PRECISION", "TIMESTAMP", "NUMERIC(38,20)"),
-        // A file keeps no more digits of a number than a double has.
+        // SQLite stores numbers with at most double precision, so the decimal is text.
         Kind::Sqlite => ("BLOB", "REAL", "TEXT", "TEXT"),
     };
     let collation = match kind {
@@ -59,11 +61,11 @@ fn hex(kind: Kind, digits: &str) -> String {
     }
 }
 
-/// Statements that damage the copy.
+/// Returns statements that damage the copy.
 pub fn planted(_from: Kind, to: Kind) -> Vec<String> {
     let set = |id: u32, change: &str| format!("UPDATE t SET {change} WHERE id = {id}");
     vec![
-        // The first and the last row of the key.
+        // The first and last rows in key order.
         "DELETE FROM t WHERE id = 1".to_owned(),
         format!("DELETE FROM t WHERE id = {ROWS}"),
         "INSERT INTO t (id, name) VALUES (500, 'new')".to_owned(),
@@ -72,7 +74,7 @@ pub fn planted(_from: Kind, to: Kind) -> Vec<String> {
         set(5, "name = ''"),
         // Equal under the source's collation.
         set(6, "name = 'nàme 6'"),
-        // One unit in the last place, and in the decimal's last place.
+        // Differences in the last place of a double and of a decimal.
         set(7, "f = 0.30000000000000004"),
         set(8, "d = '1.00000000000000000002'"),
         set(9, &format!("b = {}", hex(to, "00ff01"))),
@@ -83,13 +85,13 @@ pub fn planted(_from: Kind, to: Kind) -> Vec<String> {
         set(13, "f = NULL"),
         "DELETE FROM p WHERE a = 'k3' AND n = 10".to_owned(),
         "INSERT INTO p VALUES ('k3', 1000, 'v10')".to_owned(),
-        // A copy more of a row without a key, and a row that isn't there at all.
+        // In the keyless table: an additional duplicate, and a row that the source lacks.
         "INSERT INTO k VALUES (0, 'y0')".to_owned(),
         "INSERT INTO k VALUES (77, NULL)".to_owned(),
     ]
 }
 
-/// What must be told, and nothing else.
+/// Returns the exact list of differences that verification must report, sorted.
 pub fn expected() -> Vec<String> {
     let mut all: Vec<String> = [
         "k extra 0,y0",

@@ -1,5 +1,5 @@
-//! A comparison whose worker, leader or only process dies: it goes on at the last range that was
-//! done, and comes to what an undisturbed one comes to.
+//! Verification whose worker, leader or only process is killed. It does not repeat finished ranges
+//! and reaches the same result as an uninterrupted run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,22 +14,23 @@ use crate::harness::wait::until;
 use crate::harness::{dataset, leftovers};
 
 const ROWS: u64 = 100_000;
-/// Some fifty ranges.
+/// Settings that give about fifty ranges.
 const CHUNKS: &str = "[chunk]\npartition_bytes = \"128KiB\"\nbucket_bytes = \"32KiB\"\n";
-/// So that there is time to be killed in: some five seconds of comparing.
+/// Rate limit that stretches verification to about five seconds, leaving time to kill a process.
 const RATE: &str = "40k";
-/// The same where each look at a job is a process, which takes a second of a busy machine.
+/// A lower rate for tests whose status polls start a process, which takes a second on a busy
+/// machine.
 const SLOW: &str = "20k";
 const DONE: Duration = Duration::from_secs(600);
 const JOB: &str = "shop";
 
-/// A cluster that has copied a table, and a target that was damaged since.
+/// A cluster that has copied a table, and a target that was damaged afterwards.
 struct Scene {
     server: Lent,
     cluster: Cluster,
 }
 
-/// At the target; far apart.
+/// Statements that damage target rows with widely separated keys.
 const DAMAGE: &[&str] = &[
     "DELETE FROM narrow WHERE id = 3",
     "UPDATE narrow SET name = 'Name-100' WHERE id = 300",
@@ -70,7 +71,8 @@ impl Scene {
         self.cluster.sterna(&command).args(args)
     }
 
-    /// Begins a slow comparison; its job's name, once some of its ranges are done and most aren't.
+    /// Starts a slow verification and waits until some of its ranges are done. Returns the process
+    /// and the job name.
     async fn half_done(&self, number: u32) -> (Running, String) {
         let running = self.verify(&["--rate", SLOW]).spawn();
         let name = format!("{JOB}-verify-{number}");
@@ -88,7 +90,8 @@ impl Scene {
         (running, name)
     }
 
-    /// The result is the undisturbed one, and no range that was done was given out again.
+    /// Asserts that the result equals that of the uninterrupted run and that no finished range was
+    /// reassigned.
     async fn judge(&self, finished: &Finished, name: &str, undisturbed: &Json) {
         assert_eq!(finished.code, 10, "{finished}");
         let report = finished.json();
@@ -105,7 +108,7 @@ impl Scene {
     }
 }
 
-/// What two comparisons of the same databases have in common.
+/// Returns the parts of a report that are equal for any two verifications of the same data.
 fn essence(report: &Json) -> Json {
     let table = &report["tables"][0];
     let mut keys: Vec<Json> = { report["differences"].as_array().expect("a list").iter() }
@@ -121,7 +124,8 @@ fn essence(report: &Json) -> Json {
     })
 }
 
-/// Each range is done once, by one worker, and isn't given to another afterwards.
+/// Asserts that each range finishes once and is not assigned afterwards. Returns the number of
+/// assignments per range.
 fn assert_done_once(events: &[Json]) -> BTreeMap<u64, usize> {
     let mut done: BTreeSet<u64> = BTreeSet::new();
     let mut given: BTreeMap<u64, usize> = BTreeMap::new();
@@ -161,7 +165,7 @@ async fn a_verifying_worker_is_killed() {
     scene.end().await;
 }
 
-/// In the middle of reading a range, by its own fault point, while another compares.
+/// One worker exits at a fault point while reading a range, and the others continue.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_worker_dies_in_the_middle_of_a_range() {
     let mut scene = Box::pin(Scene::copied(1)).await;
@@ -195,7 +199,7 @@ async fn the_leader_is_killed() {
     scene.end().await;
 }
 
-/// One process: the same command again goes on, and reads only what wasn't done.
+/// Without a cluster, running the same command again reads only the unfinished ranges.
 #[tokio::test(flavor = "multi_thread")]
 async fn kill_9_and_the_same_command_again() {
     let server = server::lend().await;
@@ -230,7 +234,8 @@ async fn kill_9_and_the_same_command_again() {
     assert_eq!(again.code, 10, "{again}");
     assert_eq!(essence(&again.json()), essence(&undisturbed.json()));
     println!("{done} rows were compared before, {read} rows read after it");
-    // Ranges that differ are read a few times, and some were in flight.
+    // The bound is loose because differing ranges are read several times and some ranges were in
+    // flight.
     assert!(
         read + done < read_undisturbed,
         "{read} rows read, {done} were done, {read_undisturbed} are read in one run"
@@ -238,14 +243,14 @@ async fn kill_9_and_the_same_command_again() {
     leftovers::none_on(&server).await;
 }
 
-/// The last number of compared rows that the progress tells.
+/// Returns the latest `rows_compared` value in the JSON progress output.
 fn compared(progress: &str) -> Option<u64> {
     let lines = progress.lines().rev();
     let mut parsed = lines.filter_map(|line| serde_json::from_str::<Json>(line).ok());
     parsed.find_map(|line| line["rows_compared"].as_u64())
 }
 
-/// Rows that this server's storage engines were asked for so far.
+/// Returns the number of rows that the server's storage engines have read so far.
 async fn rows_read(server: &server::Server) -> u64 {
     use mysql_async::prelude::Queryable;
     let mut conn = server.connect("").await;

@@ -1,5 +1,5 @@
-//! A comparison of a pair that lives: a job follows, a workload goes on at the source, and what is
-//! merely on its way is no difference, while a row that somebody damaged at the target is one.
+//! Verification during CDC under a write workload. Changes in flight are not reported as
+//! differences, but a row modified on the target is.
 
 use serde_json::Value as Json;
 
@@ -42,7 +42,7 @@ async fn compared_while_it_lives(from: Engine, to: Engine) {
         assert!(after > before, "nothing was written meanwhile");
         assert!(listed(&report).is_empty(), "{report:#}");
     }
-    // Nobody touches this row of the workload's: its key is none of those it makes or changes.
+    // The workload never inserts or changes a row with this key.
     let row = "INSERT INTO bulk (id, k, u) VALUES (-77, 1, 'quiet')";
     living.source.exec(&[row]).await;
     living.live_on(40).await;
@@ -68,7 +68,7 @@ async fn compared_while_it_lives(from: Engine, to: Engine) {
         (&column["source"], &column["target"]),
         (&"1".into(), &"2".into())
     );
-    // Undone as it was done.
+    // Revert the damage directly on the target.
     living
         .target
         .exec(&["UPDATE bulk SET k = 1 WHERE id = -77"])

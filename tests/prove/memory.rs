@@ -1,5 +1,5 @@
-//! The memory of a comparison is bounded by slots and batches: not by the length of a row, nor by
-//! how many rows there are or differ.
+//! The memory use of verification is bounded by slots and batches, regardless of row size, row
+//! count or number of differences.
 
 use crate::harness::process::{Dir, Finished, Sterna};
 use crate::harness::wait::secs;
@@ -7,7 +7,7 @@ use crate::harness::{dataset, server};
 
 const PEAK_MAX: u64 = 256 << 20;
 
-/// The comparison, and the process's peak memory in bytes.
+/// Runs `sterna verify` and returns its result and peak memory in bytes.
 async fn peak_of_verify(source: &str, target: &str) -> (Finished, u64) {
     let dir = Dir::new();
     let command = ["verify", source, target, "-o", "json", "--progress", "none"];
@@ -16,7 +16,7 @@ async fn peak_of_verify(source: &str, target: &str) -> (Finished, u64) {
         .args(&["--state-dir", &state])
         .spawn();
     let mut peak = 0;
-    // Looked at while it runs: what has ended has no memory any more.
+    // Sample while the process runs, because the value is unavailable after it exits.
     crate::harness::wait::until("its end", secs(1_200), || {
         peak = peak.max(running.peak_memory());
         let ended = !running.is_running();
@@ -29,7 +29,7 @@ async fn peak_of_verify(source: &str, target: &str) -> (Finished, u64) {
     (finished, peak)
 }
 
-/// Of both ends, a hash each: held all at once, they would take more than there may be.
+/// Holding a hash of every source and target row at once would exceed the memory limit.
 #[tokio::test(flavor = "multi_thread")]
 async fn rows_that_all_differ() {
     const EACH: u64 = 800_000;
@@ -51,8 +51,9 @@ async fn rows_that_all_differ() {
     assert!(peak < PEAK_MAX, "{} MiB", peak >> 20);
 }
 
-/// The same without a key: one range, and every row is missing or extra. A part of the rows is paired at a
-/// time, and both tables are read again for each part, so time grows with the square of their number.
+/// A keyless table is a single range in which every row is missing or extra. Rows are paired one
+/// portion at a time, and each portion rereads both tables, so the time is quadratic in the row
+/// count.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_million_rows_without_a_key() {
     const EACH: u64 = 600_000;

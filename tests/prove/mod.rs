@@ -1,5 +1,6 @@
-//! The verifier is tested as it is measured: faults planted one by one must be found and located,
-//! what is equal must not be called different, whatever dies meanwhile; and what was found is repaired.
+//! End-to-end tests of `sterna verify` and `sterna repair`. Injected differences must be found and
+//! located, equal data must never be reported as different, process failures must not change the
+//! result, and repair must remove every difference.
 
 pub mod ask;
 mod damage;

@@ -1,7 +1,7 @@
-//! The mutation test of the verifier, with each engine at both ends, beside itself and beside others: a
-//! copy is equal; then faults of every kind are planted at the target, and each must be found, located
-//! to its row and columns, and nothing else be told, in many small ranges and in whole tables. All
-//! faults at once, each in rows of its own; `STERNA_PROVE=alone` plants each of them alone as well.
+//! Mutation test of verification, within and across engines. After an equal copy, mutations of
+//! every kind are applied to the target. Verification must report exactly their rows and columns,
+//! with small ranges and with whole tables. All mutations are applied together, on separate rows;
+//! `STERNA_PROVE=alone` also applies each one separately.
 
 use std::collections::BTreeSet;
 
@@ -14,13 +14,13 @@ use super::told::{Found, Value, wrongs};
 use crate::harness::lab::{Database, Kind, Lab};
 use crate::harness::process::Finished;
 
-/// In small ranges, and in whole tables.
+/// Options for comparing in small ranges.
 const RANGES: &[&str] = &["--partition-size", "12KiB"];
 const WHOLE: &[&str] = &[];
-/// In small ranges that both servers fold themselves, where they can.
+/// Options for small ranges with server-side checksums, where supported.
 const FAST: &[&str] = &["--partition-size", "12KiB", "--fast"];
 
-/// Losses that a column of these tables might have on some way; no value of them has one.
+/// Losses that these column types allow for some engine pair. No test value is affected.
 const ACCEPTED: &[&str] = &[
     "number-range",
     "negative-zero",
@@ -62,7 +62,7 @@ impl Scene {
             .await
     }
 
-    /// Undoes whatever was planted.
+    /// Restores the target tables to their state before any mutation.
     async fn undo(&self) {
         let back = |table: &&str| {
             let insert = format!("INSERT INTO {table} SELECT * FROM saved_{table}");
@@ -79,7 +79,7 @@ impl Scene {
         finished.json()
     }
 
-    /// What the report doesn't say of these faults, or says beside them.
+    /// Runs verification and returns the mismatches between its report and `expected`.
     async fn wrongs(&self, name: &str, expected: &[Found], args: &[&str]) -> Vec<String> {
         let finished = self.verify(args).await;
         let code = if expected.is_empty() { 0 } else { 10 };
@@ -122,7 +122,8 @@ async fn found(from: Kind, to: Kind) {
     scene.lab.no_leftovers(&scene.target).await;
 }
 
-/// Whether both are servers of one engine and flavour.
+/// Returns whether both sides are servers of the same engine and flavor, so that their checksums
+/// are comparable.
 fn folds_alike(from: Kind, to: Kind) -> bool {
     from == to && from != Kind::Sqlite
 }
@@ -153,7 +154,7 @@ async fn together(scene: &Scene, faults: &[Fault]) -> Vec<String> {
     if folds_alike(scene.source.kind, scene.target.kind) {
         wrongs.extend(scene.wrongs("together", &expected, FAST).await);
     }
-    // What is left of them, the next comparison tells of: it knows what it must find.
+    // An incomplete undo would show up in the next verification, which expects an exact result.
     scene.undo().await;
     wrongs
 }
@@ -171,8 +172,8 @@ async fn alone(scene: &Scene, faults: &[Fault]) -> Vec<String> {
     wrongs
 }
 
-/// Every row of the table that is cut differs: each is counted once, by whichever range it is in.
-/// Then the rows at the borders of the ranges alone.
+/// Changes every row of the split table and checks that each is counted once. Then changes only the
+/// rows at range boundaries.
 async fn every_row(scene: &Scene) -> Vec<String> {
     let plan = scene.lab.dir.file("borders.json");
     let mut args = RANGES.to_vec();
@@ -191,7 +192,7 @@ async fn every_row(scene: &Scene) -> Vec<String> {
     let borders = borders(&plan);
     assert!(borders.len() > 4, "{borders:?}");
     let rows: BTreeSet<u32> = { borders.iter().take(20) }
-        // A border need not be a row's key.
+        // A boundary need not be the key of a row.
         .map(|border| border / 3 * 3)
         .flat_map(|row| [row.saturating_sub(3), row, row + 3])
         .filter(|id| (1..=MANY).contains(&(id / 3)))
@@ -211,7 +212,7 @@ async fn every_row(scene: &Scene) -> Vec<String> {
     wrongs
 }
 
-/// The keys at which a range of the plan begins.
+/// Returns the lower bounds of the ranges in a repair plan.
 fn borders(plan: &str) -> BTreeSet<u32> {
     let text = std::fs::read_to_string(plan).expect("verify wrote the plan");
     let plan: Json = serde_json::from_str(&text).expect("JSON");
@@ -220,7 +221,8 @@ fn borders(plan: &str) -> BTreeSet<u32> {
         .into_iter()
         .flat_map(|of| list(&of["ranges"]));
     let from = ranges.filter_map(|range| range["from"][0].as_str().map(str::to_owned));
-    // In the source's words: SQLite's begin with the storage class, PostgreSQL's are in quotes.
+    // Bounds use the source's format: SQLite's start with the storage class, and PostgreSQL's are
+    // quoted.
     let digits = |text: String| {
         text.trim_matches(|c: char| !c.is_ascii_digit())
             .parse()

@@ -1,27 +1,27 @@
-//! Every fault that the verifier must find: the statements that plant it at the target, and what
-//! must be told of it. Each has rows of its own, so that they can be planted alone or together.
+//! The mutations that verification must detect: the statements that apply each to the target, and
+//! the differences expected. Each uses its own rows, so they can be applied separately or together.
 
 use super::rows::{self, COPIES, EMPTY, MANY, NULL};
 use super::told::{Found, Value};
 use crate::harness::lab::Kind;
 
-/// One fault.
+/// A change to the target and the differences that it must produce.
 #[derive(Clone, Debug)]
 pub struct Fault {
     pub name: &'static str,
     pub statements: Vec<String>,
-    /// Empty = no difference.
+    /// The expected differences. Empty if the data remains equivalent.
     pub found: Vec<Found>,
 }
 
-/// Writes faults in the target's words.
+/// Collects mutations as SQL in the target's dialect.
 struct Planter {
     to: Kind,
     all: Vec<Fault>,
 }
 
 impl Planter {
-    /// One value of a row under a key of one column.
+    /// Adds a mutation that changes one value in a table with a single-column key.
     fn set(
         &mut self,
         name: &'static str,
@@ -63,7 +63,7 @@ impl Planter {
     }
 }
 
-/// All of them, from a source of `rows` to a target of that kind.
+/// Returns all mutations for a copy of the test dataset from `from` to `to`.
 pub fn all(from: Kind, to: Kind) -> Vec<Fault> {
     let mut planter = Planter {
         to,
@@ -104,7 +104,7 @@ fn numbers(p: &mut Planter) {
     p.set("NULL against 0", ("num", NULL), "big", zero);
     let null = (Value::number(big(9)), Null);
     p.set("a number against NULL", ("num", 9), "big", null);
-    // MariaDB and SQLite keep no negative zero.
+    // MariaDB and SQLite do not store negative zero.
     if matches!(p.to, Kind::Postgres | Kind::Mysql9) {
         let zeros = (Double(0.0), Double(-0.0));
         p.set("0.0 against -0.0", ("num", EMPTY), "dbl", zeros);
@@ -132,7 +132,7 @@ fn texts(p: &mut Planter) {
     ] {
         p.set(name, ("txt", id), column, texts(id, target));
     }
-    // A character that can't be seen is shown by its bytes or as it is: both are fine.
+    // The report may show an invisible character literally or as bytes.
     let empty = (Value::Null, Value::text(""));
     p.set("NULL against nothing", ("txt", NULL), "loose", empty);
     let null = (Value::text(""), Value::Null);
@@ -234,7 +234,7 @@ fn documents(p: &mut Planter, from: Kind) {
         Value::text(id.replace("0190b2c3", "0190b2c4")),
     );
     p.set("a digit of a uuid", ("doc", 6), "u", uuids);
-    // In SQLite a document is a text like any other.
+    // SQLite treats JSON as plain text.
     if from != Kind::Sqlite {
         let text = r#"{ "text":"x 7",  "list" : [1,2,7], "number":7}"#;
         let literal = Json(text.to_owned()).literal(p.to);
@@ -320,7 +320,8 @@ fn without_a_key(p: &mut Planter) {
     p.row("NULL against nothing in every copy", &[update], &both);
 }
 
-/// Rows by where they are: at the ends of the key's order, beyond them, between two rows.
+/// Adds mutations by key position: at both ends of the key order, beyond them, and between two
+/// rows.
 fn places(p: &mut Planter) {
     p.drop("the first row", "many", 3);
     p.drop("the last row", "many", MANY * 3);

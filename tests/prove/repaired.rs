@@ -1,11 +1,11 @@
-//! Damage planted at a target is found, shown by a dry run, repaired by the plan, and nothing is left
-//! of it.
+//! Damage on a target is found by `verify`, left unchanged by `repair --dry-run`, and fully removed
+//! by `repair --plan`.
 
 use super::{ask, damage};
 use crate::harness::lab::{Database, Kind, Lab};
 use crate::harness::process::{Finished, Sterna};
 
-/// Losses that a value of these tests might have on some way.
+/// Options that accept the losses possible for some engine pair.
 const ACCEPT: &[&str] = &[
     "--accept",
     "number-range:*",
@@ -23,7 +23,7 @@ async fn verify(lab: &Lab, from: &Database, to: &Database, args: &[&str]) -> Fin
     ask::verify(lab, from, to, args).run().await
 }
 
-/// `sterna repair` by a plan.
+/// Runs `sterna repair` with a repair plan.
 async fn repair(lab: &Lab, plan: &str, args: &[&str]) -> Finished {
     let state = tempfile::tempdir_in(lab.dir.path()).expect("a folder");
     let state = state.keep().display().to_string();
@@ -34,7 +34,7 @@ async fn repair(lab: &Lab, plan: &str, args: &[&str]) -> Finished {
         .await
 }
 
-/// What the report tells of rows: `table class key columns`, sorted.
+/// Returns the reported row differences as sorted `table class key columns` lines.
 fn told(finished: &Finished) -> Vec<String> {
     let report = finished.json();
     let text = |value: &serde_json::Value| value.as_str().unwrap_or("NULL").to_owned();

@@ -1,18 +1,18 @@
-//! The source of the verifier's tests: a table for every kind of value, in every engine's words, and
-//! what each row holds.
+//! Source data for the mutation test: one table per category of value, with each engine's column
+//! types and functions that compute every row.
 
 use super::told::Value;
 use crate::harness::lab::Kind;
 
-/// Rows of each table of kinds.
+/// Number of rows in each value-type table.
 pub const ROWS: u32 = 60;
-/// Rows of the table that is cut into ranges, under the keys 3, 6, 9, …
+/// Number of rows in the table that is split into ranges. Its keys are 3, 6, 9 and so on.
 pub const MANY: u32 = 3_000;
-/// Copies of each row of the table without a key.
+/// Number of duplicates of each row in the keyless table.
 pub const COPIES: u32 = 3;
-/// Rows of which a column is NULL.
+/// Id of the rows that contain NULLs.
 pub const NULL: u32 = 50;
-/// A row with an empty text.
+/// Id of the rows that contain empty values.
 pub const EMPTY: u32 = 51;
 
 pub const TABLES: &[&str] = &[
@@ -25,7 +25,8 @@ struct Types {
     double: &'static str,
     float: &'static str,
     bool: &'static str,
-    /// Text under a collation that takes cases, accents and spaces at the end for equal.
+    /// Text type whose collation ignores case, accents and trailing spaces, as far as the engine
+    /// supports that.
     loose: &'static str,
     exact: &'static str,
     bytes: &'static str,
@@ -72,7 +73,7 @@ const POSTGRES: Types = Types {
 
 const SQLITE: Types = Types {
     big: "BIGINT",
-    // A file keeps no more digits of a number than a double has.
+    // SQLite stores numbers with at most double precision.
     decimal: "TEXT",
     double: "DOUBLE",
     float: "REAL",
@@ -95,7 +96,7 @@ fn types(kind: Kind) -> &'static Types {
     }
 }
 
-/// Statements that make the source.
+/// Returns the statements that create and fill the source.
 pub fn statements(kind: Kind) -> Vec<String> {
     let mut all = create(kind);
     let insert = |table: &str, rows: Vec<Vec<Value>>| {
@@ -117,7 +118,7 @@ pub fn statements(kind: Kind) -> Vec<String> {
         vec![vec![Value::number(7), Value::text("alone")]],
     ));
     match kind {
-        // Sizes are estimated by what the server knows.
+        // Size estimates come from the server's statistics.
         Kind::Mariadb | Kind::Mysql9 => all.push("ANALYZE TABLE many".to_owned()),
         Kind::Postgres => all.push("ANALYZE".to_owned()),
         Kind::Sqlite => {}
@@ -130,7 +131,7 @@ fn create(kind: Kind) -> Vec<String> {
     let (big, decimal, double, float, bool) = (t.big, t.decimal, t.double, t.float, t.bool);
     let (loose, exact, bytes) = (t.loose, t.exact, t.bytes);
     let (moment, instant, json, uuid) = (t.moment, t.instant, t.json, t.uuid);
-    // The engine's own word for a key that isn't a rowid's alias is the same everywhere.
+    // Key columns are declared the same way on every engine.
     vec![
         format!(
             "CREATE TABLE num (id INTEGER PRIMARY KEY, big {big}, dec_ {decimal}, dbl {double}, \
@@ -153,7 +154,7 @@ fn create(kind: Kind) -> Vec<String> {
     ]
 }
 
-/// `(1, 'x', …)`.
+/// Formats a row as a SQL tuple, such as `(1, 'x')`.
 pub fn tuple(kind: Kind, row: &[Value]) -> String {
     let cells: Vec<String> = row.iter().map(|value| value.literal(kind)).collect();
     format!("({})", cells.join(", "))
@@ -163,7 +164,7 @@ fn or_null(id: u32, value: Value) -> Value {
     if id == NULL { Value::Null } else { value }
 }
 
-/// 31 digits before and 30 after the point, the last of which isn't 0.
+/// Returns a decimal with 31 integer digits and 30 fractional digits, the last of which is not 0.
 pub fn decimal(id: u32) -> String {
     format!(
         "{}234567890123456789012345678901.{:030}",
@@ -185,7 +186,7 @@ pub fn num(id: u32) -> Vec<Value> {
         Value::number(id),
         or_null(id, Value::number(i64::from(id) * 1_000_003)),
         or_null(id, Value::Number(decimal(id))),
-        // One is zero, for the sake of its sign.
+        // One value is zero, to test its sign.
         or_null(
             id,
             Value::Double(if id == EMPTY { 0.0 } else { double(id) }),
@@ -215,7 +216,7 @@ pub fn blob(id: u32) -> Vec<u8> {
     }
 }
 
-/// Longer than a report shows.
+/// Returns a binary value that is longer than a report displays.
 pub fn long(id: u32) -> Vec<u8> {
     (0..5_000u32).map(|at| (at * 7 + id) as u8).collect()
 }
@@ -258,7 +259,7 @@ pub fn doc(id: u32) -> Vec<Value> {
     ]
 }
 
-/// Six rows under each first column.
+/// Returns a composite key. Six rows share each value of the first column.
 pub fn pair_key(id: u32) -> Vec<Value> {
     vec![Value::text(format!("key {}", id % 10)), Value::number(id)]
 }

@@ -1,14 +1,14 @@
-//! What of a copy's schema is otherwise is told, one thing at a time, and nothing else.
+//! Verification reports each schema change made to a copy, and nothing else.
 
 use serde_json::Value as Json;
 
 use super::ask;
 use crate::harness::lab::{Database, Kind, Lab};
 
-/// One change of the copy: what makes it, what is told, what undoes it.
+/// A schema change on the target, with the expected report and the statements that revert it.
 struct Change {
     by: &'static [&'static str],
-    /// `kind name`, sorted.
+    /// Expected differences as sorted `kind name` strings.
     told: &'static [&'static str],
     undo: &'static [&'static str],
 }
@@ -188,7 +188,7 @@ const OF_SQLITE: &[Change] = &[
     },
 ];
 
-/// What both a MySQL and a PostgreSQL target must be told of a copy of the other.
+/// Changes that must be reported for copies between MySQL and PostgreSQL, in either direction.
 const CROSSED: &[Change] = &[
     Change {
         by: &["ALTER TABLE child ADD COLUMN extra INT"],

@@ -1,5 +1,5 @@
-//! A thousand rows of a copy damaged at random; a repair that is killed, and the same command again:
-//! nothing is left of it, at a target of each engine.
+//! Repair of a thousand randomly damaged rows, on each target engine. The repair is killed, and
+//! running the same command again must remove every difference.
 
 use std::collections::BTreeSet;
 
@@ -10,11 +10,11 @@ use crate::random::Random;
 
 const ROWS: u64 = 4_000;
 const DAMAGED: usize = 1_000;
-/// A dozen ranges and more.
+/// Options that give more than a dozen ranges.
 const SMALL: &[&str] = &["--partition-size", "8KiB"];
 
-/// Where the repair dies, by turns: each in a transaction that repairs a range, before or after it
-/// is committed, or while rows are read.
+/// Fault points at which the repair may exit: before or after a range's transaction commits, or
+/// while rows are read.
 const DEATHS: &[&str] = &[
     "target-before-books=exit@3",
     "target-after-books=exit@5",
@@ -38,7 +38,8 @@ fn source(kind: Kind) -> Vec<String> {
     all
 }
 
-/// Statements that damage rows, and how many of them are missing, different and extra.
+/// Returns statements that damage rows, and the resulting numbers of missing, different and extra
+/// rows.
 fn damage(random: &mut Random) -> (Vec<String>, [u64; 3]) {
     let mut rows = BTreeSet::new();
     while rows.len() < DAMAGED {
@@ -97,7 +98,7 @@ async fn repaired(from: Kind, to: Kind) {
     };
     let death = DEATHS[random.below(DEATHS.len() as u64) as usize];
     let killed = repair().env("STERNA_FAULT", death).run().await;
-    // As a process that is aborted ends.
+    // 134 is the exit status after SIGABRT.
     assert_eq!(killed.code, 134, "it didn't die of {death}: {killed}");
     let again = repair().run().await;
     assert_eq!(again.code, 0, "after {death}, seed {seed}: {again}");

@@ -1,27 +1,28 @@
-//! What a report tells of, compared with what was planted: every row once, by its class, table, key,
-//! columns and both values, and nothing beside.
+//! Matches a verification report against expected differences. Each row must appear once with its
+//! class, table, key, columns and both values, and no other row may appear.
 
 use serde_json::Value as Json;
 
 use crate::harness::lab::Kind;
 use crate::harness::literal;
 
-/// A value as the test knows it.
+/// An engine-independent test value.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {
     Null,
-    /// By its digits; equal if they are, but for zeros at the end of a fraction.
+    /// A decimal number, compared by its digits without trailing fractional zeros.
     Number(String),
     Double(f64),
     Float(f32),
     Text(String),
     Bytes(Vec<u8>),
     Bool(bool),
-    /// `2024-01-02`, `2024-01-02 03:04:05.678901`; of a zone: in UTC.
+    /// A date or timestamp, such as `2024-01-02` or `2024-01-02 03:04:05.678901`. The variant with
+    /// a time zone uses the same format in UTC.
     Moment(String),
     Instant(String),
     Json(String),
-    /// Longer than what is shown: only its column must be named.
+    /// Bytes too long for a report to display, so only the column name is checked.
     Long(Vec<u8>),
 }
 
@@ -34,11 +35,11 @@ impl Value {
         Value::Number(number.to_string())
     }
 
-    /// As a statement says it.
+    /// Returns the value as a SQL literal for `kind`.
     pub fn literal(&self, kind: Kind) -> String {
         match self {
             Value::Null => "NULL".to_owned(),
-            // In quotes: a literal of many digits would be a double in SQLite.
+            // Quoted, because SQLite would read a long numeric literal as a double.
             Value::Number(digits) => format!("'{digits}'"),
             Value::Double(number) => format!("'{number:e}'"),
             Value::Float(number) => format!("'{number:e}'"),
@@ -47,12 +48,12 @@ impl Value {
             Value::Instant(text) if kind == Kind::Postgres => format!("'{text}+00'"),
             Value::Instant(text) => format!("'{text}'"),
             Value::Bytes(bytes) | Value::Long(bytes) => literal::bytes(kind, bytes),
-            // As text: PostgreSQL's column may be a boolean or a number.
+            // Quoted, because the PostgreSQL column may be a boolean or a number.
             Value::Bool(yes) => format!("'{}'", u8::from(*yes)),
         }
     }
 
-    /// Whether a report shows this value.
+    /// Returns whether the report text `shown` represents this value.
     pub fn is(&self, shown: Option<&str>) -> bool {
         let Some(shown) = shown else {
             return *self == Value::Null;
@@ -107,15 +108,15 @@ fn plain(digits: &str) -> &str {
     }
 }
 
-/// A column that differs: its name, the source's value, the target's.
+/// A differing column: its name, source value and target value.
 pub type Column = (&'static str, Value, Value);
 
-/// One row that must be told.
+/// A row difference that the report must contain.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Found {
     pub class: &'static str,
     pub table: &'static str,
-    /// Values of the key; of every column where there is none.
+    /// Key values, or all values if the table has no key.
     pub key: Vec<Value>,
     pub columns: Vec<Column>,
     pub copies: u64,
@@ -165,14 +166,15 @@ impl Found {
     }
 }
 
-/// What is wrong with a report, given all that must be told; empty = nothing.
+/// Returns the mismatches between a report and the expected differences. The list is empty if they
+/// agree.
 pub fn wrongs(report: &Json, expected: &[Found]) -> Vec<String> {
     let mut told: Vec<&Json> = report["differences"]
         .as_array()
         .expect("a list")
         .iter()
         .collect();
-    // Other words for an equal value may be told or not.
+    // Differences only in representation may or may not be reported.
     told.retain(|one| one["class"] != "representation");
     let mut wrongs = Vec::new();
     for found in expected {

@@ -16,19 +16,19 @@ use crate::harness::{postgres, server};
 
 pub const ACCOUNTS: u32 = 4_000;
 pub const PASSWORD: &str = "only-reads-4Tz";
-/// Makes about ten partitions of `account`.
+/// Partition size that splits `account` into about ten partitions.
 pub const PARTITION_SIZE: &str = "64KiB";
 
 pub struct Bank {
-    /// As the superuser.
+    /// The database, accessed as the superuser.
     pub db: Database,
-    /// As the account that Sterna uses.
+    /// URL for the account that Sterna uses.
     pub url: String,
     server: Box<dyn Any + Send + Sync>,
 }
 
 impl Bank {
-    /// None if that kind of server is not tested here.
+    /// Starts a server and fills the database. Returns `None` if that engine is disabled.
     pub async fn open(lab: &Lab, kind: Kind) -> Option<Bank> {
         let (mut name, url, server): (String, String, Box<dyn Any + Send + Sync>);
         name = "bank".to_owned();
@@ -90,7 +90,7 @@ impl Bank {
         ]).await;
     }
 
-    /// `sterna VERB… SOURCE TARGET`. The same call again resumes the job.
+    /// Builds `sterna VERB… SOURCE TARGET`. Repeating the call resumes the job.
     pub fn command(&self, lab: &Lab, verb: &[&str], target: &str) -> Sterna {
         let state = lab.dir.file(&format!(
             "state-{}",
@@ -159,7 +159,8 @@ pub async fn transfer(db: &Database, from: u32, to: u32) {
     .await;
 }
 
-/// All accounts are there, money was moved and none was lost, and each balance is the sum of its entries.
+/// Asserts that all accounts exist, that money was moved and none was lost, and that each balance
+/// is the sum of its entries.
 pub async fn assert_balanced(copy: &Database) {
     let invariant = format!(
         "SELECT count(*) = {ACCOUNTS} AND sum(balance) = 0 AND count(e.total) > 0 AND sum(abs(balance - \

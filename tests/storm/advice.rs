@@ -1,22 +1,22 @@
-//! What the message of a stopped job says to do, as a user does it: each line is a way out, and has to lead
-//! out.
+//! Parses the remedies in the error message of a failed job, so that tests can follow them as a
+//! user would. Every suggested remedy must resolve the failure.
 
-/// What to do before the command is given again.
+/// The action to take before the command is run again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Way {
     AtSource(String),
     AtTarget(String),
-    /// `sterna verify --plan` of these tables, then `sterna repair`.
+    /// Run `sterna verify --plan` for these tables, then `sterna repair`.
     Repair(String),
-    /// From now on.
+    /// Add these options to all later runs.
     With(Vec<String>),
-    /// This time.
+    /// Add these options to the next run only.
     Once(Vec<String>),
     Again,
 }
 
 impl Way {
-    /// For the list of a run's stops.
+    /// Returns a short label for the run's list of failures.
     pub fn name(&self) -> String {
         match self {
             Way::AtSource(_) => "sql".to_owned(),
@@ -28,7 +28,8 @@ impl Way {
     }
 }
 
-/// The lines under `do` that can be done without thinking, with what each comes to.
+/// Returns the lines of an error's `do` section that can be followed automatically, each with its
+/// action.
 pub fn ways_out(said: &str) -> Vec<(String, Way)> {
     let mut ways = Vec::new();
     for line in lines(said) {
@@ -70,7 +71,8 @@ fn way(line: &str) -> Option<Way> {
             },
         );
     }
-    // Nobody here has: a new copy would hide why the target refuses.
+    // These tests never alter or drop target tables, and a new copy would hide why the target
+    // rejects the change.
     if line.contains("if it was altered or dropped on the target") {
         return None;
     }
@@ -110,12 +112,13 @@ fn way(line: &str) -> Option<Way> {
         .then_some(Way::Again)
 }
 
-/// What follows an option, with or without quotes.
+/// Returns the quoted or unquoted value that follows `option` in `line`.
 fn value(line: &str, option: &str) -> Option<String> {
     let (_, rest) = line.split_once(option)?;
     let value = match rest.strip_prefix('\'') {
         Some(quoted) => quoted.split('\'').next(),
-        // The colon at its end is the sentence's, one within it is its own: `number-range:t.c: such a value …`.
+        // A trailing colon is punctuation, but an inner colon is part of the value:
+        // `number-range:t.c: such a value …`.
         None => {
             let word = rest.split([' ', ',']).next();
             word.map(|word| word.trim_end_matches(':'))

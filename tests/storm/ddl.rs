@@ -1,4 +1,4 @@
-//! Random changes of definitions, in the words that all engines have; each engine's own words are in `own`.
+//! Generates random tables and the schema changes that are common to the engines.
 
 use super::known::Bars;
 use super::model::{Column, Key, Table};
@@ -9,13 +9,13 @@ use crate::harness::lab::Kind;
 use crate::harness::literal;
 use crate::random::Random;
 
-/// The generator's belief of the source.
+/// The generator's model of the source schema.
 #[derive(Clone)]
 pub struct World {
     pub kind: Kind,
     pub types: Vec<Type>,
     pub tables: Vec<Table>,
-    /// Of names that were given.
+    /// The number of names generated so far.
     pub count: u64,
     pub bars: Bars,
 }
@@ -36,12 +36,14 @@ impl World {
         self.tables[i].quoted(self.kind)
     }
 
-    /// A new column; as one of an existing table it has to allow NULL or to have a default.
+    /// Generates a column. The column is nullable or has a default, so that it can be added to an
+    /// existing table.
     pub fn column(&mut self, random: &mut Random) -> Column {
         let of = self.types[random.below(self.types.len() as u64) as usize];
         let rest = match (of.default, random.below(4)) {
             ("", _) | (_, 0) => String::new(),
-            // SQLite adds no column whose default is computed, and keeps text where it was.
+            // SQLite cannot add a column with a computed default, so its types have constant
+            // defaults only.
             (default, 1) => format!(" NOT NULL DEFAULT {default}"),
             (default, _) => format!(" DEFAULT {default}"),
         };
@@ -101,7 +103,8 @@ impl World {
         Table {
             unique: plain && parent.is_none() && random.below(2) == 0,
             counts: key == Key::Number && random.below(2) == 0,
-            // MySQL has none on what a cascade sets.
+            // MySQL does not allow a generated column to depend on a column that a cascade
+            // modifies.
             generated: !cascades && random.below(5) == 0,
             name,
             key,
@@ -112,7 +115,7 @@ impl World {
         }
     }
 
-    /// A table with some rows, as statements.
+    /// Adds a random table to the model and returns the statements that create and populate it.
     pub fn made(&mut self, what: &'static str, random: &mut Random) -> Vec<Said> {
         let mut table = self.table(random);
         let created = table.create(self.kind, &table.name, "CREATE TABLE");
@@ -121,7 +124,7 @@ impl World {
             let rows = 1 + random.below(9) as i64;
             all.push(say(what, table.insert(self.kind, rows, random)));
         }
-        // The rows have brought their numbers.
+        // The rows were inserted with explicit keys, so move the sequence past them.
         if table.counts && self.kind == Kind::Postgres {
             let name = table.quoted(self.kind);
             let count = format!("SELECT setval(pg_get_serial_sequence('{name}', 'n'), 9000)");
@@ -132,7 +135,8 @@ impl World {
     }
 }
 
-/// One change of definitions; empty when the dice fell on what isn't possible.
+/// Generates one random schema change. Returns no statements if the chosen change is not
+/// applicable.
 pub fn alter(world: &mut World, random: &mut Random) -> Vec<Said> {
     let i = random.below(world.tables.len() as u64) as usize;
     match random.below(29) {
@@ -174,7 +178,7 @@ fn add(world: &mut World, i: usize, random: &mut Random) -> Vec<Said> {
     vec![say("column-added", add)]
 }
 
-/// The place of a column of the table's own.
+/// Returns the index of a random data column of table `i`, if it has any.
 pub fn some_column(world: &World, i: usize, random: &mut Random) -> Option<usize> {
     let count = world.tables[i].columns.len() as u64;
     (count > 0).then(|| random.below(count) as usize)
@@ -206,7 +210,7 @@ fn rename_column(world: &mut World, i: usize, random: &mut Random) -> Vec<Said> 
     )]
 }
 
-/// Another column under a name that was there.
+/// Drops a column and adds it again under the same name.
 fn column_made_again(world: &mut World, i: usize, random: &mut Random) -> Vec<Said> {
     let Some(c) = some_column(world, i, random) else {
         return Vec::new();
@@ -234,7 +238,8 @@ fn column_made_again(world: &mut World, i: usize, random: &mut Random) -> Vec<Sa
     both
 }
 
-/// Another table takes the name, with other rows: what online schema changes end with.
+/// Replaces a table with a renamed copy that may have fewer rows, as in the last step of an online
+/// schema change.
 fn swap(world: &mut World, i: usize, random: &mut Random) -> Vec<Said> {
     let kind = world.kind;
     if !world.tables[i].partitions.is_empty() {
@@ -289,7 +294,7 @@ fn index(world: &mut World, i: usize, random: &mut Random) -> Vec<Said> {
     all
 }
 
-/// What says which rows a table takes, and touches none.
+/// Changes a default or a constraint without modifying any rows.
 fn redefined(world: &mut World, i: usize, random: &mut Random) -> Vec<Said> {
     let table = world.quoted(i);
     let column = some_column(world, i, random).map(|c| world.tables[i].columns[c].clone());
@@ -313,7 +318,7 @@ fn redefined(world: &mut World, i: usize, random: &mut Random) -> Vec<Said> {
     vec![say(what, format!("ALTER TABLE {table} {change}"))]
 }
 
-/// Dropped, and made under the same name with other rows.
+/// Drops a table and creates it again under the same name with different rows.
 fn table_made_again(world: &mut World, i: usize, random: &mut Random) -> Vec<Said> {
     let kind = world.kind;
     let drop = format!("DROP TABLE {}", world.quoted(i));
@@ -327,7 +332,7 @@ fn table_made_again(world: &mut World, i: usize, random: &mut Random) -> Vec<Sai
     all
 }
 
-/// One that writes a note of each new row, or of each changed one, into a table without a key.
+/// Creates a trigger that logs each inserted, updated or deleted row to a table without a key.
 fn trigger(world: &mut World, i: usize, random: &mut Random) -> Vec<Said> {
     let (name, log) = (world.fresh("t"), world.fresh("log"));
     let table = world.quoted(i);

@@ -1,6 +1,6 @@
-//! The judge. Between databases of one engine: what the engine's own tool dumps, line by line, has to be
-//! the same. Between engines: the rows, as each server itself renders them (`harness::oracle`). Shares no
-//! code with the copier.
+//! Compares the source and the target after a randomized run, without using Sterna's copy code.
+//! Databases of the same engine must have the same lines in the output of the engine's dump tool.
+//! Across engines, the test oracle compares the rows as each server renders them.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -13,20 +13,21 @@ use crate::harness::oracle::meaning::{Cell, Meaning, canonical};
 use crate::harness::oracle::values::{self, Column, Table, View};
 use crate::harness::postgres;
 
-/// What two databases have otherwise.
+/// Row and schema differences between two databases.
 #[derive(Clone, Debug, Default)]
 pub struct Differences {
     pub rows: Vec<String>,
     pub definitions: Vec<String>,
 }
 
-/// How often each line occurs: a row, or a part of a definition.
+/// The number of occurrences of each line. A line is a row or part of a definition.
 type Lines = BTreeMap<String, i64>;
 
 const SHOWN_MAX: usize = 12;
 
-/// Compares, and leaves the dumps in `dir` where there is something to read in them. Between engines without the
-/// columns (`table.column`) of which a loss was accepted.
+/// Compares two databases and saves their dumps in `dir`. Across engines, dumps are saved only if
+/// rows differ or `KEEP_ALL` is set, and the columns in `accepted` (`table.column`), for which data
+/// loss was accepted, are ignored.
 pub async fn compare(
     source: &Database,
     target: &Database,
@@ -75,7 +76,7 @@ fn note(found: &mut Differences, place: &str, line: &str, more: i64) {
     }
 }
 
-/// What the cells mean has to be the same; columns stand in any order.
+/// Compares rows by their normalized values, ignoring column order.
 async fn between_engines(source: &Database, target: &Database, accepted: &[String]) -> Vec<String> {
     let mut found = Differences::default();
     let mut copies = BTreeMap::new();
@@ -118,7 +119,8 @@ fn meanings(table: &Table) -> BTreeMap<String, Meaning> {
     columns.map(of).collect()
 }
 
-/// What both columns hold: text and bytes hold what the other's type says.
+/// Returns the kind of value as which two columns are compared. JSON takes precedence, and a text
+/// or binary source column takes the kind of the target column.
 fn shared(source: Meaning, target: Meaning) -> Meaning {
     match (source, target) {
         (Meaning::Json, _) | (_, Meaning::Json) => Meaning::Json,
@@ -127,7 +129,7 @@ fn shared(source: Meaning, target: Meaning) -> Meaning {
     }
 }
 
-/// The rows, with those columns.
+/// Reads the rows of a table and normalizes the columns in `common`.
 async fn cells(database: &Database, table: &Table, common: &BTreeMap<String, Meaning>) -> Lines {
     let mut lines = Lines::new();
     for row in values::rows(database, table, View::Meaning).await {
@@ -137,7 +139,7 @@ async fn cells(database: &Database, table: &Table, common: &BTreeMap<String, Mea
                 continue;
             };
             let text = { cell.as_ref() }.map(|cell| match (meaning, cell.class) {
-                // SQLite has numbers of more digits than its own as their text in bytes.
+                // Numbers with more digits than SQLite supports are stored as their text in a BLOB.
                 (Meaning::Number, "bytes") => unhexed(&cell.text),
                 _ => canonical(meaning, cell),
             });
@@ -218,7 +220,8 @@ fn lines(kind: Kind, dump: &str) -> Lines {
     lines
 }
 
-/// Definitions as SQLite reads them: without regard to quotes, and to upper and lower case.
+/// Normalizes a line of an SQLite dump. Quotes and letter case are ignored in definitions, as
+/// SQLite ignores them.
 fn of_sqlite(line: &str) -> String {
     let word = line.split(' ').next().unwrap_or_default();
     match word {
@@ -231,7 +234,7 @@ fn of_sqlite(line: &str) -> String {
     }
 }
 
-/// Columns with their place; keys stand in any order.
+/// Normalizes a MySQL dump so that column order matters and key order does not.
 fn of_mysql(dump: &str) -> Vec<String> {
     let mut all = Vec::new();
     let mut table = String::new();
@@ -246,11 +249,12 @@ fn of_mysql(dump: &str) -> Vec<String> {
             all.push(format!("table {table}"));
         } else if line.starts_with("  `") {
             place += 1;
-            // MySQL writes it or not, by whether the table was rebuilt after DROP DEFAULT.
+            // Whether MySQL prints DEFAULT NULL depends on whether the table was rebuilt after DROP
+            // DEFAULT.
             let text = without_charset(text.trim_end_matches(" DEFAULT NULL"));
             all.push(format!("{table} column {place}: {text}"));
         } else if line.starts_with("  ") || line.starts_with(')') {
-            // Where the source counts on is no part of a definition.
+            // The next AUTO_INCREMENT value is not part of the definition.
             let words = text.trim_end_matches(';').split(' ');
             let words = words.filter(|word| !word.starts_with("AUTO_INCREMENT="));
             all.push(format!("{table}: {}", words.collect::<Vec<_>>().join(" ")));
@@ -261,12 +265,14 @@ fn of_mysql(dump: &str) -> Vec<String> {
     all
 }
 
-/// Objects by the tool's own heads; the rows of COPY one by one.
+/// Normalizes `pg_dump` output by prefixing each definition line and each COPY row with the header
+/// of its object.
 fn of_postgres(dump: &str) -> Vec<String> {
     let mut all = Vec::new();
     let mut head = String::new();
     let (mut copying, mut heirs) = (false, Vec::new());
-    // No statement gives an heir the order of columns that it may have: its cells go by their names.
+    // A child table can have a column order that no statement reproduces, so its values are
+    // compared by column name.
     let mut names: Option<Vec<&str>> = None;
     for line in dump.lines() {
         if line.starts_with("INHERITS (") {

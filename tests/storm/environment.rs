@@ -63,7 +63,7 @@ impl Environment {
         }
     }
 
-    /// `+standby+latency`; empty for the default environment.
+    /// Returns a label such as `+standby+latency`, which is empty for the default environment.
     pub fn label(self) -> String {
         let parts = [
             (self.source == Source::Stock, "+stock-source"),
@@ -79,7 +79,8 @@ impl Environment {
     }
 }
 
-/// How Sterna reaches a database. The test itself always connects directly to the primary.
+/// The network route from Sterna to a database. The test itself always connects directly to the
+/// primary.
 pub struct Route {
     pub url: String,
     standby: Option<postgres::Server>,
@@ -87,7 +88,7 @@ pub struct Route {
 }
 
 impl Route {
-    /// A route to `database`, or to its copy on a new standby of `standby_of`.
+    /// Opens a route to `database`, or to its copy on a new standby of `standby_of`.
     pub async fn open(database: &Database, standby_of: Option<&Server>, latency_ms: u64) -> Route {
         let standby = match standby_of {
             Some(Server::Postgres(primary)) => Some(primary.standby()),

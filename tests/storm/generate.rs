@@ -1,4 +1,5 @@
-//! From one number a whole run: engines, way, schema, rows, and everything that happens to them.
+//! Generates a complete randomized run from a seed: the engines, job mode, schema, initial rows and
+//! workload.
 
 use super::ddl::{World, alter, say};
 use super::environment::Environment;
@@ -9,8 +10,8 @@ use super::writes::{Said, transaction};
 use crate::harness::lab::Kind;
 use crate::random::Random;
 
-/// Where a job is held up while the source is changed. At the later ones a copy has its last moment
-/// behind it already: only those who follow see what comes then.
+/// Fault points at which a job is paused while the source is modified. At the points in [`LATE`], a
+/// plain copy has already reached its final position, so only CDC jobs use those.
 const EARLY: [&str; 7] = [
     "inspect-midway",
     "create-before-books",
@@ -27,7 +28,8 @@ const LATE: [&str; 4] = [
     "follow-after-commit",
 ];
 
-/// Engines and way go round with the seed: 48 seeds in a row have all of them, four in a row all engines.
+/// Generates the script for a seed. Any 48 consecutive seeds cover every combination of engine pair
+/// and job mode, and any four cover every source engine.
 pub fn script(seed: u64, known: &[(String, Script)]) -> Script {
     let from = KINDS[(seed % 4) as usize];
     let to = KINDS[((seed + seed / 4) % 4) as usize];
@@ -42,11 +44,12 @@ pub fn script(seed: u64, known: &[(String, Script)]) -> Script {
     };
     let mut steps = Vec::new();
     before(&mut world, &mut steps, &mut random);
-    // In a hundred blocks so many are changes of definitions.
+    // The percentage of blocks that are schema changes.
     let definitions = [0, 0, 8, 30][random.below(4) as usize];
     let mut blocks = 2 + random.below(9);
     for when in [When::Copying, When::Following] {
-        // SQLite has no log: a plain copy shows one moment only of a source that stands still.
+        // SQLite has no change log, so a plain copy is consistent only if the source receives no
+        // writes.
         if way == Way::Copy && (when == When::Following || from == Kind::Sqlite) {
             break;
         }
@@ -84,7 +87,8 @@ fn push(steps: &mut Vec<Step>, when: When, session: u8, said: Vec<Said>) {
     }));
 }
 
-/// One block, unless it would meet a fault that is known: then the world stays as it was.
+/// Generates one block of statements. If the block would trigger a known bug, restores the model
+/// and returns no statements.
 fn tried(
     world: &mut World,
     when: When,
@@ -100,7 +104,7 @@ fn tried(
     Vec::new()
 }
 
-/// Tables with rows, and a life of theirs before the copy.
+/// Generates the tables, rows and changes that precede the job.
 fn before(world: &mut World, steps: &mut Vec<Step>, random: &mut Random) {
     let when = When::Before;
     if world.kind == Kind::Postgres {
@@ -121,7 +125,7 @@ fn before(world: &mut World, steps: &mut Vec<Step>, random: &mut Random) {
         });
         push(steps, when, 0, said);
     }
-    // More rows than a partition of the job holds.
+    // Insert more rows than fit in one partition of the job.
     if random.below(3) == 0 {
         let i = random.below(world.tables.len() as u64) as usize;
         for _ in 0..8 {
@@ -131,7 +135,7 @@ fn before(world: &mut World, steps: &mut Vec<Step>, random: &mut Random) {
     }
 }
 
-/// Blocks of statements, now and then two at once in two sessions.
+/// Generates blocks of statements. Occasionally, two transactions are interleaved in two sessions.
 fn live(
     world: &mut World,
     steps: &mut Vec<Step>,
@@ -152,7 +156,8 @@ fn live(
             })
         };
         let first = one(world, id, random);
-        // One that waits for the other's lock would wait in vain: statements come one after the other.
+        // Statements run sequentially, so a session that waits for the other session's lock can
+        // only time out.
         if random.below(12) > 0 || world.kind == Kind::Sqlite {
             push(steps, when, 1, first);
             continue;

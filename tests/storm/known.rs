@@ -1,5 +1,6 @@
-//! Faults of the product that are known and open: `known/*.storm`, each a short run that shows one, with
-//! what it is. Random runs leave out what would meet them. A mended one is noticed and has to go.
+//! Excludes known, unfixed bugs from randomized runs. Each `known/*.storm` file is a short script
+//! that describes and reproduces one bug, and the generator avoids statements that would trigger
+//! it. Remove the file when the bug is fixed.
 
 use std::path::Path;
 
@@ -7,7 +8,7 @@ use super::script::{Known, Script, Way, When, name};
 use super::writes::Said;
 use crate::harness::lab::Kind;
 
-/// By file name.
+/// Loads the scripts of the known bugs, sorted by file name.
 pub fn all() -> Vec<(String, Script)> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/storm/known");
     let files = std::fs::read_dir(dir).into_iter().flatten().flatten();
@@ -22,12 +23,12 @@ pub fn all() -> Vec<(String, Script)> {
     all
 }
 
-/// What one run may not hold.
+/// The known bugs whose triggering statements a run must not contain.
 #[derive(Clone, Debug, Default)]
 pub struct Bars(Vec<Known>);
 
 impl Bars {
-    /// Those of the known faults that such a run could meet.
+    /// Selects the known bugs that apply to the given engines and job mode.
     pub fn new(known: &[(String, Script)], from: Kind, to: Kind, way: Way) -> Bars {
         let met = |known: &&Known| {
             let is =

@@ -1,13 +1,18 @@
-//! The storm: from one seed a schema, rows, and everything that can happen to them, at the source, before,
-//! while and after a job copies it; then a judgement by the engines' own tools. See CONTRIBUTING.md.
+//! Randomized migration tests. A seed determines a schema, its rows, and the changes made to the
+//! source before, during and after the copy. The result is checked with the engines' own tools. See
+//! CONTRIBUTING.md.
 //!
-//!     SEEDS=1000 FROM=1 just storm
-//!     SEED=7      one seed                    PAIR=mariadb-postgres-follow    only such (or a part of it)
-//!     SCRIPT=…    a run that was kept         SHRINK=1                        and make it shorter
-//!     JOBS=4      so many at once             KEEP=…                          where failed runs are kept
-//!     RESTORE=1   every run goes through an archive, when all has happened
-//!     PLAIN=1     draws no environment        PAIR=+standby               only runs in such an environment
-//!     KNOWN=1     meets known faults too (`known/*.storm`)
+//! Run many seeds with `SEEDS=1000 FROM=1 just storm`. Other environment variables:
+//!
+//! - `SEED=7` runs one seed.
+//! - `PAIR=mariadb-postgres-follow` or `PAIR=+standby` selects runs whose label contains the text.
+//! - `SCRIPT=FILE` replays a saved run.
+//! - `SHRINK=1` minimizes a failing seed or script.
+//! - `JOBS=4` sets the number of concurrent runs.
+//! - `KEEP=DIR` sets the directory in which failed runs are saved.
+//! - `RESTORE=1` makes every run a backup and restore of the final state.
+//! - `PLAIN=1` uses the default environment instead of a random one.
+//! - `KNOWN=1` allows statements that trigger known bugs (`known/*.storm`).
 
 mod advice;
 mod ddl;
@@ -44,21 +49,22 @@ use script::{Script, Way};
 use servers::Servers;
 use tally::Tally;
 
-/// Seeds that the tests of every change play.
+/// The number of seeds that the regular test suite runs.
 const USUAL: u64 = 100;
-/// Those that they play through an archive: one for each pair.
+/// The seeds that the regular test suite runs through an archive, one per engine pair.
 const RESTORED: Range<u64> = 112..128;
-/// Seeds in a row that have each way of each pair once.
+/// The number of consecutive seeds that cover each combination of engine pair and job mode once.
 const WAYS: u64 = 48;
 
-/// The seed at a place of an order in which a few in a row have all engines and all ways.
+/// Returns the seed at the given index of an ordering in which a few consecutive entries cover all
+/// engines and job modes.
 fn spread(place: u64) -> u64 {
     let (round, place) = (place / WAYS, place % WAYS);
     let (pair, way) = (place / 3, place % 3);
     1 + round * WAYS + way * 16 + (pair + way * 5) % 16
 }
 
-/// Of all tests here; they go with the process.
+/// Returns the server pool that all randomized runs share. The servers stop when the process exits.
 fn servers() -> &'static Servers {
     static SERVERS: OnceLock<Servers> = OnceLock::new();
     SERVERS.get_or_init(Servers::default)
@@ -79,7 +85,7 @@ fn with_environment(mut script: Script) -> Script {
     script
 }
 
-/// Runs at once.
+/// Returns the number of concurrent runs.
 fn jobs() -> usize {
     number("JOBS").unwrap_or(4) as usize
 }
@@ -91,7 +97,8 @@ fn kept() -> PathBuf {
     }
 }
 
-/// Of a run's databases, and of its folder when it is kept. A seed may be played through an archive too.
+/// Returns the name used for a run's databases and saved directory. Restore runs have their own
+/// prefix, because the same seed may also run without an archive.
 fn name(script: &Script) -> String {
     match script.way {
         Way::Restore => format!("restored{}", script.seed),
@@ -99,9 +106,11 @@ fn name(script: &Script) -> String {
     }
 }
 
-/// One run in a folder of its own, which is kept if it went wrong. Runs at once have different names.
+/// Executes one run in its own directory, which is saved on failure. Concurrent runs must have
+/// different names.
 async fn one(script: Script, name: String) -> Option<Verdict> {
-    // In memory, if that is where temporary files are: every step of a job waits until its log is on the disk.
+    // Use the temporary directory, which may be in memory, because every step of a job waits for
+    // the Raft log to be flushed.
     let played = tempfile::Builder::new().prefix("sterna-storm-").tempdir();
     let played = played.expect("writable");
     let dir = played.path().join(&name);
@@ -132,7 +141,7 @@ async fn keep(dir: &Path, to: &Path) {
     assert!(copied.success(), "{} can't be kept", dir.display());
 }
 
-/// Some at once, in their order; each is told as it ends.
+/// Starts the scripts in order with bounded concurrency, and calls `ended` as each finishes.
 async fn all(
     scripts: impl Iterator<Item = (String, Script)>,
     mut ended: impl FnMut(&str, &Script, Option<Verdict>),
@@ -194,7 +203,7 @@ async fn storm() {
     Box::pin(all(scripts, ended)).await;
     tally.print();
     println!("failed runs are saved in {}", kept().display());
-    // Told whatever becomes of a test's output.
+    // Write to stderr directly, so that the test runner does not capture this line.
     let took = started.elapsed().as_secs();
     let _ = writeln!(
         std::io::stderr(),
@@ -210,7 +219,8 @@ async fn storm() {
     );
 }
 
-/// One run, and shorter ones while they go wrong as it does.
+/// Runs one script. If it fails and `SHRINK` is set, searches for a shorter script that fails in
+/// the same way.
 async fn again(script: Script) {
     let name = name(&script);
     let verdict = one(script.clone(), name.clone()).await;

@@ -1,20 +1,21 @@
-//! The tables as the generator believes them to be. What a server refuses makes the belief wrong, which
-//! costs some more refused statements and nothing else: the databases are compared, never the belief.
+//! The generator's model of the source tables. The model becomes inaccurate when a server rejects a
+//! statement. That only leads to more rejected statements, because the databases are compared with
+//! each other and never with the model.
 
 use super::types::Type;
 use crate::harness::lab::Kind;
 use crate::harness::literal;
 use crate::random::Random;
 
-/// How rows are told apart.
+/// The kind of key that identifies a table's rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Key {
     Number,
-    /// (g, n)
+    /// A primary key on `(g, n)`.
     Composite,
-    /// k, a text
+    /// A primary key on the text column `k`.
     Text,
-    /// No primary key, n is unique and never NULL.
+    /// No primary key; `n` is unique and NOT NULL.
     Unique,
     None,
 }
@@ -23,30 +24,30 @@ pub enum Key {
 pub struct Column {
     pub name: String,
     pub of: Type,
-    /// What follows the type.
+    /// The part of the column definition that follows the type.
     pub rest: String,
 }
 
-/// Beside its own columns every table has `g` (0 to 29), `n` (a number of its own), `u`, and `k` if
-/// that is its key.
+/// A generated table. In addition to its data columns, every table has `g` (0 to 29), `n` (the
+/// row's number) and `u`. A table with a text key also has `k`.
 #[derive(Clone, Debug)]
 pub struct Table {
     pub name: String,
     pub key: Key,
     pub columns: Vec<Column>,
     pub partitions: Vec<String>,
-    /// u is unique.
+    /// Whether `u` has a unique constraint.
     pub unique: bool,
-    /// u refers to n of that table: its name, and what happens to the row when that one goes.
+    /// The table whose `n` column `u` references, and the referential actions of that foreign key.
     pub parent: Option<(String, &'static str)>,
-    /// n is given by the server.
+    /// Whether `n` is an AUTO_INCREMENT, serial or identity column.
     pub counts: bool,
     pub generated: bool,
-    /// The next n.
+    /// The value of `n` for the next inserted row.
     pub next: i64,
 }
 
-/// A literal for a column, sometimes NULL.
+/// Returns a random literal for a column, which is sometimes NULL if the column is nullable.
 pub fn value(kind: Kind, column: &Column, random: &mut Random) -> String {
     if random.below(9) == 0 && !column.rest.contains("NOT NULL") {
         return "NULL".to_owned();
@@ -70,7 +71,7 @@ impl Table {
         }
     }
 
-    /// Its CREATE statements under another name, or its own.
+    /// Returns the statements that create the table under `name`.
     pub fn create(&self, kind: Kind, name: &str, verb: &str) -> Vec<String> {
         let quoted = literal::name(kind, name);
         let big = if kind == Kind::Sqlite {
@@ -122,7 +123,8 @@ impl Table {
                 statements[0] += &format!(" PARTITION BY RANGE (g) ({})", parts.join(", "));
             }
         }
-        // Else a follower refuses the table, and its application's own changes fail.
+        // Without a replica identity, CDC rejects the table, and the application's updates and
+        // deletes would fail.
         if kind == Kind::Postgres && self.key == Key::None {
             let tables = self.partitions.iter().map(|part| literal::name(kind, part));
             for table in tables.chain([quoted]) {
@@ -132,7 +134,7 @@ impl Table {
         statements
     }
 
-    /// Generated columns.
+    /// Returns the definitions of the generated columns.
     fn made(&self, kind: Kind, big: &str) -> Vec<String> {
         if !self.generated {
             return Vec::new();
@@ -143,7 +145,8 @@ impl Table {
             "STORED"
         };
         let mut parts = vec![format!("d {big} GENERATED ALWAYS AS (u + 1) {how}")];
-        // Of one that the log may leave out, and one that it has.
+        // Depends on one column that the WAL may omit as an unchanged TOAST value, and on one that
+        // is always logged.
         let long = self.columns.iter().find(|column| column.of.sql == "text");
         if let (Some(long), Kind::Postgres) = (long, kind) {
             let name = &long.name;
@@ -154,7 +157,7 @@ impl Table {
         parts
     }
 
-    /// Column names that are written, in order.
+    /// Returns the names of the columns that an INSERT sets, in order.
     pub fn names(&self) -> Vec<String> {
         let mut names = vec!["g".to_owned(), "n".to_owned(), "u".to_owned()];
         if self.key == Key::Text {
@@ -164,7 +167,7 @@ impl Table {
         names
     }
 
-    /// Values for a row with that n.
+    /// Returns a VALUES tuple for the row with the given `n`.
     pub fn row(&self, kind: Kind, n: i64, random: &mut Random) -> String {
         let u = match (&self.parent, random.below(6)) {
             (_, 0) => "NULL".to_owned(),
@@ -183,7 +186,7 @@ impl Table {
         format!("({})", cells.join(", "))
     }
 
-    /// INSERT of so many new rows.
+    /// Returns an INSERT statement for `rows` new rows.
     pub fn insert(&mut self, kind: Kind, rows: i64, random: &mut Random) -> String {
         let numbers = self.next..self.next + rows;
         self.next += rows;
@@ -192,13 +195,14 @@ impl Table {
         format!("INSERT INTO {table} ({names}) VALUES {}", rows.join(", "))
     }
 
-    /// A number that a row has or had.
+    /// Returns a random value of `n` that a row has or once had.
     pub fn some(&self, random: &mut Random) -> i64 {
         1 + random.below((self.next - 1).max(1) as u64) as i64
     }
 }
 
-/// The text key of a row: upper and lower case, an accent, a blank at some ends.
+/// Returns the text key of row `n` as a literal. Keys vary in letter case, and some contain spaces
+/// or non-ASCII characters.
 pub fn key_text(n: i64) -> String {
     match n % 4 {
         0 => format!("'k{n}'"),

@@ -1,13 +1,14 @@
-//! What a job's report says isn't carried: the dumps may differ in that.
+//! Parses the notes of a job report for objects that were not migrated. The dumps are allowed to
+//! differ in those objects.
 
-/// Names in the notes of the report about what was defined otherwise meanwhile, and isn't carried. A job that `applies`
-/// drift has no such excuse for indexes and defaults.
+/// Returns the names of objects that the report lists as changed during the job or not migrated. If
+/// `applies` is set (`--drift apply`), indexes and defaults are omitted, because they must match.
 pub fn told_by_now(said: &str, applies: bool) -> Vec<String> {
     let mut names = Vec::new();
-    // Like notes of many tables are one line.
+    // Similar notes about several tables share one line.
     let notes = said.lines().filter_map(|line| line.strip_prefix("note "));
     let parts = notes.flat_map(|line| {
-        // A definition may have semicolons too: each part begins with a word of ours.
+        // Definitions can contain semicolons too, so only a lower-case word starts a new note.
         let later = line.match_indices("; ").map(|(at, _)| &line[at + 2..]);
         std::iter::once(line).chain(later.filter(|part| part.starts_with(char::is_lowercase)))
     });
@@ -16,17 +17,18 @@ pub fn told_by_now(said: &str, applies: bool) -> Vec<String> {
             .into_iter()
             .chain(line.split_whitespace())
             .collect();
-        // `note the foreign key k of t is broken by rows that the source has`
+        // A note about a foreign key that source rows violate.
         if let ["note", "the", "foreign", "key", name, ..] = &words[..] {
             names.push(name.to_lowercase());
         }
-        // The copy of one table, as it was advised, makes no trigger or view of another, and says so.
+        // A remedy that copies a single table skips the triggers and views of other tables, and
+        // reports them.
         if let ["note", "trigger" | "view", name, ..] = &words[..]
             && line.ends_with("it is about a table that is not copied")
         {
             names.push(name.to_lowercase());
         }
-        // `note index i of t is at the source by now, and not at the target`
+        // A note about an object that was created, changed or dropped on the source during the job.
         if let [_, kind, name, rest @ ..] = &words[..]
             && !(applies && ["index", "default"].contains(kind))
             && (line.contains(" by now") || line.contains(" is gone at the source"))
@@ -40,7 +42,7 @@ pub fn told_by_now(said: &str, applies: bool) -> Vec<String> {
     names
 }
 
-/// Whether a line of a dump speaks of that object.
+/// Returns whether a dump line mentions the named object.
 pub fn names(line: &str, name: &str) -> bool {
     let line = line.to_lowercase();
     let mut words = line.split(|c: char| !c.is_alphanumeric() && c != '_');

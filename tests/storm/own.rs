@@ -1,4 +1,4 @@
-//! Changes of definitions that only one engine has, or has in words of its own.
+//! Generates random schema changes that exist in only one engine or have engine-specific syntax.
 
 use super::ddl::{World, say, some_column};
 use super::model::{Column, Table};
@@ -19,7 +19,7 @@ pub fn alter(world: &mut World, i: usize, random: &mut Random) -> Vec<Said> {
     }
 }
 
-/// A column and a wider type for it.
+/// Widens a random column in the model. Returns its previous definition and its new type.
 fn widened(world: &mut World, i: usize, random: &mut Random) -> Option<(Column, &'static str)> {
     let c = some_column(world, i, random)?;
     let column = &mut world.tables[i].columns[c];
@@ -99,7 +99,7 @@ fn mysql(world: &mut World, i: usize, random: &mut Random) -> Vec<Said> {
     }
 }
 
-/// One ALTER that adds, drops and renames at once.
+/// Generates one ALTER TABLE that drops a column, adds a column and adds an index.
 fn statement_of_several(world: &mut World, i: usize, random: &mut Random) -> Vec<Said> {
     let Some(c) = some_column(world, i, random) else {
         return Vec::new();
@@ -163,7 +163,7 @@ fn mysql_partition(world: &mut World, i: usize, random: &mut Random) -> Vec<Said
 }
 
 impl Table {
-    /// A row that belongs to the first partition.
+    /// Returns an INSERT for a row that belongs to the first table partition.
     fn insert_low(&self, kind: Kind, random: &mut Random) -> String {
         let (name, names) = (self.quoted(kind), self.names().join(", "));
         let row = self.row(kind, 5_000, random);
@@ -223,7 +223,8 @@ fn postgres(world: &mut World, i: usize, random: &mut Random) -> Vec<Said> {
     }
 }
 
-/// Heirs, and objects that hang on a table. What is done to a parent is done to its heirs, which makes the belief wrong.
+/// Generates changes to child tables and dependent objects. The model does not track that changes
+/// to a parent also affect its children.
 fn postgres_beside(world: &mut World, i: usize, random: &mut Random) -> Vec<Said> {
     let (kind, table) = (world.kind, world.quoted(i));
     let name = world.fresh("heir");
@@ -242,7 +243,7 @@ fn postgres_beside(world: &mut World, i: usize, random: &mut Random) -> Vec<Said
             ("heir-made", vec![made, whole, rows])
         }
         3 | 4 => {
-            // A table that was there before begins or ceases to inherit.
+            // Add an existing table to an inheritance hierarchy, or remove it from one.
             let mut heirs = world
                 .tables
                 .iter()
@@ -271,7 +272,8 @@ fn postgres_beside(world: &mut World, i: usize, random: &mut Random) -> Vec<Said
     statements.into_iter().map(|sql| say(what, sql)).collect()
 }
 
-/// Rows, a change of the table, rows again; sometimes all of it is undone.
+/// Generates a transaction that inserts rows, adds a column and inserts more rows. The transaction
+/// is sometimes rolled back.
 fn in_transaction(world: &mut World, i: usize, random: &mut Random) -> Vec<Said> {
     let before = world.tables[i].insert(world.kind, 2, random);
     let column = world.column(random);
@@ -346,7 +348,8 @@ fn sqlite(world: &mut World, i: usize, random: &mut Random) -> Vec<Said> {
     }
 }
 
-/// The way that SQLite's manual advises for what ALTER TABLE can't do.
+/// Rebuilds a table by the procedure that the SQLite manual recommends for changes that ALTER TABLE
+/// does not support.
 fn rebuilt(world: &mut World, i: usize, random: &mut Random) -> Vec<Said> {
     let (kind, old) = (world.kind, world.tables[i].clone());
     let names = old.names().join(", ");

@@ -1,15 +1,15 @@
-//! Places in the source's log, as the server tells them and as a report names them: whether a copy's one moment
-//! came after the last write.
+//! Reads binlog and WAL positions from servers and job reports, to determine whether a copy
+//! includes the last write to the source.
 
 use mysql_async::prelude::Queryable;
 use sqlx::Connection;
 
 use crate::harness::lab::{Database, Kind, mysql};
 
-/// File and offset, or the two halves of PostgreSQL's position.
+/// A binlog file number and offset, or the two halves of a PostgreSQL LSN.
 pub type Place = (u64, u64);
 
-/// Where the log ends now.
+/// Returns the current end of the binlog or WAL, or `None` for SQLite.
 pub async fn end(database: &Database) -> Option<Place> {
     match database.kind {
         Kind::Sqlite => return None,
@@ -23,7 +23,7 @@ pub async fn end(database: &Database) -> Option<Place> {
         Kind::Mariadb | Kind::Mysql9 => {}
     }
     let mut conn = mysql(&database.url).await;
-    // The one spelling that all versions know.
+    // This is the only form that every server version supports.
     let files = conn.query("SHOW BINARY LOGS").await;
     let mut files: Vec<mysql_async::Row> = files.expect("binary logging should be enabled");
     let _ = conn.disconnect().await;
@@ -32,7 +32,7 @@ pub async fn end(database: &Database) -> Option<Place> {
     read(&format!("{}:{}", file?, at?))
 }
 
-/// `bin.000001:1286 …`, or `0/1924210`.
+/// Parses a position such as `bin.000001:1286 …` or `0/1924210`.
 pub fn read(text: &str) -> Option<Place> {
     let word = text.split_whitespace().next()?;
     if let Some((high, low)) = word.split_once('/') {

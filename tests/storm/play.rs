@@ -1,5 +1,6 @@
-//! Runs a script's statements at the source, one after the other, each in its session. What the server
-//! refuses is noted and is no fault: the databases are compared as they are.
+//! Executes a script's statements on the source sequentially, each in its assigned session. A
+//! rejected statement is logged but does not fail the test, because the databases are compared in
+//! whatever state results.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,11 +11,12 @@ use super::script::{Step, When};
 use crate::harness::lab::{Database, Kind, mysql};
 use crate::harness::workload::link::Link;
 
-/// Longer than a server waits for a lock here.
+/// The statement timeout, which exceeds the lock timeouts of these sessions.
 const STATEMENT: Duration = Duration::from_secs(30);
 
 enum Session {
-    /// Bytes, as the session's character set may be another.
+    /// A MySQL connection, and whether its character set is latin1. Statements are sent as bytes in
+    /// that character set.
     Mysql(Box<mysql_async::Conn>, bool),
     Other(Link),
 }
@@ -22,7 +24,7 @@ enum Session {
 pub struct Player {
     database: Database,
     sessions: BTreeMap<u8, Session>,
-    /// Each statement that ran, with what the server said against it.
+    /// Every executed statement, with its error message if it failed.
     pub log: Vec<(Step, Option<String>)>,
 }
 
@@ -73,14 +75,14 @@ impl Player {
         self.log.push((step.clone(), said));
     }
 
-    /// Plays what belongs to that time.
+    /// Executes the steps of the given stage.
     pub async fn all(&mut self, steps: &[Step], when: When) {
         for step in steps.iter().filter(|step| step.when == when) {
             self.step(step).await;
         }
     }
 
-    /// No transaction is left open, prepared ones neither.
+    /// Rolls back open transactions and closes all sessions.
     pub async fn end(&mut self) {
         for (_, mut session) in std::mem::take(&mut self.sessions) {
             let _ = session.run("ROLLBACK").await;

@@ -1,5 +1,6 @@
-//! One run: a source is filled, a job started, the source changed before, during and after the copy, and the
-//! result judged. A job that stops by name is gone on with as its message says.
+//! Executes one randomized run: populates a source, starts a job, modifies the source before,
+//! during and after the copy, and compares the databases. If the job stops with an error code, the
+//! run follows a remedy from the error message and resumes the job.
 
 mod backup;
 mod snapshot;
@@ -22,51 +23,53 @@ use crate::harness::oracle::values::{self, View};
 use crate::harness::process::{Running, Sterna};
 use crate::harness::wait::pause;
 
-/// For a job's end, or for it to be in sync: nothing here takes more than a few seconds on an idle machine.
+/// The time allowed for a job to finish or catch up. On an idle machine, either takes a few seconds
+/// at most.
 const HANGS: Duration = Duration::from_secs(300);
-/// How long the fault point holds the job up.
+/// The time for which the fault point pauses the job.
 const HELD: Duration = Duration::from_millis(700);
-/// For the job to come to the fault point; some ways of a copy pass by it.
+/// The time allowed for the job to reach the fault point. Some code paths never reach it.
 const REACHED: Duration = Duration::from_millis(2_500);
-/// So often a job may stop, be gone on with, and stop again.
+/// The maximum number of times that a failed job is resumed.
 const STOPS_MAX: usize = 8;
-/// The exit status of `sterna verify` that has found differences.
+/// The exit status of `sterna verify` when it finds differences.
 const DIFFERS: i32 = 10;
 
-/// What came out.
+/// The outcome of a randomized run.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Verdict {
-    /// Exit 0, and both databases are the same; the codes of the stops on the way, and what was done.
+    /// The job succeeded and the databases match. Holds the error code and remedy of each
+    /// intermediate failure.
     Equal(Vec<String>),
-    /// A plain copy ended or failed while the source was still being changed, or a loss was accepted for a column that
-    /// has another name since: there is nothing to compare with.
+    /// No reliable comparison is possible. For example, a plain copy ended or failed while the
+    /// source was still receiving writes, or a column with accepted data loss was later renamed.
     Unsure,
-    /// What must never be: a short word for the kind, and everything known.
+    /// A test failure, with a short category and the full details.
     Wrong(String, String),
 }
 
 struct Run<'a> {
     script: &'a Script,
     source: Database,
-    /// What the job reads: the source, or its archive.
+    /// The URL that the job reads: the source or its archive.
     url: String,
     target: Database,
     source_route: Route,
     target_route: Route,
     dir: PathBuf,
-    /// Options that the job's advice has added.
+    /// Options that remedies have added for all later commands.
     more: Vec<String>,
-    /// The same, for the next command alone.
+    /// Options that a remedy has added for the next command only.
     once: Vec<String>,
     stops: Vec<String>,
-    /// Lines of advice that were followed.
+    /// Remedy lines that were already followed.
     done: Vec<String>,
     count: u32,
-    /// Everything was copied, and followed.
+    /// Whether the copy finished and CDC caught up.
     was_in_sync: bool,
 }
 
-/// None when an engine is off.
+/// Executes a script and returns its outcome, or `None` if a required engine is unavailable.
 pub async fn run(script: &Script, servers: &Servers, dir: &Path, name: &str) -> Option<Verdict> {
     std::fs::create_dir_all(dir).expect("writable");
     script.write(&dir.join("script"));
@@ -178,11 +181,13 @@ impl Run<'_> {
         timed("beginning", until(&mut job, &words, REACHED)).await;
         timed("live", player.all(&self.script.steps, When::Copying)).await;
         if self.source.kind == Kind::Sqlite {
-            // A transaction whose beginning or end was refused would keep the one lock for ever.
+            // A transaction whose BEGIN or COMMIT was rejected could hold SQLite's write lock
+            // indefinitely.
             player.end().await;
         }
         let last = place::end(&self.source).await;
-        // What isn't logged has no place in the log: only the job's words tell that it may have come after the proof.
+        // Unlogged changes have no log position, so only the job's output shows that they may have
+        // followed verification.
         let was_proving = |word: &&str| job.err().contains(word);
         let is_late =
             self.script.has("not-logged") && ["Verifying", "Completed"].iter().any(was_proving);
@@ -201,7 +206,7 @@ impl Run<'_> {
             Ok(said) => said,
             Err(verdict) => return verdict,
         };
-        // A plain copy shows one moment, and says which.
+        // A plain copy is consistent as of one position, which it reports.
         let shown = said.split_once("source as of ");
         let shown = shown.and_then(|(_, rest)| place::read(rest));
         if self.script.way == Way::Copy
@@ -213,7 +218,8 @@ impl Run<'_> {
         timed("judging", self.compared(&said)).await
     }
 
-    /// What it says when it has ended well, after whatever it advised on the way.
+    /// Waits for the job, following remedies and resuming it after each failure. Returns the output
+    /// of the successful attempt.
     async fn see_through(&mut self, job: Running) -> Result<String, Verdict> {
         let mut said = timed("ending", ended(job)).await?;
         while said.0 != 0 {
@@ -248,7 +254,8 @@ impl Run<'_> {
         Verdict::Equal(self.stops.clone())
     }
 
-    /// The advice to copy some tables alone says that `sterna verify` has the last word on the others.
+    /// Returns whether the last remedy recopied only some tables and `sterna verify` finds
+    /// differences. That remedy tells the user to check the other tables with `sterna verify`.
     async fn is_told_by_verify(&self) -> bool {
         if !self.stops.last().is_some_and(|stop| stop.contains(" -t ")) {
             return false;
@@ -259,14 +266,15 @@ impl Run<'_> {
         said.run().await.code == DIFFERS
     }
 
-    /// Columns (`table.column`) whose values may have become others, as it was accepted.
+    /// Returns the columns (`table.column`) for which data loss was accepted.
     fn accepted(&self) -> Vec<String> {
         let pairs = self.more.windows(2).filter(|pair| pair[0] == "--accept");
         let columns = pairs.filter_map(|pair| pair[1].split_once(':'));
         columns.map(|(_, column)| column.to_owned()).collect()
     }
 
-    /// Whether the judge knew all of these to leave them out: some have another name since.
+    /// Returns whether the comparison could exclude all accepted columns. It cannot exclude a
+    /// column that was renamed.
     async fn are_left_out(&self, accepted: &[String]) -> bool {
         let mut known = Vec::new();
         for table in values::tables(&self.source, View::Meaning).await {
@@ -277,16 +285,16 @@ impl Run<'_> {
         accepted.is_empty() || between_engines && accepted.iter().all(|one| known.contains(one))
     }
 
-    /// Every second of those who apply drifts has what the source drops dropped at the target.
+    /// Returns whether the run uses `--dropped drop`, as half of the `--drift apply` runs do.
     fn drops(&self) -> bool {
         let seed = self.script.seed;
         self.script.way == Way::Apply && (seed / 48 + seed / 4).is_multiple_of(2)
     }
 
-    /// Tables that were dropped at the source stay at the target until somebody drops them there too.
+    /// Drops the target tables that Sterna retained after they were dropped on the source.
     async fn drop_what_was_kept(&self, said: &str) {
         let here = values::tables(&self.source, View::Meaning).await;
-        // A job that began anew knows nothing of what an earlier one has brought.
+        // A restarted job has no record of the tables that the previous job created.
         let anew = self.stops.iter().any(|stop| stop.contains("recreate"));
         for table in values::tables(&self.target, View::Meaning).await {
             let is_kept = !here.iter().any(|own| own.name == table.name);
@@ -310,7 +318,8 @@ impl Run<'_> {
         }
     }
 
-    /// Does what the message of a stop says; Err if it is no stop by name, or can't be left.
+    /// Follows one remedy from a failed job's error message. Fails if the error is unexpected, has
+    /// no code or has no usable remedy.
     async fn advised(&mut self, (code, said): &(i32, String)) -> Result<(), Verdict> {
         let wrong = |what: &str| Err(Verdict::Wrong(what.to_owned(), said.clone()));
         let name = match code_in(said) {
@@ -318,7 +327,8 @@ impl Run<'_> {
             _ if said.contains("panicked") => return wrong("panic"),
             None => return wrong("no-code"),
             Some(name) if name == "ST9999" => return wrong(&name),
-            // The proof has found a mistake of the job's own, unless nothing else can know of the change.
+            // A verification failure is a bug in Sterna, unless only verification could detect the
+            // change.
             Some(name) if name == "ST6001" && !self.has_unseen_changes(said) => {
                 return wrong(&name);
             }
@@ -329,16 +339,16 @@ impl Run<'_> {
         }
         let mut ways = ways_out(said);
         ways.retain(|(line, _)| !self.done.contains(line));
-        // One table is no reason to copy all again.
+        // A problem with one table must not require copying all tables again.
         if self.was_in_sync {
             ways.retain(|(_, way)| !way.name().contains("recreate"));
         }
         if ways.is_empty() {
             return wrong(&format!("{name}-for-ever"));
         }
-        // Each of them has its turn, by the seed.
+        // The seed selects the remedy, so that every remedy gets tested.
         let (line, mut way) = ways.swap_remove(self.script.seed as usize % ways.len());
-        // Statements for several tables belong together.
+        // The statements for several tables form one remedy.
         if let (Out::AtSource(sql), Kind::Postgres) = (&mut way, self.source.kind) {
             for (_, other) in &ways {
                 if let Out::AtSource(more) = other {
@@ -349,14 +359,15 @@ impl Run<'_> {
         self.stops.push(format!("{name} {}", way.name()));
         self.done.push(line);
         match way {
-            // The source has lived on since the job stopped.
+            // The source may have changed since the job stopped.
             Out::AtSource(sql) if self.source.kind == Kind::Postgres => {
                 let sql = sql.replace("ALTER TABLE ", "ALTER TABLE IF EXISTS ");
                 self.source.exec(&[sql]).await;
             }
             Out::AtSource(sql) if self.source.kind.is_mysql() => {
                 if let Err(said) = self.source.says(&sql).await {
-                    // The table has another name by now, or the one that its key refers to.
+                    // The table, or the table that its foreign key references, has since been
+                    // renamed.
                     let gone = ["doesn't exist", "errno: 150", "open the referenced table"];
                     assert!(gone.iter().any(|gone| said.contains(gone)), "{sql}: {said}");
                 }
@@ -373,7 +384,9 @@ impl Run<'_> {
 }
 
 impl Run<'_> {
-    /// As docs/statements.md has them; and cascades during a reload, which only `--drift apply` mends by itself.
+    /// Returns whether the run has changes that CDC cannot detect: those listed in
+    /// docs/reference/ddl-statements.md, and cascades during a reload, which only `--drift apply`
+    /// repairs automatically.
     fn has_unseen_changes(&self, said: &str) -> bool {
         let script = self.script;
         if script.way != Way::Apply && said.contains("no log has what foreign keys did") {
@@ -388,7 +401,7 @@ impl Run<'_> {
         let verify = ["verify", ends[0], ends[1], "-t", tables];
         let repair = ["repair"];
         for (args, state) in [(&verify[..], "verified"), (&repair[..], "repaired")] {
-            // What either finds wrong shows when the job goes on.
+            // If either command fails, the problem shows when the job resumes.
             Sterna::new(&self.dir, args)
                 .args(&["--plan", &plan, "--state-dir", &file(state)])
                 .named(state)
@@ -398,7 +411,7 @@ impl Run<'_> {
     }
 }
 
-/// The first error's code.
+/// Returns the first error code in a command's output.
 fn code_in(said: &str) -> Option<String> {
     let (_, rest) = said.split_once("error[")?;
     rest.split(']').next().map(str::to_owned)
@@ -411,7 +424,7 @@ enum Seen {
     Nothing,
 }
 
-/// Waits for one of the words, or the process's end.
+/// Waits until stderr contains one of `words`, the process exits or the timeout expires.
 async fn until(job: &mut Running, words: &[&str], most: Duration) -> Seen {
     let started = Instant::now();
     loop {
@@ -436,7 +449,7 @@ async fn hang(mut job: Running, what: &str) -> Verdict {
     Verdict::Wrong("hang".to_owned(), format!("{what}:\n{said}"))
 }
 
-/// Its exit status and words.
+/// Waits for the process to exit and returns its exit status and output.
 async fn ended(mut job: Running) -> Result<(i32, String), Verdict> {
     match until(&mut job, &[], HANGS).await {
         Seen::End => {
@@ -450,7 +463,7 @@ async fn ended(mut job: Running) -> Result<(i32, String), Verdict> {
     }
 }
 
-/// `sterna complete`, with the address that the job has told.
+/// Runs `sterna complete` with the coordinator address that the job printed.
 async fn complete(job: &Running, dir: &Path) {
     let said = job.err();
     let Some((_, rest)) = said.split_once("-C ") else {
@@ -459,13 +472,13 @@ async fn complete(job: &Running, dir: &Path) {
     let words: Vec<&str> = rest.split_whitespace().take(4).collect();
     if let [address, _, _, name] = words[..] {
         let args = ["-C", address, "complete", "-j", name.trim_matches('`')];
-        // A job that has stopped refuses it; its own words say why.
+        // A failed job rejects the command; the job's own output gives the reason.
         Sterna::new(dir, &args).named("complete").run().await;
     }
 }
 
 impl Player {
-    /// What ran, and what the server refused.
+    /// Formats the executed statements and their errors.
     fn told(&self) -> String {
         let mut text = String::new();
         for (step, refused) in &self.log {

@@ -1,5 +1,6 @@
-//! What happens at the source, statement by statement: the only thing a run depends on but for time.
-//! Kept as lines of JSON, so that a failed run can be repeated, made shorter, and read by people.
+//! The script of a randomized run: every statement executed on the source. Apart from timing, a run
+//! depends only on its script. Scripts are stored as JSON lines, so that a failed run can be
+//! replayed, minimized and read.
 
 use std::path::Path;
 
@@ -8,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::environment::Environment;
 use crate::harness::lab::Kind;
 
-/// While what is a statement run?
+/// The stage of the job during which a statement runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum When {
     Before,
@@ -19,28 +20,28 @@ pub enum When {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Step {
     pub when: When,
-    /// Sessions live as long as the run.
+    /// The number of the session that runs the statement. Sessions stay open across steps.
     pub session: u8,
-    /// A word for the kind of statement: `truncate`, `unique-exchanged`.
+    /// A label for the kind of statement, such as `truncate` or `unique-exchanged`.
     pub what: String,
     pub sql: String,
 }
 
-/// How the job is run.
+/// The mode in which the job runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Way {
-    /// `clone`: one moment of the source.
+    /// `clone`: a consistent copy as of one point in time.
     Copy,
     /// `clone --follow`, then `complete`.
     Follow,
-    /// The same with `--drift apply`.
+    /// `clone --follow --drift apply`, then `complete`.
     Apply,
-    /// When all has happened: `clone` into an archive, and from there.
+    /// A backup of the final state to an archive, followed by a restore.
     Restore,
 }
 
 impl Way {
-    /// Those that go round with the seed.
+    /// The modes that seeds cycle through.
     pub const ALL: [Way; 3] = [Way::Copy, Way::Follow, Way::Apply];
 
     pub fn follows(self) -> bool {
@@ -57,14 +58,14 @@ impl Way {
     }
 }
 
-/// A fault of the product that is open, told by the script that shows it.
+/// An unfixed bug, described in the script that reproduces it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Known {
-    /// What is wrong.
+    /// A description of the bug.
     pub says: String,
-    /// Kinds of statements that the generator leaves out until it is mended, or parts of their text.
+    /// Statement labels or SQL fragments that the generator avoids until the bug is fixed.
     pub without: Vec<String>,
-    /// Where it does so; nothing = everywhere.
+    /// The stages to which the exclusion applies. In this and the following lists, empty means all.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub when: Vec<When>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -81,7 +82,7 @@ pub struct Script {
     pub from: Kind,
     pub to: Kind,
     pub way: Way,
-    /// A fault point that holds the job up a little, so that the copy lasts.
+    /// The fault point that briefly pauses the job, so that writes overlap with the copy.
     pub point: String,
     pub environment: Environment,
     pub known: Option<Known>,
@@ -118,7 +119,7 @@ fn kind(text: &str) -> Kind {
 }
 
 impl Script {
-    /// `mariadb-postgres-follow+latency`.
+    /// Returns a label such as `mariadb-postgres-follow+latency`.
     pub fn pair(&self) -> String {
         let (from, to) = (name(self.from), name(self.to));
         format!(
@@ -128,7 +129,7 @@ impl Script {
         )
     }
 
-    /// Whether a statement of that kind is in it.
+    /// Returns whether the script has a statement with the given label.
     pub fn has(&self, what: &str) -> bool {
         self.steps.iter().any(|step| step.what == what)
     }

@@ -1,5 +1,6 @@
-//! Servers for many runs: each run has two for itself, source and target, and gives them back emptied. What
-//! another run does on a server never decides how one ends, so a seed can be repeated.
+//! A pool of database servers for randomized runs. Each run has exclusive use of a source and a
+//! target server and returns them empty. Runs therefore cannot affect each other, and a seed is
+//! reproducible.
 
 use std::path::Path;
 use std::sync::Mutex;
@@ -15,7 +16,7 @@ use crate::harness::oracle::hex;
 use crate::harness::wait::{secs, until};
 use crate::harness::{mysql9, postgres, server};
 
-/// Settings that undo what the harness configures for Sterna.
+/// Returns the settings that restore the server defaults which the harness overrides.
 fn stock_settings(kind: Kind) -> &'static [&'static str] {
     match kind {
         Kind::Sqlite => &[],
@@ -44,7 +45,7 @@ fn stock_settings(kind: Kind) -> &'static [&'static str] {
 #[derive(Default)]
 pub struct Servers(Mutex<Vec<((Kind, bool), Server)>>);
 
-/// One that belongs to a run; a SQLite file needs none.
+/// A server reserved for one run. SQLite needs no server.
 pub enum Server {
     File,
     Mariadb(server::Server),
@@ -53,7 +54,8 @@ pub enum Server {
 }
 
 impl Servers {
-    /// Takes an idle one, or starts one; None when MySQL 9 is off.
+    /// Takes an idle server or starts a new one. Returns `None` if MySQL 9 is requested but
+    /// unavailable.
     pub async fn lend(&self, kind: Kind, is_stock: bool) -> Option<Server> {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         if kind == Kind::Sqlite {
@@ -65,7 +67,8 @@ impl Servers {
                 return Some(idle.swap_remove(at).1);
             }
         }
-        // Other tests have left some that are as good. MariaDB's there have one number, all of them.
+        // Reuse idle servers of other tests, except MariaDB servers, which all have the same server
+        // ID.
         let left = match kind {
             _ if is_stock => None,
             Kind::Mysql9 => ends::idle(Engine::Mysql9),
@@ -77,7 +80,7 @@ impl Servers {
             Some(pool::Server::Postgres(server)) => return Some(Server::Postgres(server)),
             _ => {}
         }
-        // Two servers of one number are one and the same to a replica.
+        // Replication treats servers with the same server ID as one server.
         let id = format!("--server-id={}", 10 + COUNT.fetch_add(1, Ordering::Relaxed));
         let small = "--innodb-buffer-pool-size=64M";
         let settings = if is_stock { stock_settings(kind) } else { &[] };
@@ -93,7 +96,7 @@ impl Servers {
         started.expect("the server should start")
     }
 
-    /// Takes the run's database away, and keeps the server for another run if that went well.
+    /// Drops the run's database and, if that succeeds, returns the server to the pool.
     pub async fn give_back(&self, server: Server, database: &Database, is_stock: bool) {
         if !matches!(server, Server::File) && remove(database).await {
             let mut idle = self.0.lock().expect("never held across a panic");
@@ -102,7 +105,7 @@ impl Servers {
     }
 }
 
-/// An empty database.
+/// Creates an empty database.
 pub async fn create(server: &Server, name: &str, dir: &Path) -> Database {
     let (kind, url) = match server {
         Server::File => {
@@ -131,7 +134,7 @@ pub async fn create(server: &Server, name: &str, dir: &Path) -> Database {
     database
 }
 
-/// The server's own database, from where others are made and dropped.
+/// Returns the maintenance database, from which other databases are created and dropped.
 fn beside(database: &Database) -> Database {
     let (server, _) = database
         .url
@@ -148,7 +151,7 @@ fn beside(database: &Database) -> Database {
     }
 }
 
-/// Takes a database away with what a failed job left; false if that isn't possible.
+/// Drops a database, along with anything that a failed job left behind. Returns false on failure.
 pub async fn remove(database: &Database) -> bool {
     match database.kind {
         Kind::Postgres => remove_postgres(database).await,
@@ -173,7 +176,7 @@ async fn remove_postgres(database: &Database) -> bool {
          SELECT pg_drop_replication_slot(slot_name) {slots} AND NOT active"
     );
     let count = format!("SELECT count(*) {slots}");
-    // A sender that was just left holds its slot for a moment.
+    // A WAL sender holds its replication slot briefly after the client disconnects.
     until("the replication slots to be dropped", secs(20), || async {
         let mut conn = server.pg().await;
         let drop = sqlx::AssertSqlSafe(drop_slots.clone());

@@ -1,17 +1,17 @@
-//! Makes a failed run shorter: leaves statements out as long as the same thing still goes wrong. Whole tables
-//! first, then pieces, down to single statements.
+//! Minimizes a failing script by removing statements for as long as the same failure occurs. It
+//! first removes all statements of a table, then ever smaller chunks, down to single statements.
 
 use std::collections::BTreeSet;
 
 use super::run::Verdict;
 use super::script::Script;
 
-/// What could be left out at once.
+/// Indexes of steps to remove together.
 type Cut = BTreeSet<usize>;
 
 pub struct Reducer {
     pub script: Script,
-    /// The size of a piece; 0 = what names one table.
+    /// The number of steps to remove at once, or 0 to remove all steps that mention one table.
     size: usize,
     at: usize,
 }
@@ -43,7 +43,7 @@ impl Reducer {
         names.into_iter().map(naming).collect()
     }
 
-    /// The next ones to try, at most so many; none when nothing more can go.
+    /// Returns up to `most` shorter scripts to try, or none when shrinking is finished.
     pub fn next(&mut self, most: usize) -> Vec<Script> {
         loop {
             let cuts = self.cuts();
@@ -68,10 +68,12 @@ impl Reducer {
         shorter
     }
 
-    /// The place of the first that went wrong in the same way, among `tried` that were given.
+    /// Records the result of running the candidates in `tried`. `same` is the index of the first
+    /// one that reproduced the failure.
     pub fn came(&mut self, tried: Vec<Script>, same: Option<usize>) {
         match same {
-            // What stands before it can't go; its place is taken by what came behind it.
+            // Earlier chunks are required. The following chunk now takes the index of the removed
+            // one.
             Some(first) => {
                 self.at += first;
                 self.script = tried.into_iter().nth(first).expect("the index should refer to a candidate");
@@ -81,7 +83,7 @@ impl Reducer {
     }
 }
 
-/// Whether two runs went wrong in the same way.
+/// Returns whether two runs failed with the same category of failure.
 pub fn is_same(a: &Verdict, b: &Verdict) -> bool {
     matches!((a, b), (Verdict::Wrong(a, _), Verdict::Wrong(b, _)) if a == b)
 }

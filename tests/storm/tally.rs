@@ -1,4 +1,5 @@
-//! What came of many runs, by pair and way, and where their time went.
+//! Summarizes randomized runs: outcomes by engine pair and job mode, and the time spent in each
+//! stage.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -9,15 +10,15 @@ use super::script::Script;
 
 #[derive(Default)]
 pub struct Tally {
-    /// By pair and way, by what came out.
+    /// The number of runs by run label, then by outcome.
     counts: BTreeMap<String, BTreeMap<String, u64>>,
     pub wrong: Vec<String>,
 }
 
-/// Of all runs of this process, which overlap.
+/// The time spent in each stage, summed over all runs of this process, which may overlap.
 static SPENT: Mutex<BTreeMap<&str, Duration>> = Mutex::new(BTreeMap::new());
 
-/// Counts the time that a part of a run takes.
+/// Awaits `work` and adds its duration to the total for the named stage.
 pub async fn timed<T>(part: &'static str, work: impl Future<Output = T>) -> T {
     let began = Instant::now();
     let done = work.await;

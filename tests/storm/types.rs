@@ -1,5 +1,5 @@
-//! The column types that people use, as each engine spells them, with values every engine can hold:
-//! a storm across engines is about changes, not about what a type can't hold (that is `types`, `coercion`).
+//! Common column types of each engine, with values that every engine can represent. Randomized runs
+//! test the replication of changes; the type and coercion tests cover values that do not fit.
 
 use crate::harness::lab::Kind;
 use crate::random::Values::{
@@ -11,11 +11,11 @@ use crate::random::Values::{
 pub struct Type {
     pub sql: &'static str,
     pub values: Values,
-    /// What it may become without losing a value.
+    /// Types to which the column can be altered without data loss.
     pub wider: &'static [&'static str],
-    /// Only for copies within the engine.
+    /// Whether the type is used only in copies between servers of the same kind.
     pub own: bool,
-    /// A literal that is a fit default; "" = none.
+    /// A valid default expression, or an empty string for none.
     pub default: &'static str,
 }
 
@@ -38,7 +38,7 @@ impl Type {
         Type { default, ..self }
     }
 
-    /// Long enough for a value that is kept outside of its row.
+    /// Returns whether the type can hold values large enough to be stored out of line.
     pub fn is_long(&self) -> bool {
         matches!(
             self.sql,
@@ -168,7 +168,7 @@ const SQLITE: &[Type] = &[
     ty("JSON", Json, &[]),
 ];
 
-/// The types of `from` for a copy to `to`.
+/// Returns the types of engine `from` that can be used in a copy to `to`.
 pub fn of(from: Kind, to: Kind) -> Vec<Type> {
     let lists: &[&[Type]] = match from {
         Kind::Mariadb => &[MYSQL, MARIADB],

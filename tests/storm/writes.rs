@@ -1,18 +1,19 @@
-//! Random transactions on the generator's tables: what applications do, and what is hard to follow.
+//! Generates random transactions: typical application writes, and patterns that are difficult for
+//! CDC.
 
 use super::model::{Key, Table, key_text, value};
 use crate::harness::lab::Kind;
 use crate::random::Random;
 
-/// A kind of statement, and its text.
+/// A label for the kind of statement, and its SQL.
 pub type Said = (&'static str, String);
 
-/// The rows of `t` that have this n.
+/// Returns a WHERE clause that selects rows by `n`.
 fn at(n: i64) -> String {
     format!("WHERE n = {n}")
 }
 
-/// Statements of one kind on one table; mostly one.
+/// Generates one random change to a table, usually as a single statement.
 pub fn change(kind: Kind, table: &mut Table, random: &mut Random) -> Vec<Said> {
     let name = table.quoted(kind);
     let n = table.some(random);
@@ -86,7 +87,7 @@ fn update(kind: Kind, table: &Table, n: i64, random: &mut Random) -> String {
     )
 }
 
-/// Two rows take each other's key.
+/// Swaps the keys of two rows.
 fn keys_exchanged(name: &str, table: &Table, n: i64, random: &mut Random) -> Vec<Said> {
     let other = table.some(random);
     let free = -1 - n;
@@ -97,7 +98,7 @@ fn keys_exchanged(name: &str, table: &Table, n: i64, random: &mut Random) -> Vec
     vec![step(n, free), step(other, n), step(free, other)]
 }
 
-/// Two rows take each other's unique value.
+/// Swaps the unique values of two rows.
 fn unique_exchanged(name: &str, table: &Table, n: i64, random: &mut Random) -> Vec<Said> {
     let other = table.some(random);
     let (a, b) = (n * 10, other * 10);
@@ -108,7 +109,8 @@ fn unique_exchanged(name: &str, table: &Table, n: i64, random: &mut Random) -> V
     vec![set(a, -7), set(b, a), set(-7, b)]
 }
 
-/// A value of some ten thousand bytes, and the row's key changed beside it.
+/// Writes a value of up to about 50 KB, then changes the row's key while leaving that value
+/// unchanged.
 fn large(kind: Kind, table: &Table, n: i64, random: &mut Random) -> Vec<Said> {
     let name = table.quoted(kind);
     let Some(column) = table.columns.iter().find(|column| column.of.is_long()) else {
@@ -155,7 +157,7 @@ fn upsert(kind: Kind, table: &Table, n: i64, random: &mut Random) -> Vec<Said> {
     vec![("upsert", sql)]
 }
 
-/// A setting of a session: its name here, how it is set, how it is set back.
+/// A session setting: its label, the statement that sets it and the statement that resets it.
 type Setting = (&'static str, &'static str, &'static str);
 
 const OF_MYSQL: [Setting; 8] = [
@@ -222,7 +224,7 @@ const OF_SQLITE: [Setting; 2] = [
     ),
 ];
 
-/// What a session is set to for one transaction, and set back to after it.
+/// Occasionally picks a session setting to change for the duration of one transaction.
 fn settings(kind: Kind, random: &mut Random) -> Option<Setting> {
     let from = match kind {
         Kind::Postgres => &OF_POSTGRES[..],
@@ -232,7 +234,7 @@ fn settings(kind: Kind, random: &mut Random) -> Option<Setting> {
     (random.below(12) == 0).then(|| from[random.below(from.len() as u64) as usize])
 }
 
-/// A whole transaction with its begin and end.
+/// Generates a complete transaction, including the statements that begin and end it.
 pub fn transaction(kind: Kind, tables: &mut [Table], id: u64, random: &mut Random) -> Vec<Said> {
     let mut all = Vec::new();
     for _ in 0..1 + random.below(5) {
@@ -242,7 +244,8 @@ pub fn transaction(kind: Kind, tables: &mut [Table], id: u64, random: &mut Rando
             let back = random.below(3) > 0;
             said.insert(0, ("savepoint", "SAVEPOINT a".to_owned()));
             said.push(if back && kind == Kind::Sqlite {
-                // Outside a transaction the savepoint has begun one, whose lock would stay.
+                // Outside a transaction, SAVEPOINT starts one, which holds its lock until the
+                // savepoint is released.
                 let back = "ROLLBACK TO SAVEPOINT a; RELEASE SAVEPOINT a";
                 ("savepoint", back.to_owned())
             } else if back {
@@ -283,7 +286,7 @@ fn frame(kind: Kind, id: u64, random: &mut Random) -> (Vec<Said>, Vec<Said>) {
             let xa = |verb: &str| say("xa", &format!("XA {verb} 'storm-{id}'"));
             (vec![xa("START")], vec![xa("END"), xa("PREPARE"), xa(end)])
         }
-        // Each statement for itself.
+        // Autocommit.
         (1..=3, _) => (Vec::new(), Vec::new()),
         (_, Kind::Sqlite) => (vec![say("begin", "BEGIN IMMEDIATE")], vec![say("end", end)]),
         _ => (vec![say("begin", "BEGIN")], vec![say("end", end)]),

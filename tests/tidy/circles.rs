@@ -1,16 +1,18 @@
-//! No file of `common` or of the connectors leads back to itself by what it imports, and no folder of the connectors:
-//! whoever reads one can stop there. What a file is made of (`x/y.rs` of `x.rs`) belongs to it, so the two may use
-//! each other: one search goes from parts to their whole only, another from a whole to its parts.
+//! Forbids import cycles among the modules of `common` and of the connectors, and among connector
+//! folders.
 //!
-//! A name that a module only hands on counts for it and for the file that has it. Methods and `use x::*` aren't seen.
+//! A module and its submodules may import each other. Therefore one search ignores imports from
+//! parent to child, and another ignores those from child to parent. A re-exported name counts as an
+//! import of both the re-exporting and the defining module. Methods and glob imports are not
+//! tracked.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{code_lines, names, none, sources};
 
-/// Code, by the path of its module.
+/// Source code, keyed by module path.
 type Files = BTreeMap<String, String>;
-/// What each module names, by their paths.
+/// The modules that each module imports, by module path.
 type Imports = BTreeMap<String, BTreeSet<String>>;
 
 #[test]
@@ -40,7 +42,7 @@ fn circles(imports: &Imports) -> BTreeSet<String> {
     circle(up).into_iter().chain(circle(down)).collect()
 }
 
-/// The same with an engine's files as one.
+/// Collapses the import graph to one node per connector folder.
 fn folders(imports: &Imports) -> Imports {
     let folder = |module: &str| module.split("::").take(2).collect::<Vec<_>>().join("::");
     let mut found = Imports::new();
@@ -65,7 +67,8 @@ fn files(root: &str) -> Files {
     files.collect()
 }
 
-/// Without its tests. To a module that is written out within a file, `super` is that file.
+/// Returns a file's code without comments, strings and unit tests. In inline modules, `super` is
+/// rewritten to refer to the file's own module.
 fn code(text: &str) -> String {
     let own = text.split("\nmod tests {").next().unwrap_or_default();
     let (mut code, mut is_within) = (String::new(), false);
@@ -84,7 +87,7 @@ fn code(text: &str) -> String {
     code
 }
 
-/// `mod x;` uses nothing, though a function of `x` may have its name.
+/// Returns true for `mod x;`, which is not a use of a function that is also named `x`.
 fn is_declared(statement: &str) -> bool {
     statement.trim_start_matches("pub ").starts_with("mod ") && !statement.contains('{')
 }
@@ -96,7 +99,7 @@ fn imports(files: &Files) -> Imports {
             .filter_map(|path| resolved(name, &path, files))
             .collect()
     };
-    // Where a module has a word from; which words it uses itself.
+    // Collect the origin of each imported name, and the names that each module uses itself.
     let (mut origins, mut used) = (BTreeMap::new(), Vec::new());
     for (name, code) in files {
         let statements = || code.split_inclusive(';').map(str::trim_start);
@@ -131,7 +134,7 @@ fn imports(files: &Files) -> Imports {
     found
 }
 
-/// Every path in a text, those of `use place::{one, other}` too.
+/// Returns all paths in the code, expanding grouped imports such as `use a::{b, c}`.
 fn paths(code: &str) -> Vec<String> {
     let is_path = |c: char| c.is_alphanumeric() || c == '_' || c == ':';
     let mut found: Vec<String> = code
@@ -153,7 +156,8 @@ fn paths(code: &str) -> Vec<String> {
     found
 }
 
-/// The module that a path in `from` leads into, and the word that it takes there; empty = the module itself.
+/// Resolves a path used in module `from` to a module and an item name. The name is empty if the
+/// path denotes the module itself.
 fn resolved(from: &str, path: &str, files: &Files) -> Option<(String, String)> {
     let mut parts = path.split("::").peekable();
     let mut place: Vec<&str> = match *parts.peek()? {
@@ -174,7 +178,8 @@ fn resolved(from: &str, path: &str, files: &Files) -> Option<(String, String)> {
     Some((place.join("::"), word.to_owned()))
 }
 
-/// What is left once those are gone that import nobody, or that nobody imports.
+/// Describes the modules that remain after repeatedly removing those without imports or without
+/// importers.
 fn circle(mut imports: Imports) -> Vec<String> {
     loop {
         let before = imports.len();

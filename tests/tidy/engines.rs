@@ -1,4 +1,5 @@
-//! What an engine is stands in its own folders: a new one is added there, and nobody else compares.
+//! Checks that engine-specific code stays in each engine's own folders. Other code may not name an
+//! engine or match its native types and keywords.
 
 use crate::{code_lines, none, root, sources};
 
@@ -22,7 +23,8 @@ fn only_an_engines_folders_know_it() {
     none(&found);
 }
 
-/// The three lists of engines, and an engine's own two folders.
+/// Returns true for the three files that list all engines and for files in an engine's own two
+/// folders.
 fn lists_engines(path: &str) -> bool {
     let core = "common/src/engine/";
     let own = |folder: &str| {
@@ -57,7 +59,8 @@ fn knows_an_engine(line: &str) -> Option<&'static str> {
     compares.then_some("compares native type names or DDL")
 }
 
-/// In a text, which [`code_lines`] leaves out.
+/// Detects engine-specific keywords, including those in string literals, which [`code_lines`]
+/// removes.
 fn says_a_word_of_one(line: &str) -> Option<&'static str> {
     let words = [
         "citext",

@@ -1,4 +1,4 @@
-//! The types that MariaDB and MySQL share, and MariaDB's own.
+//! Round-trip tests for the types of a MariaDB source, including those shared with MySQL.
 
 use super::{Column, column, round_trip};
 use crate::harness::lab::Kind::{Mariadb, Mysql9, Postgres, Sqlite};

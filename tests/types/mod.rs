@@ -1,6 +1,7 @@
-//! Every type of every engine through every pair, on real servers: one wide table with a column of
-//! each type, its edge values and random ones from a fixed seed, copied by the real binary there
-//! and back, every cell compared by the judge. What a target refuses is in `coercion`.
+//! Round-trip tests for every data type and engine pair on real servers. One wide table has a
+//! column of each type, with edge values and seeded random values. The real binary copies it to the
+//! target and back, and the test oracle compares every value. The coercion tests cover values that
+//! a target rejects.
 
 mod mariadb;
 mod mysql9;
@@ -16,12 +17,12 @@ use crate::random::{Random, Values};
 
 /// A column of the wide table.
 struct Column {
-    /// Its type, as the engine spells it.
+    /// The column type in the source engine's syntax.
     declared: &'static str,
     values: Values,
     /// Literals that are always among the values.
     edges: &'static [&'static str],
-    /// Targets that hold only a part of such values.
+    /// Targets for which the column is omitted, because they cannot represent all of its values.
     except: &'static [Kind],
 }
 
@@ -43,7 +44,7 @@ impl Column {
 const ROWS: usize = 120;
 const ROWS_PER_INSERT: usize = 20;
 
-/// The seed of this run: `STERNA_TEST_SEED`, or the one that is always the same.
+/// Returns `STERNA_TEST_SEED`, or a fixed default seed.
 fn seed() -> u64 {
     let given = std::env::var("STERNA_TEST_SEED").ok();
     given
@@ -84,7 +85,8 @@ async fn fill(database: &Database, columns: &[&Column]) {
     database.exec(&statements).await;
 }
 
-/// Copies the wide table of `from`'s types to `to`, also through an archive, and back.
+/// Copies a table of `from`'s types to `to`, both directly and through an archive, then copies it
+/// back. Compares the values after each copy.
 async fn round_trip(from: Kind, to: Kind, before: &[&str], columns: &[&[Column]]) {
     let Some(lab) = Lab::new(&[from, to]).await else {
         return;

@@ -1,4 +1,4 @@
-//! The types of a real MySQL 9: what it shares with MariaDB, spelled and stored by itself.
+//! Round-trip tests for a MySQL 9 source, using the types that MySQL shares with MariaDB.
 
 use super::mariadb::SHARED;
 use super::round_trip;

@@ -1,4 +1,4 @@
-//! PostgreSQL's types.
+//! Round-trip tests for the types of a PostgreSQL source.
 
 use super::{Column, column, round_trip};
 use crate::harness::lab::Kind::{self, Mariadb, Mysql9, Postgres, Sqlite};
@@ -8,7 +8,8 @@ use crate::random::Values::{
 };
 
 const I64: (i128, i128) = (i64::MIN as i128, i64::MAX as i128);
-/// Their numbers know no NaN and 65 digits, their dates no infinity: `coercion` shows it.
+/// Targets without NaN, infinite dates or more than 65 decimal digits. The coercion tests cover
+/// those values.
 const MYSQLS: &[Kind] = &[Mariadb, Mysql9];
 
 const TYPES: &[&str] = &[
@@ -105,7 +106,7 @@ const COLUMNS: &[Column] = &[
         &["'NaN'", "'Infinity'", "'-Infinity'"],
     )
     .except(MYSQLS),
-    // SQLite and MariaDB keep no sign of a zero.
+    // SQLite and MariaDB do not preserve negative zero.
     column("double precision", Float64, &["'-0'"]).except(&[Mariadb, Mysql9, Sqlite]),
     column(
         "money",

@@ -1,5 +1,6 @@
-//! SQLite's declared types with values of their own kind; other storage classes are `coercion`'s
-//! and, on SQLite itself, the torture database's.
+//! Round-trip tests for SQLite's declared types with values of the matching storage class.
+//! Mismatched storage classes are covered by the coercion tests and, for SQLite targets, by the
+//! edge-case database.
 
 use super::{Column, column, round_trip};
 use crate::harness::lab::Kind::{Mariadb, Mysql9, Postgres, Sqlite};

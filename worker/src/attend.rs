@@ -1,5 +1,7 @@
-//! Whoever looks after a source must see whether what it keeps for a job is still needed, also while the job
-//! copies or makes indexes and nobody reads the log. While this worker has units of such a job, it attends.
+//! Keeps one session open on the source of each CDC job that has work units on this worker.
+//!
+//! The session shows administrators that the job's replication slot is still needed, even while the
+//! job copies rows or builds indexes and does not read the change log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -13,26 +15,28 @@ use tokio::time::{Instant, sleep};
 
 use crate::connector::{Connector, Result};
 
-/// Before a source that couldn't be reached is attended again.
+/// Delay before reconnecting to an unreachable source.
 const AGAIN: Duration = Duration::from_secs(2);
 
-/// Between two tasks a job has no unit here for a moment, and to begin anew costs its source a session.
+/// Time for which a session stays open after the job's last work unit, so that the short gap
+/// between two tasks does not cause a reconnect.
 const KEPT: Duration = Duration::from_secs(1);
 
 type Jobs = BTreeMap<(JobId, JobUid), Attended>;
 
-/// The session at a job's source, and when a unit of the job was last here.
+/// A session on a job's source, and the time at which this worker last had a work unit of the job.
 struct Attended {
     _session: JoinSet<()>,
     needed: Instant,
 }
 
-/// What is dropped ends its session at the source.
+/// The source sessions that mark this worker's CDC jobs as active. Dropping an entry closes its
+/// session.
 #[derive(Default)]
 pub struct Attending(Mutex<Jobs>);
 
 impl Attending {
-    /// From the first unit of a job on whose source keeps something.
+    /// Opens a session on the job's source, if the job uses CDC and has no such session yet.
     pub fn begin(
         &self,
         no: JobId,
@@ -55,7 +59,8 @@ impl Attending {
         });
     }
 
-    /// Leaves those of which no unit has been here for a while.
+    /// Closes the sessions of jobs that have been absent from `jobs` for longer than the idle
+    /// timeout.
     pub fn keep_only(&self, jobs: &BTreeSet<JobId>) {
         self.jobs().retain(|(job, _), attended| {
             if jobs.contains(job) {

@@ -1,5 +1,7 @@
-//! What `sterna check` asks of both ends, in its own process: whether they can be reached, what
-//! each connector has to say, and what only the two together show. Changes nothing.
+//! Preflight checks: connectivity, each connector's checks of settings and privileges, and checks
+//! that involve both databases.
+//!
+//! `sterna check`, `sterna plan` and the inspect task run them. No check modifies a database.
 
 use common::check::{Check, End, Grade, visibility_note};
 use common::code::{Code, ErrorClass, Failure};
@@ -25,10 +27,11 @@ mod pair;
 pub mod rehearsal;
 mod visibility;
 
-/// The check of that name.
+/// Name of the check for replication slots and triggers that other jobs left on the source.
 const LEFT_BEHIND: &str = "left-behind";
 
-/// Every check of both ends, whatever fails: the source's, the target's, then those of both.
+/// Runs all preflight checks, even if some fail. Returns the source's checks, then the target's,
+/// then those that involve both.
 pub async fn run(spec: &JobSpec, secrets: &Secrets) -> Vec<Check> {
     let open = |endpoint| connector::open(endpoint, secrets);
     let (source, target) = (open(&spec.source), open(&spec.target));
@@ -98,7 +101,8 @@ pub async fn run(spec: &JobSpec, secrets: &Secrets) -> Vec<Check> {
     checks
 }
 
-/// It takes a plan, which no other check does.
+/// Builds a plan and tests its DDL on the target. Returns `None` if the databases cannot be
+/// inspected.
 async fn rehearsed(
     source: &dyn Connector,
     target: &dyn Connector,
@@ -109,8 +113,9 @@ async fn rehearsed(
     rehearsal::check(target, spec, &catalog).await
 }
 
-/// What a job asks first, of ends that it has inspected: everything but whether they answer and
-/// whether its tables are at the target, which it has found out already. `there` are all of the target's.
+/// Runs the preflight checks of a job whose databases were already inspected. Omits the checks of
+/// connectivity and of existing target tables, which inspection covers. `there` lists all tables of
+/// the target.
 pub async fn before_job(
     (source, from): (&dyn Connector, &EndpointFacts),
     (target, to): (&dyn Connector, &EndpointFacts),
@@ -139,7 +144,8 @@ pub async fn before_job(
     checks
 }
 
-/// The checks of a job that only compares: objects hidden at both ends would pass as equal.
+/// Runs the preflight checks of a job that only compares. Objects that the account cannot see on
+/// either side would otherwise be reported as equal.
 pub(crate) async fn before_comparison(
     source: &dyn Connector,
     target: &dyn Connector,
@@ -174,7 +180,7 @@ async fn inspect(end: &Opened, role: Role, spec: &JobSpec) -> Result<Inspection>
     }
 }
 
-/// The job's tables of the source; all of them if its patterns fit none, which another error says.
+/// Returns the source tables that the job's include and exclude patterns select.
 fn chosen(spec: &JobSpec, at_source: &Inspection, target: Option<&Inspection>) -> Vec<TableSchema> {
     let from = at_source.facts.engine;
     let to = target.map_or(from, |target| target.facts.engine);
@@ -208,7 +214,8 @@ fn request(
     }
 }
 
-/// What the job makes beside its tables, as the plan will have it.
+/// Returns the schema objects other than tables (views, triggers, routines) that the job will
+/// create.
 fn made(
     spec: &JobSpec,
     tables: &[TableSchema],
@@ -225,7 +232,7 @@ fn made(
     }
 }
 
-/// Whether the end answers, then what its connector says.
+/// Checks that one database is reachable and readable, then runs its connector's checks.
 async fn checks_of(
     end: &Opened,
     inspected: &Result<Inspection>,
@@ -283,7 +290,8 @@ fn failed(name: &str, end: End, error: &Error) -> Check {
     }
 }
 
-/// Tables of the job that are at the target, by what the job says about such.
+/// Checks whether the job's tables already exist on the target. The target mode decides whether an
+/// existing table is a failure or a warning.
 async fn target_empty(
     target: &dyn Connector,
     spec: &JobSpec,
@@ -326,8 +334,10 @@ async fn target_empty(
     }
 }
 
-/// What stops a job, or makes it ask again where an end was lost meanwhile; None = nothing. Whether the log can be followed is not decided here: the plan
-/// does, by what the job asks for.
+/// Combines the failed checks into the error that stops a job, or returns `None` if none failed.
+/// The error is transient if a check was interrupted, for example by a lost connection.
+///
+/// Failed change log checks are ignored here: the planner decides whether the job needs CDC.
 pub fn in_the_way(checks: &[Check]) -> Option<Error> {
     let of_job =
         |check: &&Check| check.grade == Grade::Failed && check.code != Some(Code::LogUnusable);
@@ -347,7 +357,7 @@ pub fn in_the_way(checks: &[Check]) -> Option<Error> {
             End::Source | End::Both => failure.fixes.extend(fixes),
         }
     }
-    // A check that was cut short found nothing out.
+    // An interrupted check has no result, so the job retries it.
     let cut_short = [Code::Unreachable, Code::SourceFailed, Code::TargetRejected];
     let mut codes = failed.iter().filter_map(|check| check.code);
     let lost = codes.any(|code| cut_short.contains(&code));
@@ -359,7 +369,8 @@ pub fn in_the_way(checks: &[Check]) -> Option<Error> {
     Some(Error { class, failure })
 }
 
-/// What a user should know: that there are warnings, and what will never go away by itself.
+/// Converts check warnings into job notes: leftover replication slots or triggers, objects that the
+/// account cannot see, and a summary of all other warnings.
 pub fn notes(checks: &[Check]) -> Vec<String> {
     let left = |check: &&Check| check.grade == Grade::Warning && check.name == LEFT_BEHIND;
     let left = checks.iter().filter(left).map(|check| {
@@ -374,7 +385,7 @@ pub fn notes(checks: &[Check]) -> Vec<String> {
     left.chain(hidden).chain(note(checks)).collect()
 }
 
-/// One line about what can be asked for.
+/// Returns one line that names the checks with warnings, except those that have their own note.
 fn note(checks: &[Check]) -> Option<String> {
     let warnings = { checks.iter() }
         .filter(|check| check.grade == Grade::Warning && check.name != LEFT_BEHIND)
@@ -390,7 +401,7 @@ fn note(checks: &[Check]) -> Option<String> {
     }
 }
 
-/// The worst of them; None = there are none.
+/// Returns the most severe grade among `checks`, or `None` if the list is empty.
 pub fn worst(checks: &[Check]) -> Option<Grade> {
     checks.iter().map(|check| check.grade).max()
 }

@@ -1,5 +1,6 @@
-//! What the worker knows of jobs: fetched from the leader when a unit first needs it, kept while
-//! the job has units here and for a while after. Waits out a leader change, up to a deadline.
+//! Caches job contexts (specification and plan). A context is fetched from the leader when a work
+//! unit first needs it, and is evicted some time after the job's last work unit. Fetching waits
+//! through a leader change, up to a deadline.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -20,22 +21,23 @@ use crate::pins::ServerPins;
 
 const ATTEMPT: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(100);
-/// Between two tasks, or two small tables, a job has no unit here for a moment: the plan of thousands of
-/// tables took more time to be fetched again and again than their rows.
+/// Time for which an unused context stays cached, to bridge the gaps between a job's work units.
+/// Refetching a plan with thousands of small tables took longer than copying their rows.
 const KEPT: Duration = Duration::from_secs(30);
 
-/// A job's context, and when a unit of it was last here.
+/// A cached job context, and the time at which this worker last had a work unit of the job.
 struct Known {
     context: Arc<JobContext>,
     needed: Instant,
-    /// Shared by the job's units, so that all of them learn of a server restart.
+    /// The pinned servers, shared by the job's work units so that all of them learn of a server
+    /// restart.
     pins: ServerPins,
 }
 
-/// Cache of contexts by job; the session hands in the channel to the leader it has now.
+/// A cache of job contexts. The worker's session supplies the channel to the current leader.
 pub struct Contexts {
     cache: Mutex<BTreeMap<(JobId, JobUid), Known>>,
-    /// Held while one is fetched, so that eight units of a new job ask once.
+    /// Lock held during a fetch, so that concurrent work units of a new job cause only one request.
     fetching: tokio::sync::Mutex<()>,
     leader: watch::Receiver<Option<Channel>>,
 }
@@ -49,7 +51,8 @@ impl Contexts {
         }
     }
 
-    /// The job's context, no older than `revision`; with `planned`, one that has a plan.
+    /// Returns the job's context at `revision` or later. If `planned` is true, waits for a context
+    /// that includes the plan.
     pub async fn get(
         &self,
         job: JobId,
@@ -80,14 +83,15 @@ impl Contexts {
         Ok(context)
     }
 
-    /// The servers that the job's connections must reach.
+    /// Returns the server instances that the job's connections must reach.
     pub fn pins(&self, job: JobId, context: &JobContext) -> ServerPins {
         let cache = self.cache();
         let known = cache.get(&(job, context.uid.clone()));
         known.map_or_else(|| pins_of(context), |known| known.pins.clone())
     }
 
-    /// The number of partitions of a job whose copy is complete. A context from before that time is fetched again.
+    /// Returns the number of partitions of a job whose copy is complete. Refetches the context if
+    /// it predates the end of the copy.
     pub async fn committed_partitions(
         &self,
         job: JobId,
@@ -114,7 +118,8 @@ impl Contexts {
         Ok(committed)
     }
 
-    /// V of a job: its target, as far as this worker knows it.
+    /// Returns the job's target URL, which names the resource in two-phase commit acknowledgements.
+    /// Empty if the job is not cached.
     pub fn resource(&self, job: JobId, uid: &JobUid) -> String {
         let known = self.known(job, uid, (0, false));
         known
@@ -122,7 +127,8 @@ impl Contexts {
             .unwrap_or_default()
     }
 
-    /// Drops what no unit has needed for a while.
+    /// Evicts the contexts of jobs that have been absent from `jobs` for longer than the idle
+    /// timeout.
     pub fn keep_only(&self, jobs: &BTreeSet<JobId>) {
         self.keep_at(Instant::now(), jobs);
     }
@@ -168,7 +174,7 @@ impl Contexts {
                     let context: JobContext = proto::from_json("context", &bytes)
                         .map_err(|error| Error::permanent(Code::Internal, error.to_string()))?;
                     let context = context.as_planned();
-                    // A coordinator that lags behind knows the older options.
+                    // A lagging coordinator may return an older revision of the job.
                     if fits(&context, wanted) {
                         return Ok(context);
                     }

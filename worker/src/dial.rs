@@ -1,6 +1,8 @@
-//! Finds the leader: asks the coordinators, follows their hints, waits between rounds. Knows
-//! nothing of units. All candidates are asked at once, so a dead machine costs nothing while
-//! another one answers.
+//! Finds and connects to the Raft leader: contacts the coordinators, follows their leader hints,
+//! and backs off between rounds.
+//!
+//! All candidates of a round are contacted concurrently, so an unreachable coordinator causes no
+//! delay if another one responds.
 
 use std::time::Duration;
 
@@ -15,19 +17,20 @@ use tokio_stream::wrappers::WatchStream;
 use tonic::transport::{Channel, Endpoint};
 
 const BACKOFF_FIRST_MS: u64 = 25;
-/// Hints followed at once; two coordinators that point to each other must not make a busy loop.
+/// Number of leader hints followed without backoff. The limit prevents a busy loop between two
+/// coordinators that point to each other.
 const HINTS_AT_ONCE: u32 = 3;
 
-/// A session with a leader.
+/// An open gRPC stream to the leader.
 pub struct Link {
     pub address: String,
     pub channel: Channel,
-    /// The newest report; older ones that were not sent yet are of no interest.
+    /// The latest report to send. It replaces any older report that is still unsent.
     pub reports: watch::Sender<v1::Report>,
     pub directives: tonic::Streaming<v1::Directives>,
 }
 
-/// Whom to ask next.
+/// Chooses the coordinators to contact next, and the backoff before doing so.
 pub struct Dialer {
     known: Vec<String>,
     following: Option<String>,
@@ -36,7 +39,7 @@ pub struct Dialer {
     seed: u64,
 }
 
-/// One round: wait, then ask all of `candidates`.
+/// One round of connection attempts: a delay, after which all `candidates` are contacted.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Round {
     pub wait: Duration,
@@ -54,7 +57,7 @@ impl Dialer {
         }
     }
 
-    /// The first round after a start or a lost session.
+    /// Returns the first round of connection attempts after startup or a lost session.
     pub fn first(&mut self) -> Round {
         self.following = None;
         Round {
@@ -63,19 +66,20 @@ impl Dialer {
         }
     }
 
-    /// The leader was heard: the next loss starts afresh.
+    /// Resets the backoff after a message from the leader.
     pub fn heard(&mut self) {
         self.failures = 0;
         self.avoided = None;
     }
 
-    /// `address` speaks for an older term: ask the others first.
+    /// Excludes `address`, a leader of an older term, from the next round.
     pub fn avoid(&mut self, address: &str) {
         self.failures += 1;
         self.avoided = Some(address.to_owned());
     }
 
-    /// Nobody led; `hint` is where a coordinator says the leader is.
+    /// Returns the next round after no leader was found. `hint` is the leader's address according
+    /// to a coordinator.
     pub fn failed(&mut self, hint: Option<String>) -> Round {
         self.failures += 1;
         match hint {
@@ -115,7 +119,8 @@ impl Dialer {
         others
     }
 
-    /// 25 ms, doubled up to the cap, plus or minus a quarter; none before the first attempt.
+    /// Returns the delay before the next round: zero at first, then 25 ms doubling up to a cap,
+    /// with 25% jitter.
     fn backoff(&self) -> Duration {
         let Some(doublings) = self.failures.checked_sub(1) else {
             return Duration::ZERO;
@@ -126,16 +131,16 @@ impl Dialer {
     }
 }
 
-/// Why nobody took the worker in.
+/// The reasons why no coordinator accepted the worker's connection.
 #[derive(Debug, Default)]
 pub struct Missed {
-    /// Where a coordinator says that the leader is.
+    /// The leader's address according to a coordinator.
     pub leader: Option<String>,
-    /// What came of each attempt, with its address.
+    /// The address and error of each failed attempt.
     pub why: Vec<String>,
 }
 
-/// One round; the first coordinator that takes the worker in wins.
+/// Runs one round of connection attempts and returns the first connection that is accepted.
 pub async fn dial(round: Round, report: v1::Report) -> Result<Link, Missed> {
     sleep(round.wait).await;
     let mut asked = JoinSet::new();
@@ -190,7 +195,7 @@ async fn attend(address: String, report: v1::Report) -> Result<Box<Link>, Missed
     }))
 }
 
-/// The innermost words of an error: those around it say that there was one.
+/// Returns the message of the innermost error, because the outer errors carry no detail.
 fn cause(error: &dyn std::error::Error) -> String {
     let mut innermost = error;
     while let Some(source) = innermost.source() {
@@ -209,7 +214,7 @@ fn endpoint(address: &str) -> Result<Endpoint, tonic::transport::Error> {
         .keep_alive_while_idle(true))
 }
 
-/// Whether `address` is one a session can be opened to.
+/// Returns whether `address` is a valid `host:port`.
 pub fn is_address(address: &str) -> bool {
     let port = address
         .rsplit_once(':')
@@ -217,14 +222,14 @@ pub fn is_address(address: &str) -> bool {
     matches!(port, Some(Ok(_))) && endpoint(address).is_ok()
 }
 
-/// A client with the project's message bounds.
+/// Creates a gRPC client with Sterna's message size limits.
 pub fn client(channel: Channel) -> WorkerClient<Channel> {
     WorkerClient::new(channel)
         .max_decoding_message_size(limits::MESSAGE_BYTES_MAX)
         .max_encoding_message_size(limits::MESSAGE_BYTES_MAX)
 }
 
-/// The leader's address in a refusal.
+/// Extracts the leader's address from the error status of a coordinator that is not the leader.
 pub fn leader_of(status: &tonic::Status) -> Option<String> {
     let leader = status.metadata().get(proto::LEADER_KEY)?.to_str().ok()?;
     is_address(leader).then(|| leader.to_owned())

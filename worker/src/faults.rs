@@ -1,5 +1,5 @@
-//! Acts at fault points: ends the process, waits, or lies. What is armed, and when it strikes, is
-//! decided in `common::fault`.
+//! Fault injection for tests. At an enabled fault point, aborts the process, delays, or simulates a
+//! lost response. [`Armory`] decides when a fault point triggers.
 
 use std::path::Path;
 use std::sync::OnceLock;
@@ -10,12 +10,12 @@ use common::fault::{Action, Armory, Fault};
 
 use crate::connector::{Error, Result};
 
-/// Whether a file that holds a point up is still there.
+/// Polling interval while a fault point waits for its hold file to be removed.
 const LOOK: Duration = Duration::from_millis(10);
 
 static ARMORY: OnceLock<std::result::Result<Armory, String>> = OnceLock::new();
 
-/// Arms the points the environment names; a text that can't be read is an error, not silence.
+/// Enables the fault points listed in `STERNA_FAULT`. Fails if the value cannot be parsed.
 pub fn arm_from_environment() -> std::result::Result<(), String> {
     let armory = ARMORY.get_or_init(|| {
         let text = std::env::var("STERNA_FAULT").unwrap_or_default();
@@ -24,7 +24,8 @@ pub fn arm_from_environment() -> std::result::Result<(), String> {
     armory.as_ref().map(|_| ()).map_err(Clone::clone)
 }
 
-/// Passes a fault point. An error means "the work was done, the answer got lost".
+/// Runs the action configured for a fault point, if any. An error simulates an operation that
+/// succeeded but whose response was lost.
 pub async fn point(fault: Fault) -> Result<()> {
     let Some(Ok(armory)) = ARMORY.get() else {
         return Ok(());
@@ -33,7 +34,7 @@ pub async fn point(fault: Fault) -> Result<()> {
         None => Ok(()),
         Some(Action::Exit) => {
             tracing::warn!(%fault, "fault point aborts the process");
-            // As by kill -9: no destructor, no flush.
+            // Like kill -9: no destructors run and nothing is flushed.
             std::process::abort();
         }
         Some(Action::Stall(ms)) => {

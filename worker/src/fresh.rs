@@ -1,11 +1,10 @@
-//! How long the leader can't have given this worker's leases away: from the sending of a report that
-//! it took in, for the time its directives name. Asked right before every statement that makes or
-//! destroys something at a target and that no fence row guards. Sends nothing, knows no units.
+//! Tracks how long this worker's leases are certainly valid: from the send time of the last report
+//! that the leader acknowledged, for the duration given in the directives. Validity is checked
+//! before every statement that creates or drops an object and is not protected by a fence row.
 //!
-//! A process that was stopped (SIGSTOP, a frozen machine) finds its last report too old when it
-//! goes on, whatever directives still lie in its buffers: those echo old reports. What remains is a
-//! process stopped between the check and the sending of its one statement; then the session's
-//! row in the fence is what saves the target: the next owner kills the session.
+//! A process that resumes after a pause (SIGSTOP, a frozen host) finds its leases expired, because
+//! buffered directives acknowledge only old reports. If the pause falls between the check and the
+//! statement, the next owner protects the target by terminating the session recorded in the fence.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -18,12 +17,12 @@ use tokio::time::{Instant, timeout};
 use crate::connector::{Error, Result};
 use crate::word::Word;
 
-/// Reports sent within this time are remembered as one, sent when its first was.
+/// Interval within which reports share one history entry, with the send time of the first.
 const GRAIN: Duration = Duration::from_millis(20);
 
-/// A moment, by a clock that runs on while the process or the machine sleeps. [`Instant`] is
-/// CLOCK_MONOTONIC on Linux, which counts while a process is stopped but not while its machine is
-/// suspended; the time since the machine began counts both.
+/// A point in time on a clock that keeps running while the process is stopped or the host is
+/// suspended. On Linux, [`Instant`] (CLOCK_MONOTONIC) does not count suspension, so the time since
+/// boot is recorded too.
 #[derive(Clone, Copy, Debug)]
 pub struct Moment {
     at: Instant,
@@ -48,20 +47,20 @@ impl Moment {
     }
 }
 
-/// CLOCK_BOOTTIME. Not by /proc, which a service may hide.
+/// Returns the time since boot from CLOCK_BOOTTIME. Avoids /proc, which a service manager may hide.
 #[cfg(target_os = "linux")]
 fn uptime() -> Option<Duration> {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
     Duration::try_from(time).ok()
 }
 
-/// Elsewhere CLOCK_MONOTONIC has to do.
+/// Returns `None`: platforms other than Linux use only the monotonic clock.
 #[cfg(not(target_os = "linux"))]
 fn uptime() -> Option<Duration> {
     None
 }
 
-/// What the newest directives prove.
+/// The period for which the latest directives guarantee this worker's leases.
 #[derive(Clone, Copy, Debug)]
 struct Proof {
     sent: Moment,
@@ -74,11 +73,12 @@ impl Proof {
     }
 }
 
-/// The session's side: numbers reports, and learns which were heard.
+/// Assigns sequence numbers to reports and records their send times until the leader acknowledges
+/// them.
 #[derive(Debug)]
 pub struct Pulse {
     seq: u64,
-    /// First number and moment of each grain, oldest first.
+    /// The first sequence number and send time of each group of reports, oldest first.
     sent: VecDeque<(u64, Moment)>,
 }
 
@@ -90,7 +90,8 @@ impl Pulse {
         }
     }
 
-    /// The number of a report that is about to be sent.
+    /// Returns the sequence number for a report that is about to be sent, and records its send
+    /// time.
     pub fn next(&mut self, now: Moment) -> u64 {
         self.seq += 1;
         let grain_is_over = |(_, first): &(u64, Moment)| now.since(first) >= GRAIN;
@@ -103,8 +104,10 @@ impl Pulse {
         self.seq
     }
 
-    /// The leader took in report `seq`. Not before the same directives' units were started and
-    /// stopped: who sees the proof must see also that its lease is gone.
+    /// Extends lease validity after the leader acknowledged report `seq`.
+    ///
+    /// Must be called after work units were started and stopped for the same directives, so that a
+    /// unit which sees the extension also sees a revocation of its lease.
     pub fn heard(&mut self, seq: u64, keep_ms: u64, fresh: &Freshness) {
         if seq > self.seq {
             tracing::warn!(
@@ -114,7 +117,7 @@ impl Pulse {
             );
             return;
         }
-        // Too old to be remembered = too old to prove anything.
+        // A report that is no longer in the history is too old to extend a lease.
         while self.sent.get(1).is_some_and(|(first, _)| *first <= seq) {
             self.sent.pop_front();
         }
@@ -125,7 +128,7 @@ impl Pulse {
     }
 }
 
-/// What all units of a worker look at.
+/// The validity period of this worker's leases, shared by all work units.
 #[derive(Debug)]
 pub struct Freshness(watch::Sender<Option<Proof>>);
 
@@ -134,13 +137,13 @@ impl Freshness {
         Freshness(watch::Sender::new(None))
     }
 
-    /// Whether a leader has heard a report that was sent within this time.
+    /// Returns whether the leader has acknowledged a report that was sent within the last `time`.
     pub fn heard_within(&self, time: Duration) -> bool {
         let heard = |proof: Proof| Moment::now().since(&proof.sent) < time;
         self.0.borrow().is_some_and(heard)
     }
 
-    /// A unit's view of it, with the word that may take its lease away.
+    /// Creates the lease check of one work unit, given the signal that can revoke its lease.
     pub fn of(&self, word: watch::Receiver<Word>) -> Current {
         Current(Some(Watched {
             proof: self.0.subscribe(),
@@ -150,7 +153,7 @@ impl Freshness {
     }
 }
 
-/// Whether a unit is still this worker's.
+/// A handle for checking that this worker still holds a work unit's lease.
 #[derive(Clone, Debug)]
 pub struct Current(Option<Watched>);
 
@@ -162,14 +165,15 @@ struct Watched {
 }
 
 impl Current {
-    /// For work that is nobody's lease.
+    /// Returns a check that always succeeds, for work that runs without a lease.
     pub fn always() -> Current {
         Current(None)
     }
 
-    /// Ok: the leader can't have given the unit to anybody else yet. Waits some time for directives
-    /// that say so (a leader change, a busy machine); an error means that the statement behind it
-    /// must not be sent, and that another attempt may find things better.
+    /// Succeeds if the leader cannot have reassigned the work unit. Waits a limited time for
+    /// confirmation, to tolerate a leader change or a busy host.
+    ///
+    /// On error, the caller must not send the protected statement. The error is transient.
     pub async fn still_ours(&self) -> Result<()> {
         let Some(mut at) = self.0.clone() else {
             return Ok(());
@@ -177,7 +181,7 @@ impl Current {
         let holds = |proof: &Option<Proof>| proof.is_some_and(|p| p.holds(Moment::now()));
         let waited = timeout(at.patience, at.proof.wait_for(holds)).await;
         let is_ours = waited.is_ok_and(|found| found.is_ok());
-        // In this order: the word is said before the proof is.
+        // Check for revocation last: the stop signal is sent before validity is extended.
         if at.word.borrow().stop.is_some() || at.word.has_changed().is_err() {
             let what = "this worker's lease on the work unit was revoked";
             return Err(Error::transient(Code::Internal, what));
@@ -256,11 +260,11 @@ mod tests {
         assert!(!bench.holds(2_100));
         bench.heard(second);
         assert!(bench.holds(2_349));
-        // A process that slept finds echoes of old reports in its buffers.
+        // A process that was paused finds acknowledgements of old reports in its buffers.
         bench.report(60_000);
         bench.heard(second);
         assert!(!bench.holds(60_000));
-        // Nor does an older echo that comes late take back what a newer one proved.
+        // A late acknowledgement of an older report does not shorten validity.
         let third = bench.report(61_000);
         bench.heard(third);
         bench.heard(first);

@@ -1,9 +1,9 @@
-//! What is run or asked outside when clients are held, led elsewhere and let go on: a program, or a
-//! server by HTTP. Both are told the same of the job, never a password.
+//! Runs cutover hooks, which pause, redirect and resume client traffic. A hook is a program or an
+//! HTTP endpoint. Both receive the same job information, which contains no password.
 //!
-//! A program says by its exit status how it went: 0 = done, 75 = not now, try again; anything else, and a
-//! signal, is a refusal. So do 2xx, 429 and 502 to 504 of a server. One that hangs is ended, with all
-//! that it has started.
+//! Exit status 0 or HTTP 2xx means success. Exit status 75, HTTP 429 and HTTP 502 to 504 request a
+//! retry. Any other result, including termination by a signal, is a permanent failure. A program
+//! that times out is killed together with its process group.
 
 use std::io::ErrorKind;
 use std::os::unix::process::ExitStatusExt;
@@ -23,16 +23,17 @@ use url::Url;
 
 use crate::connector::{Current, Error, Result};
 
-/// EX_TEMPFAIL of sysexits.h.
+/// The exit status by which a hook requests a retry (EX_TEMPFAIL in sysexits.h).
 const NOT_NOW: i32 = 75;
-/// Of what a hook has said last, for an error.
+/// Maximum length of the hook output included in an error message.
 const SAID_BYTES: u64 = 600;
-/// Between two attempts at one that says "not now".
+/// Delay before retrying a hook after a temporary failure.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// Calls a hook until it has worked, refuses, its time is over, or it is another worker's to call.
+/// Calls a hook until it succeeds, fails permanently or times out, or until this worker loses its
+/// lease.
 pub async fn run(hook: &Hook, call: &HookCall, may_exec: bool, current: &Current) -> Result<()> {
-    // A worker that slept mustn't hold clients that nobody will release.
+    // A stale worker must not pause clients, because no later step would resume them.
     current.still_ours().await?;
     let deadline = Instant::now() + Duration::from_millis(hook.timeout_ms);
     loop {
@@ -59,7 +60,7 @@ pub async fn run(hook: &Hook, call: &HookCall, may_exec: bool, current: &Current
     }
 }
 
-/// The hook as people know it.
+/// Describes the hook for messages: its kind, its program or host, and its job.
 fn title(run: &HookRun, call: &HookCall) -> String {
     let of = match run {
         HookRun::Exec(words) => {
@@ -103,7 +104,7 @@ fn not_here(words: &[String], call: &HookCall) -> Error {
     error
 }
 
-/// What a program finds in its environment.
+/// Returns the environment variables passed to a hook program.
 fn variables(call: &HookCall) -> Vec<(&'static str, String)> {
     let url = match call.authority {
         Side::Source => &call.source_url,
@@ -118,7 +119,7 @@ fn variables(call: &HookCall) -> Vec<(&'static str, String)> {
         ("STERNA_TARGET_URL", call.target_url.clone()),
         ("STERNA_URL", url.clone()),
     ];
-    // A proxy is told a host and a port: no script must take a URL apart for that.
+    // Proxies need a host and a port, so provide them without making scripts parse the URL.
     if let Ok(url) = Url::parse(url) {
         let host = url.host_str().unwrap_or_default();
         let host = host.trim_start_matches('[').trim_end_matches(']');
@@ -131,13 +132,13 @@ fn variables(call: &HookCall) -> Vec<(&'static str, String)> {
     variables
 }
 
-/// A program and all that it has started, ended when this is dropped.
+/// A guard that kills a hook's process group when dropped.
 struct Group(Option<Pid>);
 
 impl Drop for Group {
     fn drop(&mut self) {
         if let Some(pid) = self.0 {
-            // Who has ended by itself needs no end.
+            // The processes may have exited already.
             let _ = kill_process_group(pid, Signal::KILL);
         }
     }
@@ -156,7 +157,7 @@ async fn exec(words: &[String], call: &HookCall) -> Result<()> {
         let what = format!("{title} has an empty command");
         failed(ErrorClass::Permanent, what)
     })?;
-    // A file, not a pipe: what the program leaves running may keep it open.
+    // Use a file instead of a pipe, which the program's background processes could keep open.
     let said = tempfile::tempfile().map_err(cannot)?;
     let mut child = Command::new(program)
         .args(arguments)
@@ -196,7 +197,7 @@ fn refused(title: &str, status: ExitStatus, said: &str) -> Error {
     failed(class, format!("{title} {how}{said}"))
 }
 
-/// The end of what was written, in one line.
+/// Returns the end of the hook's output as a single line.
 async fn last_words(mut file: File) -> String {
     let mut said = Vec::new();
     let read = async {
@@ -205,7 +206,7 @@ async fn last_words(mut file: File) -> String {
         file.seek(from).await?;
         file.take(SAID_BYTES).read_to_end(&mut said).await
     };
-    // What can't be read is only missing in a message.
+    // A read error only makes the message less detailed.
     let _ = read.await;
     one_line(&String::from_utf8_lossy(&said))
 }
@@ -216,7 +217,7 @@ fn one_line(text: &str) -> String {
 
 async fn post(url: &str, call: &HookCall) -> Result<()> {
     let title = title(&HookRun::Http(url.to_owned()), call);
-    // Its text would have the URL, with whatever key is in it.
+    // Remove the URL from errors, because it may contain a secret.
     let told = |error: reqwest::Error| {
         let class = if error.is_builder() {
             ErrorClass::Permanent
@@ -232,7 +233,7 @@ async fn post(url: &str, call: &HookCall) -> Result<()> {
         }
         failed(class, format!("the HTTP request to {title} failed: {why}"))
     };
-    // Others in the process may have said which already: it is the same.
+    // Other code in this process may have installed the same provider already.
     let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
     let client = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none());
     let client = client.build().map_err(told)?;

@@ -1,43 +1,46 @@
-//! How far a target that follows is behind: told at any moment, whoever waits for whom meanwhile.
-//! Two things are known: which transaction was read and isn't in the target, and where the source's
-//! log ended at some moments. Knows no clock: times are arguments, milliseconds of Unix time.
+//! Estimates replication lag at any time, even while the CDC task is blocked.
+//!
+//! The estimate uses the oldest transaction that was read but not applied, and periodic samples of
+//! the end of the source's change log. All times are passed as arguments, in milliseconds of Unix
+//! time.
 
 use std::collections::VecDeque;
 
 use common::change::{LogOrder, Mark};
 use common::limits::{FOLLOW_UNHEARD_MS, FOLLOW_UNREAD_MS};
 
-/// Ends of the log that are remembered: more than a minute of them; of more the oldest count.
+/// Maximum number of pending samples of the log's end, which covers more than a minute. When the
+/// queue is full, new samples are discarded.
 const ENDS_MAX: usize = 32;
 
-/// A transaction on its way.
+/// A transaction that was read but not yet applied.
 #[derive(Clone, Copy, Debug)]
 struct Waits {
     end: LogOrder,
-    /// By the source's clock.
+    /// The commit time by the source's clock.
     committed_at: u64,
     read: u64,
 }
 
-/// See the module.
+/// Estimates the replication lag of one CDC task.
 #[derive(Debug, Default)]
 pub struct Lag {
-    /// Up to here everything is in the target, or nothing of ours.
+    /// The log position up to which all of the job's changes are applied.
     at: LogOrder,
-    /// The oldest transaction that was read and isn't in the target.
+    /// The oldest transaction that was read but not yet applied.
     waits: Option<Waits>,
-    /// When the log ended where, as far as the target isn't there; oldest first.
+    /// Samples (time, position) of the log's end that the target has not reached yet, oldest first.
     ends: VecDeque<(u64, LogOrder)>,
-    /// Everything that was committed before then is in the target.
+    /// The time before which all source commits are known to be applied.
     whole_until: Option<u64>,
-    /// When the source last said anything of its log.
+    /// The time at which the source last reported its log position.
     heard: u64,
-    /// How much later it is by the source's clock.
+    /// Milliseconds by which the source's clock is ahead of the local clock.
     ahead: i64,
 }
 
 impl Lag {
-    /// A transaction that ends there was read.
+    /// Records that a transaction ending at position `end` was read.
     pub fn read(&mut self, end: LogOrder, committed_at: u64, now: u64) {
         if end > self.at {
             self.waits.get_or_insert(Waits {
@@ -48,28 +51,29 @@ impl Lag {
         }
     }
 
-    /// The target has what its mark says.
+    /// Records that the target has reached the given checkpoint.
     pub fn applied(&mut self, mark: &Mark, now: u64) {
         let known = self.whole_until.is_some() || self.waits.is_some();
         self.moved(mark.position.order);
-        // What a target that was just found has may be its newest for days.
+        // Ignore the commit time of the initial checkpoint, which can be days old on an idle
+        // source.
         if known {
             self.is_whole(self.here(mark.committed_at.0).min(now));
         }
     }
 
-    /// The source's clock stands there now.
+    /// Records the offset between the source's clock and the local clock.
     pub fn clock(&mut self, theirs: u64, now: u64) {
         self.ahead = theirs.cast_signed().saturating_sub(now.cast_signed());
     }
 
-    /// A time of the source by the clock here.
+    /// Converts a source timestamp to the local clock.
     fn here(&self, theirs: u64) -> u64 {
         theirs.saturating_add_signed(self.ahead.saturating_neg())
     }
 
-    /// The stream has nothing more. It may be that the source is busy finding it, so this counts only
-    /// where nothing else is known of the log.
+    /// Records that the stream has no pending events. The source may still be decoding, so this
+    /// implies zero lag only if no unapplied position is known.
     pub fn idle(&mut self, now: u64) {
         self.heard = now;
         if self.waits.is_none() && self.ends.is_empty() {
@@ -77,7 +81,7 @@ impl Lag {
         }
     }
 
-    /// There is nothing of ours up to there that isn't in the target.
+    /// Records that all of the job's changes up to position `to` are applied.
     pub fn moved(&mut self, to: LogOrder) {
         self.at = self.at.max(to);
         if self.waits.is_some_and(|waits| waits.end <= self.at) {
@@ -90,7 +94,7 @@ impl Lag {
         }
     }
 
-    /// The source's log ended there at least, when it was `asked`.
+    /// Records that the source's change log had reached position `end` at time `asked`.
     pub fn ended(&mut self, end: LogOrder, asked: u64) {
         self.heard = asked;
         if end <= self.at && self.ends.is_empty() {
@@ -104,10 +108,12 @@ impl Lag {
         self.whole_until = self.whole_until.max(Some(until));
     }
 
-    /// The age of the oldest change that isn't in the target; None = not known yet.
+    /// Returns the age of the oldest unapplied change in milliseconds, or `None` if it is not known
+    /// yet.
     pub fn ms(&self, now: u64) -> Option<u64> {
         if let Some(waits) = self.waits {
-            // Some logs have what a session took for the time, which it may set.
+            // Some change logs record the session's timestamp, which a client can set to a future
+            // time.
             let since = self.here(waits.committed_at).min(waits.read);
             return Some(now.saturating_sub(since));
         }
@@ -141,7 +147,7 @@ mod tests {
         }
     }
 
-    /// In sync at 1,000.
+    /// Returns a tracker that is in sync at time 1,000 ms.
     fn quiet() -> Lag {
         let mut lag = Lag::default();
         lag.applied(&mark(50, 7), 900);
@@ -157,7 +163,7 @@ mod tests {
         lag.read(LogOrder(0, 60), 1_200, 1_200);
         lag.read(LogOrder(0, 70), 1_900, 1_900);
         assert_eq!(lag.ms(9_200), Some(8_000));
-        // The same again, after a failure.
+        // The same transaction is read again after a failure.
         lag.applied(&mark(50, 7), 9_300);
         lag.read(LogOrder(0, 60), 1_200, 9_300);
         assert_eq!(lag.ms(10_200), Some(9_000));

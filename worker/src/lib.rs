@@ -1,6 +1,8 @@
-//! The shell that moves rows: a session with the leader, a runner of units, one straight-line
-//! function per task, and the connectors. Runs in its own process (`sterna worker`) or in that of
-//! `sterna clone`; signals are the caller's business, and so is the log's subscriber.
+//! The Sterna worker, which does all database work: it keeps a session with the leader and runs the
+//! assigned work units through the connectors.
+//!
+//! A worker runs in its own process (`sterna worker`) or inside `sterna clone`. The caller handles
+//! signals and installs the log subscriber.
 
 mod attend;
 pub mod checks;
@@ -32,7 +34,7 @@ mod waits;
 mod watching;
 mod word;
 
-/// What the benchmarks measure by itself.
+/// Internal codecs, exported for benchmarks.
 #[doc(hidden)]
 pub mod bench {
     pub use crate::connector::mysql::infile;
@@ -60,27 +62,29 @@ use crate::session::{Parts, Session};
 use crate::unit::Shared;
 use crate::watching::Watching;
 
-/// How to run a worker.
+/// The configuration of a worker.
 #[derive(Clone)]
 pub struct WorkerConfig {
-    /// Unique in the cluster; a second worker of this name takes the place of the first.
+    /// The worker's name, unique in the cluster. A second worker with the same name replaces the
+    /// first.
     pub name: String,
     /// `host:port` of at least one coordinator.
     pub coordinators: Vec<String>,
-    /// Units it runs at the same time.
+    /// Maximum number of concurrent work units.
     pub slots: u32,
     pub secrets: Secrets,
-    /// How long `drain` lets units go on.
+    /// Time in milliseconds that running work units get to finish when the worker is drained.
     pub drain_ms: u64,
     pub asks: Asks,
 }
 
-/// What this worker may ask on behalf of jobs that are held to limits.
+/// The optional actions that this worker may perform for jobs.
 #[derive(Clone, Copy, Debug)]
 pub struct Asks {
-    /// Time small reads at sources.
+    /// Whether to measure the latency of small reads on sources, for automatic throttling.
     pub reads: bool,
-    /// Run the commands that jobs name: whoever may submit a job decides what runs here then.
+    /// Whether to run throttle commands and hook programs specified by jobs. If true, anyone who
+    /// can submit a job can run programs on this host.
     pub commands: bool,
 }
 
@@ -94,7 +98,7 @@ impl Default for Asks {
 }
 
 impl WorkerConfig {
-    /// A worker with every default.
+    /// Creates a configuration with default values for all other settings.
     pub fn new(name: impl Into<String>, coordinators: Vec<String>, slots: u32) -> WorkerConfig {
         WorkerConfig {
             name: name.into(),
@@ -107,7 +111,7 @@ impl WorkerConfig {
     }
 }
 
-/// Why a worker can't start.
+/// An error that prevents a worker from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error("no coordinator address was specified")]
@@ -120,16 +124,16 @@ pub enum StartError {
     BadFault { reason: String },
 }
 
-/// What a worker looks like from outside.
+/// A worker's current connection state and statistics.
 #[derive(Clone, Debug, Default)]
 pub struct Figures {
-    /// As the leader registered it; None before that.
+    /// The id assigned by the leader, or `None` before registration.
     pub worker: Option<WorkerId>,
-    /// Address of the leader it attends to now.
+    /// Address of the leader to which the worker is connected.
     pub leader: Option<String>,
-    /// Highest Raft term heard.
+    /// The highest Raft term seen.
     pub term: u64,
-    /// Units that run now.
+    /// Number of running work units.
     pub running: u32,
     /// Rows loaded into targets since the start, committed or not.
     pub rows_written: u64,
@@ -138,7 +142,8 @@ pub struct Figures {
     started: bool,
 }
 
-/// What the owner of the handle wants; it only grows.
+/// The state requested through the worker's handle. It only advances, from running to draining to
+/// stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Wish {
     Run,
@@ -155,7 +160,8 @@ pub struct WorkerHandle {
     session: Mutex<Option<JoinHandle<()>>>,
 }
 
-/// Starts a worker; returns once its session runs, attached to a leader or not.
+/// Starts a worker. Returns once its main loop is running, without waiting for a connection to the
+/// leader.
 pub async fn start(config: WorkerConfig) -> Result<WorkerHandle, StartError> {
     start_with(config, task::run).await
 }
@@ -193,7 +199,7 @@ async fn start_with(config: WorkerConfig, run: RunUnit) -> Result<WorkerHandle, 
         drain: Duration::from_millis(config.drain_ms),
     });
     let session = tokio::spawn(session.run());
-    // An error means that it has ended already: `finished` tells.
+    // An error means that the worker has already stopped, which `finished` reports.
     let _ = figures_seen.wait_for(|figures| figures.started).await;
     Ok(WorkerHandle {
         name: config.name,
@@ -223,7 +229,8 @@ fn check(config: &WorkerConfig) -> Result<(), StartError> {
     }
 }
 
-/// Tells two lives of one name apart: nanoseconds since 1970, which fit for 500 years.
+/// Returns a number that distinguishes restarts of a worker with the same name: nanoseconds of Unix
+/// time, which fit in 64 bits for 500 years.
 fn incarnation() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     since.map_or(0, |since| since.as_nanos() as u64)
@@ -234,7 +241,7 @@ impl WorkerHandle {
         &self.name
     }
 
-    /// As the leader registered it; None before that.
+    /// Returns the id assigned by the leader, or `None` before registration.
     pub fn id(&self) -> Option<WorkerId> {
         self.figures.borrow().worker
     }
@@ -247,19 +254,20 @@ impl WorkerHandle {
         }
     }
 
-    /// OpenMetrics text.
+    /// Returns the worker's metrics in OpenMetrics text format.
     pub fn metrics_text(&self) -> String {
         self.shared.metrics.text()
     }
 
-    /// Takes no new work, lets units finish (or gives them back after `drain_ms`), then ends.
-    /// `stop` may be called meanwhile.
+    /// Stops accepting work, waits for running work units, and shuts down. Units that still run
+    /// after `drain_ms` are released. [`WorkerHandle::stop`] may be called meanwhile.
     pub async fn drain(&self) {
         self.wish_for(Wish::Drain);
         self.finished().await;
     }
 
-    /// Ends now: rolls back what is undecided, gives it back, waits for the leader to hear it.
+    /// Shuts down immediately: rolls back undecided transactions, releases all work units, and
+    /// waits for the leader's acknowledgement.
     pub async fn stop(&self) {
         self.wish_for(Wish::Stop);
         self.finished().await;

@@ -1,5 +1,7 @@
-//! How far one running unit is and where its time goes: written by the unit, read by reports. What
-//! takes long is counted while it lasts, so that no figure stands still because its unit does.
+//! Progress counters and wait times of one running work unit, included in reports to the leader.
+//!
+//! Waits are counted while they are in progress, so the figures keep changing even if the unit is
+//! blocked.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -12,7 +14,7 @@ use common::epoch::Lease;
 use crate::connector::clock::now_ms;
 use crate::lag::Lag;
 
-/// What a unit waits for.
+/// The cause of a work unit's wait: the source, the target, or the leader's commit decision.
 #[derive(Clone, Copy, Debug)]
 pub enum Wait {
     Source,
@@ -20,11 +22,11 @@ pub enum Wait {
     Decision,
 }
 
-/// The time that went into one kind of wait.
+/// The time spent in one kind of wait.
 #[derive(Clone, Copy, Debug, Default)]
 struct Spent {
     done: Duration,
-    /// Waits of the kind that last, and since when there is one.
+    /// Number of waits in progress. `since` is the time at which this number became positive.
     lasting: u32,
     since: Option<Instant>,
 }
@@ -36,25 +38,26 @@ impl Spent {
     }
 }
 
-/// What a follow task shows.
+/// The progress and replication lag of a CDC task.
 #[derive(Debug, Default)]
 struct Following {
     progress: Option<Box<FollowProgress>>,
     lag: Lag,
 }
 
-/// Counters of one unit; relaxed, because nothing but a display depends on them.
+/// The progress counters of one work unit. They are only displayed, so relaxed atomic ordering
+/// suffices.
 #[derive(Debug, Default)]
 pub struct Meter {
     rows: AtomicU64,
     bytes: AtomicU64,
-    /// By [`Wait`].
+    /// Wait times, indexed by [`Wait`].
     spent: Mutex<[Spent; 3]>,
     follow: Mutex<Following>,
     waits_for: Mutex<Option<String>>,
 }
 
-/// A wait that lasts, until it is dropped.
+/// A guard that measures a wait until it is dropped.
 struct Lasting<'a>(&'a Meter, Wait);
 
 impl Drop for Lasting<'_> {
@@ -74,23 +77,24 @@ impl Meter {
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// What a follow task shows of itself, but for the lag: that is told by [`Meter::lag`].
+    /// Updates the reported progress of a CDC task. Lag is updated separately, by [`Meter::lag`].
     pub fn follow(&self, change: impl FnOnce(&mut FollowProgress)) {
         change(locked(&self.follow).progress.get_or_insert_default());
     }
 
-    /// What is known of how far the target is behind, and the time.
+    /// Calls `change` with the lag tracker and the current time.
     pub fn lag(&self, change: impl FnOnce(&mut Lag, u64)) {
         change(&mut locked(&self.follow).lag, now_ms());
     }
 
-    /// Runs `work` and books its time, once where one such work is a part of another.
+    /// Runs `work` and records its duration as a wait. Nested waits of the same kind are counted
+    /// once.
     pub async fn timed<T>(&self, wait: Wait, work: impl Future<Output = T>) -> T {
         let _lasting = self.lasting(wait);
         work.await
     }
 
-    /// What the unit has been waiting for that long, if it is waiting.
+    /// Returns the kind of a wait that has been in progress for at least `long`, if any.
     pub fn lasts(&self, long: Duration) -> Option<Wait> {
         let spent = *locked(&self.spent);
         let lasts = |wait: &Wait| {
@@ -102,7 +106,7 @@ impl Meter {
             .find(lasts)
     }
 
-    /// Who is in the unit's way, as people know them; None = nobody.
+    /// Sets or clears the description of the sessions that block this work unit.
     pub fn waits_for(&self, who: Option<String>) {
         *locked(&self.waits_for) = who;
     }
@@ -143,7 +147,7 @@ impl Meter {
     }
 }
 
-/// Also after a panic: what is kept here is whole at any moment.
+/// Locks a mutex and ignores poisoning. Use it only for data that is consistent even after a panic.
 pub fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

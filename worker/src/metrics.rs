@@ -1,5 +1,5 @@
-//! The worker's metrics: counted here, exposed as OpenMetrics text. No label holds a value of a
-//! row, a password or an address.
+//! The worker's Prometheus metrics, exposed as OpenMetrics text. Labels never contain row values,
+//! passwords or addresses.
 
 use std::sync::atomic::AtomicU64;
 
@@ -12,12 +12,12 @@ use prometheus_client::registry::Registry;
 
 type Labels = Vec<(&'static str, &'static str)>;
 
-/// The end rows were counted at.
+/// The stage at which rows are counted.
 #[derive(Clone, Copy, Debug)]
 pub enum Side {
     Read,
     Written,
-    /// Read, and not written because the job's filter is not true for them.
+    /// Rows that were read but excluded by the job's filter.
     LeftOut,
 }
 
@@ -90,7 +90,8 @@ impl Metrics {
         self.running.inc();
     }
 
-    /// `outcome` None = a prepared transaction was left to whoever is told to commit it.
+    /// Records a finished work unit. `outcome` is `None` if the unit left a prepared transaction on
+    /// the target to be resolved later.
     pub fn unit_ended(&self, kind: &'static str, outcome: Option<&Outcome>) {
         self.running.dec();
         let outcome = match outcome {
@@ -122,7 +123,7 @@ impl Metrics {
         self.rows.get_or_create(&labels).get()
     }
 
-    /// OpenMetrics text.
+    /// Returns all metrics in OpenMetrics text format.
     pub fn text(&self) -> String {
         self.memory.set(resident_bytes());
         let mut text = String::new();
@@ -133,7 +134,8 @@ impl Metrics {
     }
 }
 
-/// Resident memory of this process; 0 where the system doesn't tell.
+/// Returns the resident memory of this process in bytes, or 0 if the operating system does not
+/// report it.
 pub fn resident_bytes() -> u64 {
     const PAGE_BYTES: u64 = 4096;
     let Ok(statm) = std::fs::read_to_string("/proc/self/statm") else {

@@ -1,6 +1,9 @@
-//! What limits leave to the units of this worker: each asks once a batch, and waits as long as its job's
-//! part of a rate and the load of its databases ask. A unit that must wait for long gives itself back:
-//! an open transaction is felt by others too.
+//! Enforces throttling on this worker. After each batch, a work unit waits as required by this
+//! worker's share of the job's rate limit and by the duty cycle that the leader derives from
+//! database load.
+//!
+//! A work unit that is paused for too long releases its lease, because its open transaction also
+//! affects other sessions.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -16,43 +19,43 @@ use crate::connector::Portion;
 use crate::fresh::Freshness;
 use crate::meter::locked;
 
-/// Longest rest after one batch: the servers wait for us.
+/// Maximum sleep after one batch. The servers keep statements open during the sleep.
 const REST_MAX: Duration = Duration::from_secs(5);
-/// A unit that may do nothing for this long is given back.
+/// Duration of a complete pause after which a work unit releases its lease.
 const FROZEN_MAX: Duration = Duration::from_secs(20);
-/// What wasn't used of a rate for longer than this is lost, so that no burst follows.
+/// Seconds of unused rate allowance that may accumulate. This limits bursts.
 const CREDIT: f64 = 0.5;
-/// Shorter rests are gathered.
+/// Minimum sleep. Shorter sleeps are accumulated.
 const GRAIN: Duration = Duration::from_millis(2);
-/// A batch where others are to be spared: less than a millisecond of work.
+/// Batch size below a 50% duty cycle, which is less than a millisecond of server work.
 const SMALL: usize = 16 << 10;
-/// The same where the job may go at half its speed and more.
+/// Batch size of a throttled job whose duty cycle is at least 50%.
 const MEDIUM: usize = 256 << 10;
-/// With a rate, no batch is more than this part of a second's.
+/// Minimum number of batches into which one second's rate allowance is divided.
 const OF_A_SECOND: u64 = 20;
-/// Of a row, until the first has come.
+/// Assumed row size until the first row has been read.
 const ROW_BYTES: u64 = 100;
-/// An empty cell fills a batch, too.
+/// Minimum assumed row size, because empty values also take space in a batch.
 const ROW_BYTES_MIN: u64 = 8;
 
-/// What the leader said last, and in which term.
+/// The latest throttle limits from the leader, with the leader's Raft term.
 type Told = Option<(u64, Pace)>;
 
-/// The limits of all jobs at this worker.
+/// The throttles of all jobs on this worker.
 #[derive(Debug, Default)]
 pub struct Paces(Mutex<BTreeMap<JobId, Arc<JobPace>>>);
 
-/// Those of one job.
+/// The throttle of one job, shared by its work units on this worker.
 #[derive(Debug)]
 pub struct JobPace {
     told: watch::Sender<Told>,
-    /// By [`End`].
+    /// The token buckets of source and target, indexed by [`End`].
     flows: Mutex<[Flow; 2]>,
-    /// When a unit last waited for the rate.
+    /// The time at which a work unit last had to wait for the rate limit.
     full: Mutex<Option<Instant>>,
 }
 
-/// Rows and bytes that were let through, and that might have been by now.
+/// A token bucket: the cumulative (rows, bytes) consumed and allowed.
 #[derive(Clone, Copy, Debug)]
 struct Flow {
     taken: (f64, f64),
@@ -76,7 +79,8 @@ impl Flow {
 }
 
 impl Paces {
-    /// Takes the whole set of one leader's orders; a job that isn't in it has no limits.
+    /// Replaces all throttle limits with those received from the leader. A job that is not listed
+    /// is not throttled.
     pub fn take(&self, term: u64, paces: &[Pace]) {
         let mut jobs = locked(&self.0);
         for pace in paces {
@@ -98,7 +102,7 @@ impl Paces {
         Arc::clone(locked(&self.0).entry(job).or_default())
     }
 
-    /// What the units act by, for the leader.
+    /// Returns the limits currently enforced for each job, for the report to the leader.
     pub fn held(&self, fresh: &Freshness) -> Vec<Held> {
         let holds = fresh.heard_within(Duration::from_millis(KEEP_MS));
         let jobs = locked(&self.0);
@@ -133,7 +137,8 @@ impl Default for JobPace {
 }
 
 impl JobPace {
-    /// Books the rows and bytes of a batch at each end; what must be allowed there until it may go.
+    /// Charges a batch to the token buckets of `ends`. Returns the allowance that each bucket must
+    /// reach before the batch may proceed.
     fn book(&self, ends: &[End], rate: Rate, sizes: [(u64, u64); 2]) -> [Option<(f64, f64)>; 2] {
         let mut flows = locked(&self.flows);
         let mut due = [None; 2];
@@ -147,7 +152,7 @@ impl JobPace {
         due
     }
 
-    /// How long until what is due is allowed.
+    /// Returns the time until the token buckets reach the allowances in `due`.
     fn left(&self, due: &[Option<(f64, f64)>; 2], rate: Rate) -> Duration {
         let mut flows = locked(&self.flows);
         let mut seconds: f64 = 0.0;
@@ -166,7 +171,7 @@ impl JobPace {
     }
 }
 
-/// Bytes of a batch that is felt no more than it must.
+/// Returns the batch size in bytes for the given duty cycle and rate limit.
 fn portion(pace: &Pace, row_bytes: u64) -> usize {
     let by_load = match pace.open {
         1_000.. => limits::BATCH_BYTES,
@@ -179,18 +184,18 @@ fn portion(pace: &Pace, row_bytes: u64) -> usize {
     by_load.min(usize::try_from(by_rate).unwrap_or(usize::MAX).max(1))
 }
 
-/// One unit's way through the limits of its job.
+/// Applies a job's throttle limits to one work unit.
 #[derive(Debug)]
 pub struct UnitPace {
     job: Arc<JobPace>,
     obeys: Obeys,
-    /// Work for which it hasn't rested yet.
+    /// Working time for which the work unit has not slept yet.
     spent: Mutex<Duration>,
-    /// Rows and bytes read at the source that are in no batch.
+    /// Rows and bytes that were read from the source but filtered out, and are not charged yet.
     left_out: Mutex<(u64, u64)>,
     patience: Duration,
     back: watch::Sender<bool>,
-    /// In which the unit is to read.
+    /// The batch size that the work unit must use.
     pub portion: Portion,
 }
 
@@ -209,7 +214,8 @@ impl UnitPace {
         pace
     }
 
-    /// Of one that holds nothing open between two batches: it works as others do, and waits as long as it must.
+    /// Creates a throttle that waits through pauses of any length, for a work unit that keeps no
+    /// transaction open between batches.
     pub fn patient(job: Arc<JobPace>) -> UnitPace {
         UnitPace {
             patience: Duration::MAX,
@@ -217,7 +223,8 @@ impl UnitPace {
         }
     }
 
-    /// How large a batch may be by what was said last, with rows as those of the batch before.
+    /// Updates the batch size from the latest limits and the average row size of the previous
+    /// batch.
     fn cut(&self, (rows, bytes): (u64, u64)) {
         let row_bytes = bytes.checked_div(rows);
         let row_bytes = row_bytes.map_or(ROW_BYTES, |bytes| bytes.max(ROW_BYTES_MIN));
@@ -226,14 +233,14 @@ impl UnitPace {
         self.portion.set(bytes);
     }
 
-    /// What was read at the source and goes no further counts there with the next batch.
+    /// Records filtered rows, which are charged to the source's rate limit with the next batch.
     pub fn left_out(&self, rows: u64, bytes: u64) {
         let mut left_out = locked(&self.left_out);
         *left_out = (left_out.0 + rows, left_out.1 + bytes);
     }
 
-    /// Called once a batch, with the time that went into work since the last call: returns when the next
-    /// may be worked on. Safe to drop while it waits.
+    /// Waits until throttling allows the next batch. Call it once per batch, with the working time
+    /// since the previous call. Cancel safe.
     pub async fn pass(
         &self,
         fresh: &Freshness,
@@ -261,7 +268,8 @@ impl UnitPace {
         let due = self.job.book(ends, now, [read, (rows, bytes)]);
         loop {
             let now = rate(&told.borrow_and_update());
-            // A part holds only as long as the leader can't have given it to others.
+            // This worker's share of the rate is valid only while the leader cannot have reassigned
+            // it.
             let left = if fresh.heard_within(Duration::from_millis(KEEP_MS)) {
                 self.job.left(&due, now)
             } else {
@@ -275,7 +283,7 @@ impl UnitPace {
         }
     }
 
-    /// Rests in proportion to the work, as long as that is asked for.
+    /// Sleeps in proportion to the working time, according to the current duty cycle.
     async fn rest(&self, told: &mut watch::Receiver<Told>, worked: Duration) {
         let began = Instant::now();
         let mut frozen: Option<Instant> = None;
@@ -312,7 +320,7 @@ impl UnitPace {
         }
     }
 
-    /// Ends when the unit has waited too long to be kept.
+    /// Completes when the work unit has been paused for so long that it must release its lease.
     pub async fn given_back(&self) {
         let mut back = self.back.subscribe();
         if back.wait_for(|back| *back).await.is_err() {
@@ -346,11 +354,11 @@ mod tests {
         fresh
     }
 
-    /// On a busy machine it may be less, but never more.
+    /// Only the upper bound is checked, because a busy host may achieve a lower rate.
     #[tokio::test]
     async fn a_rate_is_never_passed() {
         let (paces, fresh) = (Paces::default(), proven());
-        // Before the rate is there: it counts from then on.
+        // Start the clock first, because the allowance accrues as soon as the rate is set.
         let began = Instant::now();
         paces.take(1, &[pace(1_000, Some(10_000))]);
         let units = [(); 3].map(|()| UnitPace::new(paces.of(JobId(1)), Obeys::AsWork));
@@ -394,7 +402,7 @@ mod tests {
             began.elapsed()
         };
         assert!(timed(Obeys::AsWork).await >= 3 * work - GRAIN);
-        // Once without a rest is enough: on a busy machine other things take their time.
+        // One fast run suffices, because a busy host can delay the others.
         let mut fastest = Duration::MAX;
         for _ in 0..20 {
             fastest = fastest.min(timed(Obeys::AsFollowing).await);
@@ -413,7 +421,7 @@ mod tests {
         paces.take(1, &[pace(60, None)]);
         let unit = UnitPace::new(paces.of(JobId(1)), Obeys::AsWork);
         assert_eq!(unit.portion.bytes(), SMALL);
-        // Rows of nothing but NULLs come in batches, too.
+        // Rows that contain only NULLs are batched too.
         paces.take(1, &[pace(1_000, Some(2_000))]);
         unit.cut((5, 0));
         assert_eq!(unit.portion.bytes(), 800);
@@ -431,7 +439,7 @@ mod tests {
             () = unit.given_back() => {}
         }
         assert_eq!(paces.held(&fresh).len(), 1);
-        // Whoever has patience goes on where it is, when the pause ends.
+        // A work unit without a pause limit continues when the pause ends.
         let unit = UnitPace::patient(paces.of(JobId(1)));
         let mut passing = pin!(unit.pass(&fresh, Duration::ZERO, &End::ALL, (1, 1)));
         assert!(timeout(GRAIN, &mut passing).await.is_err());

@@ -9,7 +9,7 @@ use common::task::TaskKind;
 use crate::connector::{self, Connector, InstancePin, Result, Role};
 use crate::secret::Secrets;
 
-/// The default accepts any server.
+/// The pinned source and target servers of a job. The default accepts any server.
 #[derive(Clone, Default)]
 pub struct ServerPins {
     source: Option<InstancePin>,
@@ -24,7 +24,8 @@ impl ServerPins {
         }
     }
 
-    /// Inspection chooses the servers. Cancelling a job and unblocking writers must also work after a failover.
+    /// Returns the pins that apply to `order`. Inspection pins the servers anew. Cancelling a job
+    /// and unblocking writes accept any server, because they must also work after a failover.
     pub fn for_order(self, order: &Order) -> ServerPins {
         let Order::Run { task } = order else {
             return self;

@@ -1,5 +1,5 @@
-//! What `sterna plan` asks of both ends, in its own process: the same look as the inspect task takes,
-//! without a job, a lease or a coordinator. Changes nothing.
+//! Inspects and checks both databases for `sterna plan`. Does the same work as the inspect task,
+//! but without a job, a lease or a coordinator, and modifies nothing.
 
 use common::check::{Check, Grade};
 use common::code::Failure;
@@ -12,19 +12,21 @@ use crate::connector::{self, Result};
 use crate::secret::Secrets;
 use crate::task::inspect;
 
-/// What a job would find.
+/// The result of inspecting and checking both databases without running the job.
 pub struct Preview {
-    /// What the plan is made from.
+    /// The catalog from which the plan is built.
     pub catalog: Catalog,
-    /// Those of the catalog's notes that are about the target.
+    /// The subset of the catalog's notes that concerns the target.
     pub target_notes: Vec<String>,
-    /// What else would stop the job: tables that are at the target already, checks that fail.
+    /// Failures other than planning errors that would stop the job: existing target tables and
+    /// failed checks.
     pub problems: Vec<Failure>,
-    /// The checks that warn.
+    /// The checks that produced a warning.
     pub warnings: Vec<Check>,
 }
 
-/// Looks at both ends. `slots` is how many partitions the job's workers will copy at a time.
+/// Inspects and checks both databases. `slots` is the number of partitions that the job's workers
+/// will copy concurrently.
 pub async fn preview(spec: &JobSpec, secrets: &Secrets, slots: u32) -> Result<Preview> {
     let source = connector::open(&spec.source, secrets)?;
     let target = connector::open(&spec.target, secrets)?;
@@ -46,7 +48,7 @@ pub async fn preview(spec: &JobSpec, secrets: &Secrets, slots: u32) -> Result<Pr
     })
 }
 
-/// The statements that would define the plan's tables at an empty target, in order. Opens no
+/// Returns, in order, the DDL that would create the plan's tables on an empty target. Opens no
 /// connection.
 pub fn ddl(spec: &JobSpec, secrets: &Secrets, plan: &Plan) -> Result<Vec<String>> {
     let target = connector::open(&spec.target, secrets)?;

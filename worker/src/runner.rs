@@ -1,11 +1,10 @@
-//! Runs what the directives want: starts, tells and stops units, keeps what they said until the
-//! leader has moved on. Knows nothing of connections to coordinators.
+//! Starts, signals and stops work units to match the leader's directives, and keeps each outcome
+//! until the leader has processed it.
 //!
-//! A lease is copied at most once here: a unit that ended stays known, with what it said, until
-//! the directives no longer want it; after that its epoch is remembered, and directives that want
-//! it again (an older set that came late, or twice) get `Released`. The one exception is a prepared
-//! transaction that was left in the target: `Commit` for it (or for a lease never seen) starts a
-//! unit that finishes it.
+//! Each lease runs at most once on a worker. A finished unit is kept until the directives no longer
+//! list it. Its epoch is then remembered, so that late or duplicate directives are answered with
+//! `Released`. The only exception is `Commit`: for a transaction left prepared on the target, or
+//! for an unknown lease, it starts a unit that completes the commit.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::{Arc, LazyLock};
@@ -26,8 +25,8 @@ use crate::meter::Meter;
 use crate::unit::{Ended, Shared, UnitInput, broken};
 use crate::word::{Stop, Word, stopped};
 
-/// Units run apart from what talks to the leader: one that computes for seconds on a long value costs
-/// the worker no lease.
+/// The runtime for work units. It is separate from the leader session, so that seconds of
+/// computation on a large value cannot delay heartbeats and cost the worker its leases.
 static THREADS: LazyLock<Runtime> = LazyLock::new(|| {
     let threads = Builder::new_multi_thread()
         .thread_name("unit")
@@ -36,25 +35,25 @@ static THREADS: LazyLock<Runtime> = LazyLock::new(|| {
     threads.expect("cannot start the threads for work units")
 });
 
-/// Runs one unit; `task::run` outside tests.
+/// The function that runs one work unit. Tests replace it with a stub.
 pub type RunUnit = fn(UnitInput) -> BoxFuture<'static, Ended>;
 
-/// A unit that runs, or whose word the leader has not taken in yet.
+/// A work unit that is running, or whose outcome the leader has not processed yet.
 struct Unit {
     uid: JobUid,
     kind: &'static str,
     word: watch::Sender<Word>,
     meter: Arc<Meter>,
     running: bool,
-    /// The newest directives want it.
+    /// Whether the latest directives list this work unit.
     wanted: bool,
     said: Option<Outcome>,
-    /// It was never begun here.
+    /// Whether the work unit was released without being started.
     refused: bool,
 }
 
-/// The newest epoch of each unit that was here and is gone, oldest forgotten first: late directives
-/// are late by seconds.
+/// The highest revoked epoch of each work unit. The oldest entries are evicted first, because late
+/// directives are delayed by seconds at most.
 #[derive(Default)]
 struct History {
     newest: HashMap<(JobUid, UnitNo), Epoch>,
@@ -83,7 +82,7 @@ impl History {
     }
 }
 
-/// All units of this worker.
+/// Manages all work units of this worker.
 pub struct Runner {
     units: BTreeMap<Lease, Unit>,
     history: History,
@@ -93,7 +92,7 @@ pub struct Runner {
     prepared_sender: mpsc::Sender<(Lease, Loaded)>,
     shared: Arc<Shared>,
     run: RunUnit,
-    /// New work is given back at once.
+    /// Whether new work units are released instead of started.
     closed: bool,
 }
 
@@ -113,14 +112,16 @@ impl Runner {
         }
     }
 
-    /// Takes the whole wanted set; true = there is something new to say.
+    /// Starts, stops and commits work units to match the complete list of directives. Returns true
+    /// if there is a new outcome to report.
     pub fn take(&mut self, wanted: Vec<Directive>) -> bool {
         let commits: BTreeSet<Lease> = wanted
             .iter()
             .filter(|directive| directive.order == Order::Commit)
             .map(|directive| directive.lease)
             .collect();
-        // What was left prepared, or never begun, counts as unknown once it is to be committed.
+        // To commit a unit that was left prepared or never started, treat it as unknown, which
+        // starts it.
         let known = self.units.iter().filter(|(lease, unit)| {
             let left = matches!(unit.said, Some(Outcome::Prepared(_))) || unit.refused;
             !(left && !unit.running && commits.contains(lease))
@@ -196,7 +197,7 @@ impl Runner {
             return;
         };
         if unit.running {
-            // The leader knows that it is prepared: it decided.
+            // The leader has decided to commit, so the prepare acknowledgement is no longer needed.
             unit.said = None;
             unit.word
                 .send_if_modified(|word| !std::mem::replace(&mut word.commit, true));
@@ -216,7 +217,7 @@ impl Runner {
         }
     }
 
-    /// Stops every unit; what they say is kept for the next leader.
+    /// Stops all work units. Their outcomes are kept for the next leader.
     pub fn stop_all(&mut self, stop: Stop) {
         for unit in self.units.values_mut().filter(|unit| unit.running) {
             tell_to_stop(unit, stop);
@@ -224,14 +225,14 @@ impl Runner {
         self.shared.snapshots.keep_only(&[]);
     }
 
-    /// From now on new work is given back at once.
+    /// Stops accepting work. Work units assigned from now on are released immediately.
     pub fn close(&mut self) {
         self.closed = true;
     }
 
-    /// Waits until a unit has something to say or ends. Safe to drop at any time.
+    /// Waits until a work unit prepares its transaction or finishes. Cancel safe.
     pub async fn event(&mut self) {
-        // In this order: a unit says that it is prepared before it ends.
+        // The order matters: a unit reports that it is prepared before it finishes.
         tokio::select! {
             biased;
             Some((lease, loaded)) = self.prepared.recv() => self.prepared(lease, loaded),
@@ -280,12 +281,12 @@ impl Runner {
         running.map(|(lease, _)| *lease).collect()
     }
 
-    /// Nothing runs.
+    /// Returns whether no work unit is running.
     pub fn is_idle(&self) -> bool {
         self.tasks.is_empty()
     }
 
-    /// Nothing runs and the leader has taken in every word.
+    /// Returns whether no work unit is running and the leader has processed all outcomes.
     pub fn is_empty(&self) -> bool {
         self.units.is_empty()
     }
@@ -307,7 +308,7 @@ impl Runner {
             .collect()
     }
 
-    /// The uid of each job with a unit here.
+    /// Returns the unique id of each job that has a work unit on this worker.
     pub fn jobs(&self) -> BTreeMap<JobId, JobUid> {
         let jobs = self
             .units
@@ -316,7 +317,7 @@ impl Runner {
         jobs.collect()
     }
 
-    /// Cuts off whatever still runs.
+    /// Aborts all work units that are still running.
     pub async fn abandon(&mut self) {
         self.tasks.shutdown().await;
     }
@@ -335,7 +336,7 @@ fn kind_of(order: &Order) -> &'static str {
     }
 }
 
-/// Resolves some time after the unit was told to stop.
+/// Completes when the grace period after a work unit's stop signal has expired.
 async fn overdue(mut word: watch::Receiver<Word>) {
     stopped(&mut word).await;
     sleep(Duration::from_millis(limits::UNIT_STOP_MS)).await;

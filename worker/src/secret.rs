@@ -1,4 +1,5 @@
-//! Passwords: found by reference, kept in a type that can't be printed.
+//! Resolves references to secrets (in-process values, environment variables and files) into a type
+//! that cannot be printed.
 
 use std::collections::BTreeMap;
 use std::panic::RefUnwindSafe;
@@ -12,14 +13,15 @@ use crate::connector::{Error, Result};
 
 type Lookup = Arc<dyn Fn() -> SecretString + Send + Sync + RefUnwindSafe>;
 
-/// What `sterna clone` hands to the worker in its own process.
+/// Resolves secret references, and holds the passwords that `sterna clone` passes to its embedded
+/// worker.
 #[derive(Clone, Default)]
 pub struct Secrets {
     session: BTreeMap<String, Lookup>,
 }
 
 impl Secrets {
-    /// Keeps the password of "source" or "target" for this process.
+    /// Stores a password in this process under `name`, which is "source" or "target".
     pub fn insert(&mut self, name: &str, password: SecretString) {
         self.insert_with(name, move || password.clone());
     }
@@ -33,7 +35,8 @@ impl Secrets {
         self.session.insert(name.to_owned(), Arc::new(lookup));
     }
 
-    /// The source of the endpoint's password. Fails if the password cannot be read now.
+    /// Returns a handle that reads the endpoint's password on demand. Fails if the password cannot
+    /// be read now.
     pub fn password(&self, endpoint: &Endpoint) -> Result<Password> {
         self.resolve(endpoint)?;
         Ok(Password {
@@ -42,13 +45,13 @@ impl Secrets {
         })
     }
 
-    /// The endpoint's password, None if it has none.
+    /// Returns the endpoint's password, or `None` if it has none.
     pub fn resolve(&self, endpoint: &Endpoint) -> Result<Option<SecretString>> {
         let password = endpoint.password.as_ref();
         password.map(|password| self.find(password)).transpose()
     }
 
-    /// What a reference leads to.
+    /// Returns the value of the referenced secret.
     pub fn find(&self, secret: &SecretRef) -> Result<SecretString> {
         let missing = |what: String| Error::permanent(Code::AccessDenied, what);
         match secret {
@@ -81,8 +84,8 @@ pub struct Password {
 }
 
 impl Password {
-    /// The current value, or None if the endpoint has no password. Errors are transient, because a file may be
-    /// missing briefly while it is replaced.
+    /// Returns the current password, or `None` if the endpoint has none. Errors are transient,
+    /// because a file may be missing briefly while it is replaced.
     pub fn current(&self) -> Result<Option<SecretString>> {
         let value = self
             .reference

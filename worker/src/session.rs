@@ -1,6 +1,8 @@
-//! The worker's life: finds the leader, reports, takes directives; keeps its units running while
-//! nobody leads, up to a point; ends when it is told to. Level-triggered both ways: a report says
-//! everything anew, directives are the whole wanted set, so no single message matters.
+//! The worker's main loop: connects to the leader, sends reports, applies directives and handles
+//! shutdown. Without a leader, work units keep running for a limited time.
+//!
+//! The protocol is level-triggered in both directions. Each report contains the worker's full state
+//! and each set of directives lists all assigned work, so any single message may be lost.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,10 +27,10 @@ use crate::unit::Shared;
 use crate::word::Stop;
 use crate::{Figures, Wish};
 
-/// A worker without a leader says so after this long: an election takes less.
+/// Time without a leader after which the worker logs a warning. A normal election takes less.
 const TOLD_AFTER: Duration = Duration::from_secs(3);
 
-/// What a session is made of.
+/// The components and settings of a worker's main loop.
 pub struct Parts {
     pub hello: WorkerHello,
     pub coordinators: Vec<String>,
@@ -40,34 +42,36 @@ pub struct Parts {
     pub drain: Duration,
 }
 
-/// One worker, from start to end.
+/// The state of a worker's main loop, from startup to shutdown.
 pub struct Session {
     parts: Parts,
     dialer: Dialer,
     tick: Interval,
     pulse: Pulse,
-    /// Highest term heard; directives of an older one come from a leader that was.
+    /// The highest Raft term seen. Directives with an older term come from a deposed leader.
     term: u64,
     heard_at: Instant,
-    /// How long to go on without a leader; None until the first one said so.
+    /// Time for which work units may run without a leader, or `None` until the first directives
+    /// arrive.
     self_stop: Option<Duration>,
-    /// The units were stopped because no leader was heard, and none was heard since.
+    /// Whether the work units were stopped for lack of a leader, and no leader has been heard
+    /// since.
     stopped_alone: bool,
-    /// Whether it was said that no leader ever answered.
+    /// Whether the warning about a leader that never sent directives has been logged.
     ignored: bool,
-    /// The handle is gone: nobody can wish any more.
+    /// Whether the worker's handle was dropped, which counts as a request to stop.
     orphaned: bool,
     stop_at: Option<Instant>,
     gone_at: Option<Instant>,
 }
 
-/// Why a session with a coordinator ended.
+/// The reason why a connection to a coordinator ended.
 enum Parting {
-    /// All is done and said.
+    /// The worker has finished shutting down.
     Done,
-    /// Ask further, first where this points to.
+    /// The connection was lost. The value is a leader hint to try first.
     Lost(Option<String>),
-    /// It speaks for an older term.
+    /// The coordinator sent directives of an older Raft term.
     Stale,
 }
 
@@ -91,7 +95,7 @@ impl Session {
         }
     }
 
-    /// Runs until it is told to end.
+    /// Runs the worker's main loop until shutdown.
     pub async fn run(mut self) {
         let mut round = self.dialer.first();
         while let Some(link) = self.find_leader(round).await {
@@ -112,7 +116,8 @@ impl Session {
         self.parts.runner.abandon().await;
     }
 
-    /// Asks round after round while the units go on; None = all is done.
+    /// Retries until a leader accepts the connection, while work units keep running. Returns `None`
+    /// if the worker shuts down first.
     async fn find_leader(&mut self, round: Round) -> Option<Link> {
         let mut dialing = Box::pin(dial::dial(round, self.report()));
         let since = Instant::now();
@@ -182,7 +187,8 @@ impl Session {
         }
     }
 
-    /// A leader that hears and never answered has another worker of this name.
+    /// Warns once if the leader has never sent directives, which usually means that another worker
+    /// has the same name.
     fn tell_of_silence(&mut self) {
         if self.self_stop.is_none() && !self.ignored {
             let name = &self.parts.hello.name;
@@ -195,7 +201,8 @@ impl Session {
         }
     }
 
-    /// None = from an older term; Some(true) = there is something to say at once.
+    /// Applies directives from the leader. Returns `None` if they have an older term, otherwise
+    /// whether a report must be sent immediately.
     fn take(&mut self, message: v1::Directives) -> Option<bool> {
         let orders = message.orders();
         let read = orders.and_then(|orders| Ok((Directives::try_from(message)?, orders)));
@@ -225,19 +232,21 @@ impl Session {
         self.parts
             .figures
             .send_if_modified(|figures| figures.worker.replace(worker) != Some(worker));
-        // Before the runner: what begins now begins by these.
+        // Update the throttles first, so that new work units start with the new limits.
         let shared = &self.parts.shared;
         shared.paces.take(directives.term, &orders.paces);
         shared.watching.take(orders.watches, &shared.secrets);
         let news = self.parts.runner.take(directives.wanted);
-        // After the runner: a unit that learns that all is well must have learnt that it isn't.
+        // Extend lease validity last, so that a revoked unit sees its stop signal before the
+        // extension.
         let fresh = &self.parts.shared.fresh;
         self.pulse
             .heard(directives.heard, directives.keep_ms, fresh);
         Some(news)
     }
 
-    /// One thing that happens whether or not somebody leads. Safe to drop while it waits.
+    /// Handles one event that is independent of the leader: a work unit event, a shutdown request,
+    /// a load measurement or a timer tick. Cancel safe.
     async fn step(&mut self) {
         tokio::select! {
             () = self.parts.runner.event() => {}
@@ -260,8 +269,8 @@ impl Session {
         let now = Instant::now();
         match wish {
             Wish::Run => {}
-            // What the leader gave before it heard of the drain is finished too: given back, it
-            // would be handed out under a new epoch and count as redone.
+            // Also finish work that the leader assigned before it learned of the drain. Released
+            // work would be reassigned with a new epoch and count as a retry.
             Wish::Drain => self.stop_at = Some(now + self.parts.drain),
             Wish::Stop => {
                 self.stop_at = Some(now);
@@ -290,7 +299,8 @@ impl Session {
         }
     }
 
-    /// Nothing runs, and the leader knows it or was given the time to hear it.
+    /// Returns whether shutdown is complete: no work unit is running, and the leader has processed
+    /// all outcomes or the wait for that has timed out.
     fn is_done(&self) -> bool {
         let runner = &self.parts.runner;
         let said = || runner.is_empty() || self.gone_at.is_some_and(|at| at <= Instant::now());
@@ -349,8 +359,7 @@ impl Session {
     }
 }
 
-/// The last report is on its way and none will follow; the coordinator ends the stream once it
-/// has read it.
+/// Waits, with a timeout, for the coordinator to read the final report and close the stream.
 async fn hang_up(mut directives: tonic::Streaming<v1::Directives>) {
     let deadline = Duration::from_millis(limits::GOODBYE_MS);
     let heard = timeout(deadline, async {

@@ -1,5 +1,5 @@
-//! The session and the runner against a coordinator that is told what to say, with units that do
-//! nothing but wait for a word.
+//! Tests of the worker's main loop and work unit runner, with a scripted coordinator and stub work
+//! units that only wait for signals.
 
 use std::time::{Duration, Instant};
 
@@ -16,15 +16,16 @@ use crate::unit::{Ended, UnitInput};
 use crate::word::{Stop, stopped};
 use crate::{WorkerConfig, WorkerHandle, start_with};
 
-/// What takes less doesn't wait for a silence or a farewell (2 s each). The fastest of so many attempts counts: a
-/// busy machine may be slow once.
+/// Time limit showing that neither the silence timeout nor the shutdown timeout (2 s each) was
+/// awaited. The fastest of several attempts counts, because a busy host may be slow once.
 const AT_ONCE: Duration = Duration::from_secs(1);
 const ATTEMPTS: u64 = 5;
 
 const INSTANT: TaskNo = TaskNo(7);
 const PANICKY: TaskNo = TaskNo(13);
 
-/// A partition says "prepared" at once and waits; a task waits to be stopped.
+/// Runs a stub work unit. A partition reports that it is prepared and waits for a signal; a task
+/// waits to be stopped.
 fn stub(input: UnitInput) -> BoxFuture<'static, Ended> {
     async move {
         let lease = input.directive.lease;
@@ -186,7 +187,7 @@ async fn directives_of_an_older_term_are_ignored() {
     new.want(vec![wanted.clone()]);
     new.report("a running task", |report| report.running == [lease])
         .await;
-    // The old leader wants nothing of this worker.
+    // The old leader assigns no work to this worker.
     new.role(Role::Follows(Some(old.address())));
     until("the old leader to be tried", || {
         (old.sessions() > 0).then_some(())
@@ -269,7 +270,7 @@ async fn a_drain_finishes_what_was_given_and_stopping_gives_everything_back() {
         leader
             .report("both units to start", |report| report.running == both)
             .await;
-        // In one report: the worker may be gone before there is another.
+        // Expect both in one report, because the worker may exit before sending another.
         let released = |report: &common::directive::Report| {
             both.iter().all(|lease| {
                 let mut acks = report.acks.iter();
@@ -340,7 +341,7 @@ async fn a_lease_that_was_taken_away_is_not_begun_again() {
     leader
         .report("it ended", |report| report.running.is_empty())
         .await;
-    // An older set, sent again.
+    // Send the older directives again.
     leader.want(vec![run.clone()]);
     assert_eq!(leader.ack(lease).await, Outcome::Released);
     assert_eq!(worker.figures().running, 0, "the revoked lease was restarted");

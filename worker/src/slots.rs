@@ -1,5 +1,5 @@
-//! What following has made at a source and nobody removed: for `sterna operator slot`, in its own
-//! process.
+//! Lists and drops the replication slots and other CDC resources that jobs left on a source.
+//! Implements `sterna operator slot`, which needs no cluster.
 
 use common::code::{Code, Failure};
 use common::job::Endpoint;
@@ -7,13 +7,13 @@ use common::job::Endpoint;
 use crate::connector::{self, Error, Kept, Result};
 use crate::secret::Secrets;
 
-/// Everything of the kind, whoever's it is.
+/// Lists the replication slots and other CDC resources of all Sterna jobs on the source.
 pub async fn list(source: &Endpoint, secrets: &Secrets) -> Result<Vec<Kept>> {
     let source = connector::open(source, secrets)?;
     source.followable()?.kept().await
 }
 
-/// Removes the one of that name, unless its job is at work.
+/// Drops the named replication slot or CDC resource. Fails if its job is running.
 pub async fn drop(source: &Endpoint, secrets: &Secrets, name: &str) -> Result<()> {
     let source = connector::open(source, secrets)?;
     let refused = |what: String, fix: &str| {

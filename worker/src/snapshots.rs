@@ -12,13 +12,14 @@ use common::snapshot::SnapshotTask;
 use crate::connector::Result;
 use crate::connector::snapshot::{Snapshot, lost};
 
-/// See the module.
+/// The source snapshots that this worker holds, keyed by lease.
 #[derive(Default)]
 pub struct Snapshots(Mutex<BTreeMap<Lease, Entry>>);
 
 struct Entry {
     snapshot: Arc<dyn Snapshot>,
-    /// The leader has made this worker a holder. Until then nothing is read in the snapshot.
+    /// Whether the leader has confirmed this worker as a holder of the snapshot. Until then, the
+    /// snapshot is not read.
     is_confirmed: bool,
 }
 
@@ -40,7 +41,7 @@ impl Snapshots {
         self.entries().insert(hold_lease(opening), entry);
     }
 
-    /// The snapshot in which the job's units read.
+    /// Returns the snapshot in which the job's work units read.
     pub fn of_job(&self, job: JobId) -> Result<Arc<dyn Snapshot>> {
         let entries = self.entries();
         let found = entries

@@ -1,4 +1,4 @@
-//! What a unit of work is given by its worker, and how it ends. Tasks know nothing else of each other.
+//! The inputs, context and result of a work unit. Tasks access the worker only through these types.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,41 +27,43 @@ use crate::snapshots::Snapshots;
 use crate::watching::Watching;
 use crate::word::Word;
 
-/// What all units of a worker share.
+/// The services shared by all work units of a worker.
 pub struct Shared {
     pub contexts: Contexts,
     pub secrets: Secrets,
     pub metrics: Metrics,
-    /// Whether the leader can have given our leases away.
+    /// The period for which this worker's leases are known to be valid.
     pub fresh: Freshness,
     pub attending: Attending,
     pub snapshots: Snapshots,
-    /// What limits leave to units here, and what this worker asks of databases for all.
+    /// The throttles of the jobs that run on this worker.
     pub paces: Paces,
     pub watching: Watching,
-    /// Whether it runs programs that a job names.
+    /// Whether this worker may run hook programs specified by jobs.
     pub exec_hooks: bool,
 }
 
-/// How a unit ended.
+/// The way in which a work unit ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ended {
     Said(Outcome),
-    /// T stays prepared in the target, for whoever is told to end it.
+    /// The transaction remains prepared on the target until the leader directs a worker to resolve
+    /// it.
     Left,
 }
 
-/// Everything a unit is started with.
+/// The inputs with which a work unit is started.
 pub struct UnitInput {
     pub directive: Directive,
     pub shared: Arc<Shared>,
     pub meter: Arc<Meter>,
     pub word: watch::Receiver<Word>,
-    /// Says that T is prepared while the unit goes on to wait for the decision.
+    /// The channel on which the work unit reports its prepared transaction before it waits for the
+    /// commit decision.
     pub prepared: mpsc::Sender<(Lease, Loaded)>,
 }
 
-/// What a task works with.
+/// The lease, job and worker services available to a running work unit.
 pub struct TaskContext {
     pub lease: Lease,
     pub job: Arc<JobContext>,
@@ -73,13 +75,13 @@ pub struct TaskContext {
     pub pins: ServerPins,
 }
 
-/// What went wrong is what came of the unit.
+/// Converts an error into the failed outcome of a work unit.
 pub fn failed(error: Error) -> Ended {
     let Error { class, failure } = error;
     Ended::Said(Outcome::Failed { class, failure })
 }
 
-/// A unit that was lost inside this process.
+/// Returns the transient failure of a work unit that panicked or was aborted inside this process.
 pub fn broken(what: impl Into<String>) -> Ended {
     Ended::Said(Outcome::Failed {
         class: ErrorClass::Transient,
@@ -103,7 +105,8 @@ impl TaskContext {
         self.job.plan.as_ref().ok_or_else(missing)
     }
 
-    /// The snapshot in which the source must be read; None unless the job is in snapshot mode.
+    /// Returns the snapshot in which the source must be read, or `None` unless the job is in
+    /// snapshot mode.
     pub fn snapshot(&self) -> Result<Option<Arc<dyn Snapshot>>> {
         self.plan()?
             .snapshot
@@ -111,25 +114,25 @@ impl TaskContext {
             .transpose()
     }
 
-    /// One table of the plan.
+    /// Returns the plan of one table.
     pub fn table(&self, no: TableNo) -> Result<TablePlan> {
         let missing = || Error::permanent(Code::Internal, format!("table {no} is not in the job's plan"));
         let table = self.plan()?.tables.get(no.0 as usize);
         table.cloned().ok_or_else(missing)
     }
 
-    /// Says whether the lease is still ours, see [`Current`].
+    /// Returns a handle for checking that this work unit's lease is still valid.
     pub fn current(&self) -> Current {
         self.shared.fresh.of(self.word.clone())
     }
 
-    /// Called once a batch, with the time that went into work since the last call: returns when the
-    /// limits of the job allow the next one.
+    /// Waits until the job's throttle allows the next batch. Call it once per batch, with the
+    /// working time since the previous call.
     pub async fn pass(&self, worked: Duration, ends: &[End], size: (u64, u64)) {
         self.pace.pass(&self.shared.fresh, worked, ends, size).await;
     }
 
-    /// T of this unit, if it is a partition.
+    /// Returns the transaction id of this work unit. Fails if the unit is not a partition.
     pub fn txn(&self) -> Result<TxnId> {
         match self.lease.unit {
             Unit::Partition(partition) => Ok(TxnId {
@@ -144,14 +147,15 @@ impl TaskContext {
         }
     }
 
-    /// Runs a create, index or foreign-key task at the target.
+    /// Runs a DDL task on the target with the plan's tables and objects.
     pub async fn define(&self, kind: TaskKind) -> Result<TaskResult> {
         let plan = self.plan()?;
         let (tables, objects) = (plan.tables.clone(), plan.objects.clone());
         self.define_with(kind, tables, objects).await
     }
 
-    /// The same, with the plan's tables and objects as they are at the source by now.
+    /// Runs a DDL task on the target with the given tables and objects, which may be newer than the
+    /// plan's.
     pub async fn define_with(
         &self,
         kind: TaskKind,
@@ -166,7 +170,7 @@ impl TaskContext {
         Ok(TaskResult::Done)
     }
 
-    /// What a definition task is given.
+    /// Builds the connector request for a DDL task.
     pub fn work(
         &self,
         kind: TaskKind,
@@ -189,9 +193,9 @@ impl TaskContext {
         })
     }
 
-    /// Says `PrepareAck`; the unit goes on.
+    /// Reports the prepared transaction (`PrepareAck`) while the work unit keeps running.
     pub async fn say_prepared(&self, loaded: Loaded) {
-        // The runner is gone only when the whole worker is.
+        // Sending fails only if the whole worker has stopped.
         let _ = self.prepared.send((self.lease, loaded)).await;
     }
 

@@ -1,5 +1,5 @@
-//! Beside every unit: when it waits long for one end, that end is asked who is in its way, so that
-//! people are told at once and by name, not when patience has ended.
+//! Monitors a work unit for long database waits and queries the server for the blocking sessions,
+//! so that the job's status names them before a timeout occurs.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -12,13 +12,15 @@ use crate::meter::Wait;
 use crate::unit::TaskContext;
 
 const LOOK: Duration = Duration::from_millis(500);
-/// A wait is long from here on.
+/// Duration of a wait after which the blocking sessions are queried.
 const LONG: Duration = Duration::from_secs(2);
-/// Between two questions to a server; it grows while nobody is in the way, as when a server is busy.
+/// Initial interval between queries for blocking sessions. It doubles while none is found, as on a
+/// server that is merely busy.
 const AGAIN: Duration = Duration::from_secs(5);
 const SELDOM: Duration = Duration::from_secs(60);
 
-/// Never ends: it is dropped with the unit. `task`: None = a partition.
+/// Reports the sessions that block a work unit until the future is dropped. `task` is `None` for a
+/// partition.
 pub async fn watch(ctx: &TaskContext, task: Option<&TaskKind>) -> Infallible {
     let waiting = match task {
         Some(TaskKind::Secure) => Waiting::Open,
@@ -29,7 +31,8 @@ pub async fn watch(ctx: &TaskContext, task: Option<&TaskKind>) -> Infallible {
     loop {
         sleep(LOOK).await;
         let Some(wait) = ctx.meter.lasts(LONG) else {
-            // A lock that is asked for again and again is one wait for people.
+            // Keep showing the blocker for a while, so that repeated attempts to get a lock appear
+            // as one wait.
             if named.is_some_and(|at| at.elapsed() > 2 * AGAIN) {
                 ctx.meter.waits_for(None);
                 named = None;
@@ -43,7 +46,7 @@ pub async fn watch(ctx: &TaskContext, task: Option<&TaskKind>) -> Infallible {
             Wait::Decision => continue,
         };
         let Ok(end) = end else { continue };
-        // Who can't be asked has nothing to say: the unit itself tells what is wrong.
+        // Ignore errors, because the work unit reports connection problems itself.
         let asked = timeout(AGAIN, end.waits_for(waiting)).await;
         let found = asked.ok().and_then(Result::ok).flatten();
         named = found.as_ref().map(|_| Instant::now());

@@ -1,6 +1,7 @@
-//! What this worker asks on behalf of all workers of a job: how busy its databases are, how far replicas
-//! are behind, whoever else may say no. Keeps the newest answers for the next report; what they mean
-//! is decided by the leader.
+//! Monitors throttling inputs on behalf of all workers of a job: database load, replica lag, and
+//! external HTTP or command checks.
+//!
+//! The latest measurements are kept for the next report. The leader decides how to throttle.
 
 mod ask;
 
@@ -18,29 +19,29 @@ use crate::Asks;
 use crate::meter::locked;
 use crate::secret::Secrets;
 
-/// An answer older than this is none.
+/// Age after which a measurement is treated as unavailable.
 const STALE: Duration = Duration::from_secs(4);
 
-/// All jobs this worker watches for.
+/// Measures throttling inputs for the jobs that the leader assigned to this worker.
 pub struct Watching {
     asks: Asks,
     jobs: Mutex<BTreeMap<JobId, Watched>>,
     news: Arc<Notify>,
 }
 
-/// What is dropped asks no more.
+/// The polling tasks and measurements of one job. Dropping it stops the polling.
 struct Watched {
     watch: Watch,
     answers: Arc<Answers>,
     _asking: JoinSet<()>,
 }
 
-/// The newest answers, and when they came.
+/// The latest measurements for one job, with their timestamps.
 #[derive(Default)]
 pub struct Answers {
     said: Mutex<BTreeMap<Subject, (Answer, Instant)>>,
     probe: Mutex<Option<(Probe, Instant)>>,
-    /// The server at which reads are timed now.
+    /// The address of the server whose read latency is being measured.
     timed: Mutex<Option<String>>,
     also: Mutex<Option<String>>,
     news: Arc<Notify>,
@@ -62,7 +63,7 @@ impl Answers {
         *locked(&self.timed) = server.map(str::to_owned);
     }
 
-    /// The same server's other name.
+    /// Records a second address of the source server, under which the job uses it as the target.
     pub fn is_also(&self, server: Option<String>) {
         *locked(&self.also) = server;
     }
@@ -77,12 +78,14 @@ impl Watching {
         }
     }
 
-    /// Returns once there is an answer that a job waits for: the first look at its source.
+    /// Waits for the first latency measurement of a job's source, which the job needs before it
+    /// proceeds.
     pub async fn news(&self) {
         self.news.notified().await;
     }
 
-    /// Takes the whole set: what isn't in it is asked no more, what is another one is asked anew.
+    /// Replaces the set of monitored jobs. Polling stops for jobs that are not listed and restarts
+    /// for jobs whose settings changed.
     pub fn take(&self, watches: Vec<Watch>, secrets: &Secrets) {
         let mut jobs = locked(&self.jobs);
         jobs.retain(|job, watched| {

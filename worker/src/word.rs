@@ -1,26 +1,27 @@
-//! What a running unit is told from outside.
+//! The commit and stop signals that a worker sends to a running work unit.
 
 use tokio::sync::watch;
 
-/// Why a unit must stop.
+/// The reason why a work unit must stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stop {
-    /// The lease is no longer ours, or no leader is heard. What is prepared for good is not ours
-    /// to roll back: its decision may be Commit by now.
+    /// The lease was revoked or the leader is unreachable. The work unit must not roll back a
+    /// durably prepared transaction, because the leader may have decided to commit it.
     Away,
-    /// The worker ends: what is undecided is rolled back and given back.
+    /// The worker is shutting down. Undecided transactions are rolled back and their work units
+    /// released.
     Shutdown,
 }
 
-/// What a running unit is told; it only ever grows.
+/// The signals sent to a running work unit. Once set, a signal is never cleared.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Word {
-    /// The decision is in the log.
+    /// Whether the decision to commit is recorded in the Raft log.
     pub commit: bool,
     pub stop: Option<Stop>,
 }
 
-/// Resolves when the unit must stop, whatever the reason; a runner that is gone is one.
+/// Waits until the work unit is signalled to stop or its runner is dropped.
 pub async fn stopped(word: &mut watch::Receiver<Word>) {
     // An error means that the sender is gone.
     let _ = word.wait_for(|word| word.stop.is_some()).await;

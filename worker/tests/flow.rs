@@ -1,5 +1,5 @@
-//! The way of a job through a worker, with real SQLite files at both ends and a coordinator that
-//! is told what to say.
+//! Tests of a copy job's lifecycle in a real worker, with SQLite files as source and target and a
+//! scripted coordinator.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -58,7 +58,7 @@ async fn worker_of(name: &str, leader: &Fake) -> WorkerHandle {
 }
 
 impl Rig {
-    /// A source with two tables, a job over it, nothing run yet.
+    /// Creates a source with two tables and a job for it, without running any task.
     async fn new() -> Rig {
         let dir = TempDir::new().expect("a temporary directory");
         let source = dir.path().join("source.db");
@@ -80,7 +80,7 @@ impl Rig {
         };
         let target = dir.path().join("target.db");
         let mut spec = JobSpec::new("flow", end(&source), end(&target));
-        // The fake leader orders no snapshot.
+        // The fake leader does not schedule snapshot tasks.
         spec.follow = common::job::FollowMode::Off;
         (
             spec.split_bytes_min,
@@ -107,7 +107,7 @@ impl Rig {
         }
     }
 
-    /// Inspected, planned and created.
+    /// Creates a fixture whose job has been inspected and planned, and whose target tables exist.
     async fn ready() -> Rig {
         let mut rig = Rig::new().await;
         let said = rig.task(TaskKind::Inspect { slots: 2 }).await;
@@ -191,7 +191,7 @@ impl Rig {
         self.directive(Unit::Partition(spec.partition), epoch, Order::Commit)
     }
 
-    /// Waits until T is prepared.
+    /// Assigns a partition to the worker and waits until its transaction is prepared.
     async fn prepared(&self, spec: &PartitionSpec, epoch: u32) -> Loaded {
         let directive = self.prepare(spec, epoch);
         let lease = directive.lease;
@@ -337,7 +337,7 @@ async fn a_lease_that_is_taken_away_leaves_nothing_behind() {
     let idle = || (rig.worker.figures().running == 0).then_some(());
     until("the work unit to stop", idle).await;
     assert_eq!(rig.count("users").await + rig.count("notes").await, 0);
-    // The file is free for the next owner at once.
+    // The next owner can lock the file immediately.
     let again = tokio::time::timeout(Duration::from_secs(60), rig.prepared(&spec, 2)).await;
     assert!(again.is_ok(), "the target is still locked");
     rig.committed(&rig.leader, &spec, 2).await;

@@ -1,8 +1,9 @@
-//! The manifest: which objects a backup is made of, and what each must be. It is written last; the
-//! rest of a backup means nothing without it.
+//! The backup manifest, which lists every object of a backup with its size and checksum. It is
+//! written last; a backup without a manifest is incomplete.
 //!
-//! Its last field is the SHA-256 of all text before that field's line, and it holds the SHA-256 of
-//! every object: one digest vouches for the whole. `head -n -2 manifest.json | sha256sum` checks it.
+//! The last field is the SHA-256 of all preceding lines. Since the manifest holds the SHA-256 of
+//! every object, that one checksum covers the whole backup. `head -n -2 manifest.json | sha256sum`
+//! recomputes it.
 
 use std::collections::BTreeSet;
 
@@ -17,45 +18,49 @@ use crate::digest::Digest;
 use crate::limits::MESSAGE_BYTES_MAX;
 use crate::schema::Engine;
 
-/// The newest format that this version reads; it writes [`Kind::format`].
+/// The newest manifest format that this version can read. The format written depends on
+/// [`Kind::format`].
 pub const FORMAT: u32 = 2;
 
-/// How the seal's line begins.
+/// Start of the line that holds the manifest's own checksum.
 const SEAL: &str = "  \"sha256\": \"";
 
 /// The longest job id, version, server identity or file path.
 const FIELD_BYTES_MAX: usize = 4_096;
 
-/// One whole backup.
+/// The metadata and object list of one complete backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
     pub format: u32,
-    /// The version that wrote it.
+    /// The Sterna version that wrote the backup.
     pub sterna: String,
     pub kind: Kind,
-    /// The backup this one holds the changes since; None = it stands alone.
+    /// The backup that this incremental backup is based on; `None` for a full backup.
     #[serde(default)]
     pub parent: Option<String>,
-    /// The job that made it: see [`crate::id::JobUid`].
+    /// The `JobUid` of the job that created the backup.
     pub job: String,
     pub began: Moment,
     pub ended: Moment,
     pub source: Source,
-    /// Changes begin behind this point of the source's log.
+    /// The change log position after which the changes of an incremental backup begin.
     #[serde(default)]
     pub from: Option<Position>,
-    /// The source's rows are as of this point of its log; None = it stood still meanwhile.
+    /// The change log position at which the backup is consistent; `None` if it was taken without
+    /// the change log.
     #[serde(default)]
     pub to: Option<Position>,
-    /// See [`Manifest::until`]; None = the source's log wasn't read.
+    /// The backup's recovery point (see [`Manifest::until`]); `None` if the change log was not
+    /// read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until: Option<Moment>,
     pub schema: Stored,
     pub tables: Vec<Table>,
-    /// Of an incremental one: the list of the transactions that its files of changes are about.
+    /// For an incremental backup, the files that list the source transactions to which its changes
+    /// belong.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub transactions: Vec<DataObject>,
-    /// What of the source isn't in it, a line each.
+    /// One line for each source object or property that the backup omits.
     #[serde(default)]
     pub notes: Vec<String>,
 }
@@ -63,14 +68,15 @@ pub struct Manifest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
-    /// Every row.
+    /// A backup of all rows.
     Full,
-    /// What changed since its parent.
+    /// A backup of the changes since the parent backup.
     Incremental,
 }
 
 impl Kind {
-    /// Whoever knows the first format alone would take changes for rows.
+    /// Returns the manifest format to write. Incremental backups use format 2, because a format 1
+    /// reader would mistake their changes for rows.
     pub fn format(self) -> u32 {
         match self {
             Kind::Full => 1,
@@ -79,25 +85,26 @@ impl Kind {
     }
 }
 
-/// Where the rows are from.
+/// The database that a backup was taken from.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Source {
     pub engine: Engine,
-    /// As the server said it.
+    /// The version string reported by the server.
     pub version: String,
-    /// Which server's log the positions are of.
+    /// The identity of the server whose change log the manifest's positions refer to.
     #[serde(default)]
     pub identity: Option<String>,
-    /// What the database is called at its server.
+    /// The name of the database on the source server.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub database: Option<String>,
-    /// None in backups of versions that did not record it.
+    /// The source location and table selection; `None` if written by a Sterna version that did not
+    /// record them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scope: Option<Scope>,
 }
 
 impl Source {
-    /// None if the backup does not record its selection.
+    /// Returns the backup's table selection, or `None` if it was not recorded.
     pub fn selection(&self) -> Option<&Selection> {
         self.scope.as_ref().map(|scope| &scope.selection)
     }
@@ -108,39 +115,41 @@ impl Source {
     }
 }
 
-/// A table's rows; in an incremental backup its changes, in their order.
+/// The data files of one table: its rows in a full backup, or its changes in log order in an
+/// incremental backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Table {
-    /// As [`crate::schema::TableSchema::full_name`] has it.
+    /// The table name, as returned by `TableSchema::full_name`.
     pub name: String,
     pub rows: u64,
     pub objects: Vec<DataObject>,
 }
 
-/// A file of rows.
+/// A data file of a backup, with its row count and digest.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataObject {
     #[serde(flatten)]
     pub stored: Stored,
     pub rows: u64,
-    /// Of the rows themselves, whatever the file's encoding: `verify` compares it.
+    /// Digest of the rows, independent of the file's encoding. Verification compares it.
     pub digest: Digest,
-    /// Cells whose value stands in the column `_exact`, because the column's type can't hold it.
+    /// Number of values stored in the `_exact` column because their own Parquet column type cannot
+    /// represent them.
     #[serde(default)]
     pub exact: u64,
 }
 
-/// An object as it lies in the archive, encrypted or not.
+/// The path, size and checksum of an archive object as stored, that is, after any encryption.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stored {
-    /// Relative to the backup's folder.
+    /// Path relative to the backup's folder.
     pub path: String,
     pub bytes: u64,
     pub sha256: String,
 }
 
 impl Stored {
-    /// What an object must be that holds `data`.
+    /// Computes the manifest entry for an object at `path` that contains `data`.
     pub fn of(path: impl Into<String>, data: &[u8]) -> Stored {
         Stored {
             path: path.into(),
@@ -150,19 +159,21 @@ impl Stored {
     }
 }
 
-/// What stands in a manifest's place when `prune` has given an unfinished backup up: whoever creates
-/// the object first decides, so that a job can't finish what is being deleted.
+/// The marker that `prune` writes in place of the manifest of an abandoned backup. Only the first
+/// writer can create that object, so a job cannot complete a backup that is being deleted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GivenUp {
     pub given_up: Moment,
 }
 
-/// Whether this isn't a manifest but the note that there will never be one.
+/// Parses `text` as the marker of an abandoned backup. Returns `None` for anything else, such as a
+/// manifest.
 pub fn given_up(text: &[u8]) -> Option<GivenUp> {
     serde_json::from_slice(text).ok()
 }
 
-/// Read before anything else of a manifest: a newer one may have any other shape.
+/// The version fields of a manifest. They are parsed first, because a newer format may change all
+/// other fields.
 #[derive(Deserialize)]
 struct Head {
     format: u32,
@@ -171,9 +182,9 @@ struct Head {
 }
 
 impl Manifest {
-    /// The file's text, sealed.
+    /// Serializes the manifest as JSON, with its checksum as the last field.
     pub fn to_text(&self) -> String {
-        // Strings and numbers alone: nothing here can fail to be written.
+        // The manifest holds only strings and numbers, so serialization cannot fail.
         let text = serde_json::to_string_pretty(self).unwrap_or_default();
         let body = text.strip_suffix("\n}").unwrap_or(&text);
         let body = format!("{body},\n");
@@ -181,7 +192,8 @@ impl Manifest {
         format!("{body}{SEAL}{seal}\"\n}}\n")
     }
 
-    /// Reads the file of backup `name`.
+    /// Parses the manifest of backup `name` and validates its format version, checksum and
+    /// contents.
     pub fn parse(name: &str, text: &[u8]) -> Result<Manifest, Failure> {
         let damaged = |what: String| {
             let what = format!("the manifest of backup {name} {}", excerpt(&what));
@@ -227,7 +239,8 @@ impl Manifest {
         Ok(manifest)
     }
 
-    /// The checksum detects accidents only. Readers rely on these properties, whoever wrote the file.
+    /// Checks the sizes, paths and row counts that readers rely on. The checksum detects only
+    /// accidental damage, not a crafted manifest.
     fn validate(&self) -> Result<(), String> {
         match (self.kind, self.parent.as_deref()) {
             (Kind::Full, None) => {}
@@ -277,24 +290,26 @@ impl Manifest {
         Ok(())
     }
 
-    /// Every object beside the manifest itself.
+    /// Returns every object of the backup except the manifest.
     pub fn objects(&self) -> impl Iterator<Item = &Stored> {
         let data = self.tables.iter().flat_map(|table| &table.objects);
         let data = data.chain(&self.transactions);
         std::iter::once(&self.schema).chain(data.map(|object| &object.stored))
     }
 
-    /// Everything that the source had committed by then is in it, and in a full one nothing later: by the source's
-    /// clock, as its log tells when transactions were committed.
+    /// Returns the backup's recovery point, according to the commit times in the source's change
+    /// log. The backup contains every transaction committed by then; a full backup contains no
+    /// later one.
     pub fn until(&self) -> Moment {
         self.until.unwrap_or(match self.kind {
             Kind::Full => self.ended,
-            // Where the log ends was asked after that.
+            // The end position of the change log was queried after the backup began.
             Kind::Incremental => self.began,
         })
     }
 
-    /// Why this isn't what came right after `parent`; None = it is.
+    /// Returns the reason why this backup is not the direct successor of `parent`, or `None` if it
+    /// is.
     pub fn misfit(&self, parent: &Manifest) -> Option<&'static str> {
         let names = |of: &Manifest| -> Vec<String> {
             of.tables.iter().map(|table| table.name.clone()).collect()
@@ -314,7 +329,7 @@ impl Manifest {
         wrong.into_iter().find(|(is, _)| *is).map(|(_, why)| why)
     }
 
-    /// As they are stored.
+    /// Returns the total stored size of the backup's objects.
     pub fn bytes(&self) -> u64 {
         self.objects().map(|object| object.bytes).sum()
     }
@@ -374,7 +389,7 @@ mod tests {
         assert_eq!(Manifest::parse("b", text.as_bytes()), Ok(manifest.clone()));
         assert_eq!(manifest.rows(), 2);
         assert_eq!(manifest.bytes(), 6);
-        // What docs/archive.md tells to check by hand.
+        // The manual check described in docs/reference/archive-format.md.
         let lines: Vec<&str> = text.split_inclusive('\n').collect();
         let (head, last) = lines.split_at(lines.len() - 2);
         assert!(last[0].contains(&sha256(head.concat().as_bytes())));
@@ -410,7 +425,7 @@ mod tests {
         next.parent = Some("2026-12-18T170000Z-7f3a9c01".to_owned());
         next.transactions.clone_from(&next.tables[0].objects);
         next.transactions[0].stored.path = "changes/transactions/1.parquet".to_owned();
-        // Versions that know the first format alone refuse any that is higher.
+        // Versions that support only format 1 reject any higher format.
         assert!(next.format > full.format);
         assert_eq!(
             Manifest::parse("b", next.to_text().as_bytes()),

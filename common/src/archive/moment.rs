@@ -1,4 +1,4 @@
-//! A moment in an archive's files: RFC 3339 in UTC, to the millisecond.
+//! Timestamps in archive metadata: RFC 3339 in UTC, with millisecond precision.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,18 +10,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::Millis;
 
-/// `2026-12-18T17:00:00.000Z`.
+/// A UTC timestamp, serialized as `2026-12-18T17:00:00.000Z`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct Moment(pub Millis);
 
 impl Moment {
-    /// What clocks in UTC show; of a moment beyond the calendar its last one.
+    /// Returns the date and time in UTC, clamped to the latest representable value.
     pub fn utc(self) -> DateTime {
         Offset::UTC.to_datetime(self.timestamp())
     }
 
-    /// None = it is before 1970, or beyond the calendar.
+    /// Converts a UTC date and time. Returns `None` if it is before 1970 or out of range.
     pub fn from_utc(clocks: DateTime) -> Option<Moment> {
         let ms = Offset::UTC.to_timestamp(clocks).ok()?.as_millisecond();
         Some(Moment(Millis(u64::try_from(ms).ok()?)))
@@ -52,8 +52,8 @@ impl TryFrom<String> for Moment {
     }
 }
 
-/// Reads what people write too: `2026-12-18`, `2026-12-18 17:00`, with `T` or a space, with or without
-/// seconds, a fraction and `Z`. Always UTC.
+/// Also accepts shorter forms such as `2026-12-18` and `2026-12-18 17:00`. The separator is `T` or
+/// a space; seconds, fraction and `Z` are optional. The time zone is always UTC.
 impl FromStr for Moment {
     type Err = String;
 

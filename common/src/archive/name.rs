@@ -1,11 +1,11 @@
-//! What a backup's folder and its files are called.
+//! Archive URL schemes and the names of backup folders and metadata files.
 
 use jiff::civil::DateTime;
 
 use super::Moment;
 use crate::id::{JobUid, Millis};
 
-/// Of an archive's URL.
+/// The URL schemes that denote an archive.
 pub const SCHEMES: [&str; 4] = ["file", "s3", "gs", "az"];
 
 /// Whether a URL names an archive, not a database.
@@ -14,18 +14,20 @@ pub fn is_archive(url: &str) -> bool {
         .is_some_and(|(scheme, _)| SCHEMES.contains(&scheme))
 }
 
-/// Written last, only where there is none: with it a backup is whole.
+/// File name of the manifest. It is written last and never overwritten, and marks the backup as
+/// complete.
 pub const MANIFEST: &str = "manifest.json";
-/// The tables and all else that the source's schema has.
+/// Name of the file that holds the definitions of the source's tables and other schema objects.
 pub const SCHEMA: &str = "schema.json";
 
-/// Of the digits of the job's name the last ones, which are random: the first tell its time.
+/// Number of trailing job UID digits in a backup name. The trailing digits are random; the leading
+/// ones encode the time.
 const JOB_DIGITS: usize = 8;
-/// How its time stands in a backup's name.
+/// Format of the timestamp in a backup name.
 const TIME: &str = "%Y-%m-%dT%H%M%S";
 
-/// `2026-12-18T170000Z-7f3a9c01`: when the job began, and the job. Sorts by time, and needs no
-/// escape in a URL, a shell or a file system.
+/// Builds a backup name, such as `2026-12-18T170000Z-7f3a9c01`, from the job's start time and UID.
+/// Names sort by time and need no escaping in URLs, shells or file systems.
 pub fn backup_name(at: Millis, job: &JobUid) -> String {
     format!("{}Z-{}", Moment(at).utc().strftime(TIME), digits(job))
 }
@@ -35,7 +37,7 @@ fn digits(job: &JobUid) -> &str {
     job.0.get(start..).unwrap_or_default()
 }
 
-/// Whether a folder is called as a backup is. Others are left alone.
+/// Returns whether a folder name has the form of a backup name. Sterna ignores all other folders.
 pub fn is_backup_name(text: &str) -> bool {
     let job = text.split_once("Z-").map(|(_, job)| job);
     let hex = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
@@ -43,16 +45,16 @@ pub fn is_backup_name(text: &str) -> bool {
         && job.is_some_and(|job| job.len() == JOB_DIGITS && job.bytes().all(hex))
 }
 
-/// Whether it is a backup that this job makes.
+/// Returns whether `name` is the name of a backup created by `job`.
 pub fn is_of_job(name: &str, job: &JobUid) -> bool {
     is_backup_name(name) && name.ends_with(digits(job))
 }
 
-/// When the job of a backup began, by its name.
+/// Extracts the job's start time from a backup name.
 pub fn taken_at(name: &str) -> Option<Millis> {
     let (time, _) = name.split_once("Z-")?;
     let at = Moment::from_utc(DateTime::strptime(TIME, time).ok()?)?;
-    // Fewer digits are read too, and are no backup's name.
+    // The parser also accepts fields without zero padding, which a backup name never has.
     let written = at.utc().strftime(TIME).to_string();
     (written == time).then_some(at.0)
 }

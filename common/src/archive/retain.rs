@@ -1,15 +1,15 @@
-//! Which backups of an archive stay: rules as restic has them, and chains that are never broken.
+//! Backup retention: selects the backups to keep, with the same rules as restic.
 //!
-//! A rule keeps the newest backup of each of the latest N hours, days, weeks, … **that have one**;
-//! while a rule has some left, the oldest backup stays too. One that another is based on stays as long
-//! as that does.
+//! A rule keeps the newest backup in each of the latest N hours, days, weeks, months or years
+//! **that have a backup**. If there are fewer than N such periods, the oldest backup is also kept.
+//! The ancestors of a retained incremental backup are always retained.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Moment;
 use crate::id::Millis;
 
-/// What is asked for; a zero asks for nothing.
+/// The number of backups to keep per period. Zero disables a rule.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Keep {
     pub last: u32,
@@ -18,18 +18,18 @@ pub struct Keep {
     pub weekly: u32,
     pub monthly: u32,
     pub yearly: u32,
-    /// Everything that is no older than so many milliseconds before the newest one.
+    /// Keep every backup that is at most this many milliseconds older than the newest backup.
     pub within_ms: u64,
 }
 
 impl Keep {
-    /// Nothing would stay.
+    /// Returns whether no rule is enabled, so that no backup would be kept.
     pub fn is_empty(&self) -> bool {
         *self == Keep::default()
     }
 }
 
-/// A whole backup.
+/// A complete backup that a retention policy may keep or delete.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {
     pub name: String,
@@ -37,7 +37,8 @@ pub struct Candidate {
     pub parent: Option<String>,
 }
 
-/// Why each backup stays, by name; whoever isn't in it goes. Times are in UTC.
+/// Returns the names of the backups to keep, each with its reasons. All others may be deleted.
+/// Periods are in UTC.
 pub fn kept(candidates: &[Candidate], keep: &Keep) -> BTreeMap<String, Vec<String>> {
     let mut newest_first: Vec<&Candidate> = candidates.iter().collect();
     newest_first.sort_by(|a, b| (b.at, &b.name).cmp(&(a.at, &a.name)));
@@ -71,10 +72,10 @@ pub fn kept(candidates: &[Candidate], keep: &Keep) -> BTreeMap<String, Vec<Strin
     kept
 }
 
-/// The period of a backup taken then, which is so many backups older than the newest one.
+/// Maps a backup's time and index (0 is the newest) to the number of its retention period.
 type Period = fn(Millis, usize) -> u64;
 
-/// Keeps one more, and all that it is based on.
+/// Adds a backup and all its ancestors to `kept`.
 pub fn hold(
     candidates: &[Candidate],
     kept: &mut BTreeMap<String, Vec<String>>,
@@ -105,7 +106,8 @@ fn day_of(at: Millis) -> u64 {
     at.0 / 86_400_000
 }
 
-/// A backup of changes is worth nothing without all that it is based on.
+/// Adds the ancestors of every backup in `kept`, since an incremental backup cannot be restored
+/// without them.
 fn keep_chains(candidates: &[Candidate], kept: &mut BTreeMap<String, Vec<String>>) {
     let parents: BTreeMap<&str, &str> = { candidates.iter() }
         .filter_map(|one| Some((one.name.as_str(), one.parent.as_deref()?)))
@@ -222,7 +224,7 @@ mod tests {
             ("2026-12-02", "one is made from it".to_owned()),
         );
         assert!(held.keys().eq(["2026-12-01", "2026-12-02"]), "{held:?}");
-        // A parent that isn't there any more, or one that is its own, ends the walk.
+        // The traversal stops at a missing parent or a cycle.
         let odd = [candidate("2026-12-03", Some("2026-12-03"))];
         assert_eq!(names(&odd), ["2026-12-03"]);
     }

@@ -1,4 +1,5 @@
-//! Which source a backup was taken from, and which part of it. Backups with equal scopes form a series.
+//! The scope of a backup: its source database and table selection. Backups with equal scopes form a
+//! series.
 
 use std::collections::BTreeSet;
 

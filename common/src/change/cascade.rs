@@ -1,5 +1,6 @@
-//! Foreign keys that change rows by themselves, where the source's log has the change of the parent only. What they do
-//! follows from that change and from the children as they are at that moment, which the target has.
+//! Emulation of foreign key cascades for sources whose change log contains only the change to the
+//! parent row. The effect on child rows is derived from that change and from the child rows
+//! currently on the target.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,54 +14,56 @@ use crate::plan::TablePlan;
 use crate::rules::{ColumnRule, TableRule};
 use crate::schema::{CanonicalType, Column, ForeignKey, TableSchema};
 
-/// What a foreign key does to the children of a row.
+/// The referential action that a foreign key applies to child rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Action {
     Cascade,
     SetNull,
 }
 
-/// One such key between two tables of a plan.
+/// A cascading foreign key between two tables of a plan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cascade {
     pub parent: TableNo,
-    /// Places among the parent's [`TablePlan::rows`].
+    /// Indexes of the referenced columns in the parent's [`TablePlan::rows`].
     pub referenced: Vec<usize>,
     pub child: TableNo,
-    /// Places among the child's.
+    /// Indexes of the referencing columns in the child's [`TablePlan::rows`].
     pub columns: Vec<usize>,
-    /// As the source has it.
+    /// The foreign key as defined on the source.
     pub key: ForeignKey,
 }
 
-/// What becomes of children.
+/// The effect of a cascade on the child rows.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fate {
     Deleted,
-    /// The key's columns get these cells.
+    /// The foreign key columns are set to these values.
     Set(Row),
 }
 
 impl Fate {
-    /// The children go on referring to their parent, by new values.
+    /// Returns whether the child rows still reference their parent, by its new key values.
     pub fn is_moved(&self) -> bool {
         matches!(self, Fate::Set(cells) if cells.iter().all(Option::is_some))
     }
 }
 
-/// What is to be done, by the number of a key and a fate: to the children that have one of these values.
+/// Cascades still to be applied. Maps a foreign key's index and an effect to the key values of the
+/// affected child rows.
 pub type Due = BTreeMap<(usize, Fate), BTreeSet<Row>>;
 
-/// While a table is copied again its changes aren't seen. Children of rows that are gone are found afterwards; those of
-/// rows that got another key, or were deleted and given again, aren't.
+/// Cascades that may have been missed because a parent table's changes were skipped during its
+/// reload. Children of deleted rows are found afterwards, but not children of rows whose key
+/// changed or that were deleted and reinserted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Missed {
     pub parent: TableNo,
-    /// All whose rows may change with its rows.
+    /// All tables to which changes of the parent table can cascade.
     pub below: BTreeSet<TableNo>,
 }
 
-/// All such keys of a plan, numbered.
+/// All cascading foreign keys of a plan, identified by index.
 #[derive(Clone, Debug, Default)]
 pub struct Cascades {
     keys: Vec<Cascade>,
@@ -75,7 +78,8 @@ fn action(rule: &str) -> Option<Action> {
     }
 }
 
-/// The first rule by which the key changes rows, like `ON DELETE CASCADE`.
+/// Returns the first clause by which the foreign key modifies child rows, such as
+/// `ON DELETE CASCADE`.
 pub fn acts(key: &ForeignKey) -> Option<String> {
     let rules = [("DELETE", &key.on_delete), ("UPDATE", &key.on_update)];
     let acting = |(_, rule): &(&str, &String)| action(rule).is_some() || *rule == "SET DEFAULT";
@@ -83,14 +87,15 @@ pub fn acts(key: &ForeignKey) -> Option<String> {
     Some(format!("ON {on} {rule}"))
 }
 
-/// Whether other keys change the table's rows `now` than `before`.
+/// Returns whether the cascading foreign keys differ between two definitions of a table.
 pub fn differ(before: &TableSchema, now: &TableSchema) -> bool {
     let [before, now] = [before, now].map(|table| table.foreign_keys.iter());
     let is_acting = |key: &&ForeignKey| acts(key).is_some();
     before.filter(is_acting).ne(now.filter(is_acting))
 }
 
-/// Why the job can't do at its target what this key of `child` does; None = it can. `tables` are those that it copies.
+/// Returns the reason why the job cannot emulate this foreign key's cascade on the target, or
+/// `None` if it can. `tables` are the tables that the job copies.
 pub fn obstacle(
     spec: &JobSpec,
     tables: &[TableSchema],
@@ -133,7 +138,8 @@ fn changes(rule: &TableRule, names: &[String]) -> bool {
     rule.filter.is_some() || !rule.computed.is_empty() || rule.columns.iter().any(is_changed)
 }
 
-/// Every engine gives its values back as they were written.
+/// Returns whether every engine stores the column's values exactly, so that rows can be looked up
+/// by them.
 fn is_found_alike(column: &Column) -> bool {
     use CanonicalType as T;
     let is_plain = matches!(
@@ -143,18 +149,20 @@ fn is_found_alike(column: &Column) -> bool {
     is_plain && column.generated.is_none()
 }
 
-/// A key spells columns as its statement did.
+/// Returns whether `names` contains `column`, ignoring case, since a foreign key keeps the spelling
+/// of its DDL statement.
 fn is_among(column: &str, names: &[String]) -> bool {
     names.iter().any(|name| name.eq_ignore_ascii_case(column))
 }
 
-/// Where the table of that name is; a server may take names without case.
+/// Returns the index of the table called `name`. Falls back to a case-insensitive match, as some
+/// servers do.
 fn named<'a>(tables: impl Iterator<Item = &'a TableSchema> + Clone, name: &str) -> Option<usize> {
     let exact = tables.clone().position(|table| table.name == name);
     exact.or_else(|| { tables }.position(|table| table.name.eq_ignore_ascii_case(name)))
 }
 
-/// Where the source's columns are among the rows that are written.
+/// Returns the indexes of the named source columns in the rows written to the target.
 fn places(table: &TablePlan, names: &[String]) -> Option<Vec<usize>> {
     let place = |name: &String| {
         let mut columns = table.source.columns.iter();
@@ -171,19 +179,20 @@ fn places(table: &TablePlan, names: &[String]) -> Option<Vec<usize>> {
     names.iter().map(place).collect()
 }
 
-/// The cells of a row at these places.
+/// Returns the cells of `row` at the given column indexes.
 pub fn cells(row: &Row, places: &[usize]) -> Row {
     let cell = |place: &usize| row.get(*place).cloned().flatten();
     places.iter().map(cell).collect()
 }
 
 impl Cascade {
-    /// The values that children refer to `row` by; None = one is NULL, and none does.
+    /// Returns the values by which child rows reference `row`, or `None` if one is NULL and so
+    /// cannot be referenced.
     pub fn values(&self, row: &Row) -> Option<Row> {
         Some(cells(row, &self.referenced)).filter(|values| values.iter().all(Option::is_some))
     }
 
-    /// What becomes of children whose parent is deleted.
+    /// Returns the effect on child rows when their parent row is deleted.
     pub fn orphaned(&self) -> Option<Fate> {
         action(&self.key.on_delete).map(|action| match action {
             Action::Cascade => Fate::Deleted,
@@ -195,7 +204,8 @@ impl Cascade {
         Fate::Set(vec![None; self.columns.len()])
     }
 
-    /// What becomes of the children with which values when their parent becomes `new`, or is deleted.
+    /// Returns the effect of updating the parent row `old` to `new` (or deleting it, if `None`),
+    /// and the key values of the affected child rows.
     pub fn after(&self, old: &Row, new: Option<&Row>) -> Option<(Fate, Row)> {
         let values = self.values(old)?;
         let fate = match new.map(|new| cells(new, &self.referenced)) {
@@ -211,7 +221,8 @@ impl Cascade {
 }
 
 impl Cascades {
-    /// Keys to a table or column that isn't among `tables` are left out.
+    /// Collects the cascading foreign keys of `tables`, skipping those that involve a table or
+    /// column that is not copied.
     pub fn of(tables: &[TablePlan]) -> Cascades {
         let mut all = Cascades::default();
         for (child, table) in (0u32..).map(TableNo).zip(tables) {
@@ -236,18 +247,19 @@ impl Cascades {
         all
     }
 
-    /// By their numbers.
+    /// Returns all cascading foreign keys in index order.
     pub fn keys(&self) -> &[Cascade] {
         &self.keys
     }
 
-    /// The keys that refer to a table, with their numbers.
+    /// Returns the cascading foreign keys that reference `parent`, with their indexes.
     pub fn to(&self, parent: TableNo) -> impl Iterator<Item = (usize, &Cascade)> {
         let numbers = self.by_parent.get(&parent).into_iter().flatten();
         numbers.map(|number| (*number, &self.keys[*number]))
     }
 
-    /// Adds a table, and all whose rows may change with its rows, by however many steps.
+    /// Adds `table` to `reached`, with every table to which its changes can cascade, directly or
+    /// indirectly.
     pub fn reach(&self, table: TableNo, reached: &mut BTreeSet<TableNo>) {
         let mut next = vec![table];
         while let Some(table) = next.pop() {
@@ -257,7 +269,8 @@ impl Cascades {
         }
     }
 
-    /// A table above `table` that was copied again; `tables` are as they are by now.
+    /// Finds a reloaded table whose changes can cascade to `table`. `tables` must be the current
+    /// table plans.
     pub fn missed(&self, tables: &[TablePlan], table: TableNo) -> Option<Missed> {
         let is_new = |no: &&TableNo| tables[no.0 as usize].split == Split::Elsewhere;
         let missed = |parent: &TableNo| {
@@ -270,7 +283,8 @@ impl Cascades {
         self.by_parent.keys().filter(is_new).find_map(missed)
     }
 
-    /// The keys further down whose columns get a new value of this one too, as if they referred to its parent.
+    /// Returns the foreign keys of descendant tables to which an update of `key` propagates,
+    /// rewritten to reference the parent of `key` directly.
     pub fn below(&self, key: &Cascade) -> Vec<Cascade> {
         let (mut found, mut next) = (Vec::new(), vec![key.clone()]);
         while let Some(above) = next.pop() {
@@ -297,7 +311,7 @@ impl Cascades {
         found
     }
 
-    /// Adds what follows from one change of a table's row.
+    /// Adds the cascades caused by one row change in `table` to `due`.
     pub fn follow(&self, table: TableNo, (old, new): (&Row, Option<&Row>), due: &mut Due) {
         for (number, key) in self.to(table) {
             if let Some((fate, values)) = key.after(old, new) {

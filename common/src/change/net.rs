@@ -1,23 +1,25 @@
-//! What a run of changes of one table comes to, per key: see [`NetChanges`].
+//! Compacts a sequence of changes to one table into its net effect per key; see [`NetChanges`].
 //!
-//! **Values that the log leaves out** (PostgreSQL's large ones that an update didn't touch). Where
-//! the target stands exactly before a change (`strict`), its own row has them, also if the change
-//! gives the row another key.
+//! **Unchanged TOAST values** are missing from PostgreSQL's change log. In *strict* mode the target
+//! is in the state just before each change, so its own row supplies them, even if the change
+//! updates the key.
 //!
-//! While changes are replayed over a copy, each row of it is as it was at a moment of its own, maybe
-//! later than the change. All these moments lie before one, V: the replay begins by taking a snapshot
-//! of the source that is kept until its end. A change that V doesn't hold is later than any row of the
-//! copy, so it is strict. For one that V holds, per key:
-//! - The target has a row: left-out values are those of the row's own moment. Whoever changed them
-//!   between the change and that moment had them logged, so the replay brings them in time.
-//! - It has none, and the row kept its key: the row's moment was later, and it was gone by then. What
-//!   took it away is still to come in the log; until then nothing of it is needed.
-//! - It has none, and the row came from another key ([`Patch::came`]): the copy may have been made
-//!   before it came, and what stands under the old key may be another row by now. The row of V is
-//!   read. From here on this key is one whose moment is V; if V has none either, see above.
+//! During the replay after the initial copy, each row was copied at a different time, possibly
+//! later than the change. The replay first takes a source snapshot V, which is newer than every
+//! copied row, and holds it until the end. A change that is not visible in V is therefore applied
+//! in strict mode. For a change that is visible in V:
 //!
-//! The replay ends beyond everything that V holds, so every key is as the source's then. Reading the
-//! row as it is at present would be wrong: it may have gone, or come, beyond the replay's end.
+//! - If the target has the row, it keeps the values that were copied. Any later update of them was
+//!   logged and will be replayed.
+//! - If the row is missing and its key did not change, the row was removed before it could be
+//!   copied. That removal follows in the log, so the values are not needed.
+//! - If the row is missing and its key changed ([`Patch::came`]), the new key may have been copied
+//!   before the change, and the old key may now belong to another row. The row is read from V and
+//!   treated as copied at V. If V lacks it too, the previous case applies.
+//!
+//! The replay ends after all changes visible in V, so every key then matches the source. Reading
+//! the current source row would be wrong, because it may have been deleted or inserted after the
+//! replay's end position.
 
 #[cfg(test)]
 mod tests;
@@ -28,24 +30,23 @@ use crate::change::{ChangeBatch, Op};
 use crate::id::TableNo;
 use crate::value::RowBatch;
 
-/// The net effect of whole transactions (or of a piece of one) on one table. A target applies it in
-/// this order: `truncate`, `deletes`, `inserts`, `patches`. A row that was updated is in `deletes`
-/// and in `inserts`: with every old row gone before the first new one comes, no unique key can be
-/// in the way for a moment.
+/// The net effect on one table of whole transactions, or of part of one. The target applies
+/// `truncate`, `deletes`, `inserts` and `patches`, in that order. An updated row appears as a
+/// delete and an insert; deleting all old rows first avoids transient unique key violations.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NetChanges {
     pub table: TableNo,
     pub truncate: bool,
-    /// Keys of the rows that go, each once: the target's key columns in key order. For a table
-    /// without a key whole rows, as many as must go.
+    /// The distinct keys of the rows to delete, as the target's key columns in key order. For a
+    /// table without a key, one full row per row to delete.
     pub deletes: RowBatch,
-    /// Rows that come, as [`crate::plan::TablePlan::rows`].
+    /// The rows to insert, with the columns of `TablePlan::rows`.
     pub inserts: RowBatch,
-    /// Updates of rows of which the log doesn't hold every cell; none of their keys is in
-    /// `deletes` or `inserts`.
+    /// Partial updates of rows for which the change log omits some values. Their keys appear in
+    /// neither `deletes` nor `inserts`.
     pub patches: Vec<Patch>,
-    /// Every key of `deletes` must be there, and none of `inserts`; every patch must find its row.
-    /// False while changes are replayed over rows that may be newer.
+    /// Whether every deleted or patched row must exist on the target and no inserted row may. False
+    /// while changes are replayed over copied rows that may be newer.
     pub strict: bool,
 }
 
@@ -58,21 +59,23 @@ impl NetChanges {
     }
 }
 
-/// See [`NetChanges::patches`].
+/// An update of only some columns of a row; see [`NetChanges::patches`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Patch {
-    /// The row's key before.
+    /// The row's key before the update.
     pub key: Vec<Vec<u8>>,
-    /// (copied column of the rows, new cell).
+    /// Pairs of copied column index and new value.
     pub cells: Vec<(u32, Option<Vec<u8>>)>,
-    /// Of a set that isn't strict: the row had another key before. If it isn't there, it must be read.
+    /// In non-strict mode, whether the row's key changed. If the target lacks such a row, it must
+    /// be read from the source.
     pub came: bool,
 }
 
-/// A row on its own.
+/// A single row that owns its cells. `None` is NULL.
 pub type Row = Vec<Option<Box<[u8]>>>;
 
-/// A change that can't follow what was taken in before it: the log contradicts itself.
+/// A change that is impossible given the preceding changes, which means that the change log is
+/// inconsistent.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{what} of the row with key {key}")]
 pub struct Contradiction {
@@ -80,46 +83,50 @@ pub struct Contradiction {
     pub key: String,
 }
 
-/// What became of a key in the set.
+/// The state of a key after the changes accumulated so far.
 #[derive(Debug)]
 enum Now {
     Gone,
     Row(Row),
-    /// It is there, with these new cells (by column); the others are as the target has them.
+    /// The row exists with these new values, by column index. Other columns keep their values on
+    /// the target.
     Patched(BTreeMap<u32, Option<Box<[u8]>>>),
 }
 
 #[derive(Debug)]
 struct Entry {
     key: Vec<Vec<u8>>,
-    /// It was there before the set.
+    /// Whether the row existed before the accumulated changes.
     was_there: bool,
-    /// A row of this key went in the set: what the target has may be that one.
+    /// Whether an accumulated change deleted a row with this key. The target may still hold that
+    /// row.
     went: bool,
-    /// See [`Patch::came`].
+    /// Whether the row had a different key before; see [`Patch::came`].
     came: bool,
     now: Now,
 }
 
-/// Gathers the changes of one table.
+/// Accumulates the changes to one table and compacts them per key.
 #[derive(Debug)]
 pub struct Net {
     table: TableNo,
     columns: usize,
-    /// Places of the change key in a row; empty = the table has none.
+    /// Indexes of the columns that identify a row; empty if the table has no key.
     key: Vec<usize>,
     strict: bool,
     truncate: bool,
     places: BTreeMap<Box<[u8]>, usize>,
     entries: Vec<Entry>,
-    /// Without a key: how many of a row come (or go).
+    /// For a table without a key, the net number of inserts (positive) or deletes (negative) of
+    /// each row.
     copies: BTreeMap<Row, i64>,
     bytes: usize,
-    /// In a strict set a row whose key changes and of which not every cell is known stands alone.
+    /// In strict mode, a key update that omits some values. It must be applied separately from
+    /// other changes.
     moved: Option<Patch>,
-    /// See [`Net::in_order`].
+    /// Whether patches keep their change log order.
     in_order: bool,
-    /// The last entry that was patched.
+    /// Index of the entry that was patched last.
     patched: Option<usize>,
 }
 
@@ -141,8 +148,9 @@ impl Net {
         }
     }
 
-    /// Patches stay in the order of the log, and nothing that came after one goes before it: where
-    /// rows exchange values of a unique key, a patched one holds its old value until its turn.
+    /// Keeps patches in change log order and prevents later changes from overtaking them. This is
+    /// needed when rows exchange values of a unique key, because a row holds its old value until it
+    /// is patched.
     pub fn in_order(mut self) -> Net {
         self.in_order = true;
         self
@@ -152,12 +160,13 @@ impl Net {
         self.strict
     }
 
-    /// Bytes it holds, about.
+    /// Returns the approximate size of the accumulated changes in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Whether the change can be taken in now; else what was gathered is to be handed on before.
+    /// Returns whether the change can be added now. If not, the caller must first flush with
+    /// [`Net::take`].
     pub fn has_room(&self, old: Option<&Row>, new: Option<&Row>, unchanged: &[u32]) -> bool {
         if self.moved.is_some() {
             return false;
@@ -181,10 +190,11 @@ impl Net {
         !self.truncate && self.entries.is_empty() && self.copies.is_empty() && self.moved.is_none()
     }
 
-    /// Takes in one change, for which there is room.
+    /// Adds one change, for which [`Net::has_room`] must have returned true.
     ///
     /// # Errors
-    /// The changes contradict each other, in a strict set.
+    ///
+    /// In strict mode, fails if the change is inconsistent with earlier changes.
     pub fn add(
         &mut self,
         op: Op,
@@ -315,7 +325,7 @@ impl Net {
         Ok(())
     }
 
-    /// The key changes and not every cell is known; see the module.
+    /// Adds an update that changes the key and omits some values; see the module documentation.
     fn move_partly(
         &mut self,
         old: &Row,
@@ -348,7 +358,7 @@ impl Net {
         Ok(())
     }
 
-    /// What it all comes to; it is empty after.
+    /// Returns the net changes and leaves the compactor empty.
     pub fn take(&mut self) -> NetChanges {
         let mut net = NetChanges {
             table: self.table,
@@ -415,7 +425,8 @@ fn patch(key: Vec<Vec<u8>>, cells: BTreeMap<u32, Option<Box<[u8]>>>, came: bool)
     }
 }
 
-/// Puts the cells that the log left out where they are missing.
+/// Fills the cells of `new` that the change log omitted with the values from the previous row
+/// version.
 fn complete(new: &mut Row, before: &mut Row, unchanged: &[u32]) {
     for column in unchanged {
         let column = *column as usize;
@@ -442,8 +453,8 @@ fn push(batch: &mut RowBatch, row: &Row) {
     }
 }
 
-/// The changes of a batch, one by one: (op, old row, new row, columns of the new row that the log
-/// doesn't hold).
+/// Iterates over a batch, yielding (operation, old row, new row, columns of the new row that the
+/// change log omits).
 pub fn each(batch: &ChangeBatch) -> impl Iterator<Item = (Op, Option<Row>, Option<Row>, Vec<u32>)> {
     let columns = batch.rows.columns();
     let mut cells = batch.rows.cells();

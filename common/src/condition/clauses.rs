@@ -1,10 +1,10 @@
-//! Finds conditions within a definition as its engine keeps it.
+//! Extracts CHECK constraints, generated column expressions and other clauses from native DDL.
 
 use super::words::{Placed, Word, words};
 use crate::engine::spelling::mentions;
 use crate::schema::{CheckConstraint, Engine};
 
-/// The CHECK constraints of a CREATE TABLE; one that isn't enforced isn't any.
+/// Returns the enforced CHECK constraints of a CREATE TABLE statement.
 pub fn checks(create: &str, engine: Engine) -> Vec<CheckConstraint> {
     let words = words(create, engine);
     let unenforced = engine.facts().lexis.unenforced;
@@ -36,10 +36,10 @@ pub fn checks(create: &str, engine: Engine) -> Vec<CheckConstraint> {
     found
 }
 
-/// The expressions of the generated columns of a CREATE TABLE, in their order.
+/// Returns the generated column expressions of a CREATE TABLE statement, in column order.
 pub fn generated(create: &str, engine: Engine) -> Vec<String> {
     let words = words(create, engine);
-    // No type begins with a parenthesis, so this is no CAST.
+    // `AS (` cannot be part of a CAST, because no type name starts with a parenthesis.
     let expression = |at: usize| {
         let end = closing(&words, at + 1)?;
         let text = create.get(words[at + 2].start..words[end - 1].end)?;
@@ -49,7 +49,8 @@ pub fn generated(create: &str, engine: Engine) -> Vec<String> {
     made.filter_map(expression).collect()
 }
 
-/// Whether an expression reads the column. A text, a function or a type of that name is none.
+/// Returns whether an expression references the column. String literals, functions and types of the
+/// same name do not count.
 pub fn reads(expression: &str, engine: Engine, column: &str) -> bool {
     let words = words(expression, engine);
     let is_mark = |at: usize, mark| {
@@ -57,7 +58,8 @@ pub fn reads(expression: &str, engine: Engine, column: &str) -> bool {
             .get(at)
             .is_some_and(|one| one.word == Word::Mark(mark))
     };
-    // A bare name may have characters that end a word here, so it is looked for in what is left.
+    // An unquoted identifier may contain characters at which the lexer splits tokens, so blank out
+    // the other tokens and search the remaining text.
     let mut left = expression.to_owned();
     for (at, placed) in words.iter().enumerate() {
         let is_other = match &placed.word {
@@ -74,13 +76,13 @@ pub fn reads(expression: &str, engine: Engine, column: &str) -> bool {
     mentions(&left, column)
 }
 
-/// Whether a part of a definition is about a CHECK constraint.
+/// Returns whether a DDL fragment contains the CHECK keyword.
 pub fn is_of_check(part: &str, engine: Engine) -> bool {
     let words = words(part, engine);
     (0..words.len()).any(|at| is(&words, at, "check"))
 }
 
-/// What follows WHERE in the definition of an index.
+/// Returns the predicate that follows WHERE in an index definition.
 pub fn where_clause(create: &str, engine: Engine) -> Option<String> {
     let tokens = engine.syntax().tokens(create);
     let keyword = tokens
@@ -89,8 +91,8 @@ pub fn where_clause(create: &str, engine: Engine) -> Option<String> {
     Some(create[keyword.end()..].trim().to_owned())
 }
 
-/// The definition of an index, or of a key that ALTER TABLE adds, for its table under another name. None = it names
-/// the table once more.
+/// Rewrites a CREATE INDEX statement, or an ALTER TABLE that adds a key, to apply to `table`.
+/// Returns `None` if the statement also uses the old table name as a qualifier.
 pub fn index_on(create: &str, engine: Engine, table: &str) -> Option<String> {
     let words = words(create, engine);
     let is_dot = |at: usize| words.get(at).is_some_and(|one| one.word == Word::Mark("."));
@@ -109,7 +111,8 @@ pub fn index_on(create: &str, engine: Engine, table: &str) -> Option<String> {
     })
 }
 
-/// For each REFERENCES of a CREATE TABLE, whether it is checked at the end of a transaction.
+/// Returns, for each REFERENCES clause of a CREATE TABLE statement, whether it is INITIALLY
+/// DEFERRED.
 pub fn deferred(create: &str, engine: Engine) -> Vec<bool> {
     let words = words(create, engine);
     let mut found = Vec::new();
@@ -129,7 +132,7 @@ fn is(words: &[Placed], at: usize, bare: &str) -> bool {
     matches!(words.get(at), Some(Placed { word: Word::Bare(word), .. }) if word == bare)
 }
 
-/// The parenthesis that closes the one at `open`.
+/// Returns the index of the parenthesis that closes the one at `open`.
 fn closing(words: &[Placed], open: usize) -> Option<usize> {
     let mut depth = 0;
     for (at, placed) in words.iter().enumerate().skip(open) {
@@ -145,7 +148,7 @@ fn closing(words: &[Placed], open: usize) -> Option<usize> {
     None
 }
 
-/// `CONSTRAINT name CHECK`; empty = it has none.
+/// Returns the name in `CONSTRAINT name CHECK`, or an empty string for an unnamed constraint.
 fn name_before(words: &[Placed], check: usize) -> String {
     let named = check >= 2 && is(words, check - 2, "constraint");
     match words.get(check.wrapping_sub(1)).filter(|_| named) {

@@ -1,8 +1,8 @@
-//! What a condition is made of, and the table it is about.
+//! The syntax tree of a SQL condition, and the context needed to translate it.
 
 use crate::schema::{Column, Engine};
 
-/// What a condition is made of.
+/// A node in the syntax tree of a SQL condition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Condition {
     Column(String),
@@ -17,34 +17,36 @@ pub enum Condition {
     In(Box<Condition>, Vec<Condition>),
     Compare(Box<Condition>, &'static str, Box<Condition>),
     Arithmetic(Box<Condition>, &'static str, Box<Condition>),
-    /// A text in upper case, or in lower.
+    /// A call to `upper` or `lower`.
     Case(Box<Condition>, &'static str),
-    /// Characters of a text; true = called LENGTH.
+    /// The length of a string. The flag is true if the function was written as LENGTH, which counts
+    /// bytes in MySQL.
     Length(Box<Condition>, bool),
     Cast(Box<Condition>, Kind),
 }
 
-/// What a part of a condition is, as far as comparing depends on it.
+/// The type category of an operand, which determines what it can be compared with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Number,
-    /// A number without a fraction.
+    /// An integer.
     Whole,
     Text,
     Truth,
     Date,
-    /// Date and time of so many digits; an instant, or whatever a clock showed.
+    /// A timestamp: the number of fractional digits, and whether it is time zone aware.
     Moment(u8, bool),
     Other,
 }
 
-/// A table at both ends: the same columns, in one order.
+/// The engines and the table columns between which a condition is translated. Both column lists
+/// have the same order.
 #[derive(Clone, Copy, Debug)]
 pub struct Between<'a> {
     pub from: Engine,
     pub to: Engine,
     pub source: &'a [Column],
     pub target: &'a [Column],
-    /// The source compares its texts byte by byte, where a column says no other.
+    /// Whether the source compares strings bytewise in columns without an explicit collation.
     pub exact_texts: bool,
 }

@@ -1,5 +1,5 @@
-//! Writes a condition in the target's dialect. Each part has a kind there; what would compare two
-//! kinds, or texts by other rules than the source, isn't written.
+//! Renders a condition in the target's SQL dialect. Rendering fails if a comparison would mix
+//! operand types, or compare strings under different collation rules than the source.
 
 use super::parts::{Between, Condition, Kind};
 use crate::canonical::is_date;
@@ -20,7 +20,7 @@ struct Printer<'a> {
 }
 
 impl Printer<'_> {
-    /// A part that is true or false.
+    /// Renders a node as a Boolean expression.
     fn truth(&mut self, condition: &Condition) -> Option<String> {
         match condition {
             Condition::Any(all) => self.joined(all, " OR "),
@@ -60,7 +60,7 @@ impl Printer<'_> {
         Some(format!("({left} {word} ({}))", values.join(", ")))
     }
 
-    /// Both sides of a comparison, if it means the same at both ends.
+    /// Renders both operands of a comparison, if it has the same meaning on source and target.
     fn pair(
         &mut self,
         left: &Condition,
@@ -73,11 +73,11 @@ impl Printer<'_> {
         match (kind, other) {
             _ if number(kind) && number(other) => Some((one, two)),
             (Kind::Truth, Kind::Truth) if equality => Some((one, two)),
-            // 0 and 1 where the other engine has a type for them, or hasn't.
+            // Convert between 0/1 and FALSE/TRUE when only one of the engines has a Boolean type.
             (Kind::Truth, _) if equality && number(other) => Some((one, truth_of(right)?)),
             (_, Kind::Truth) if equality && number(kind) => Some((one, digit_of(right)?)),
             (Kind::Text, Kind::Text) if equality && self.is_exact(left) && self.is_exact(right) => {
-                // Engines disagree about the case of other letters.
+                // Engines differ in the case conversion of non-ASCII letters.
                 let plain = matches!(right, Condition::Text(text) if text.is_ascii());
                 (plain || !(has_case(left) || has_case(right))).then_some((one, two))
             }
@@ -137,7 +137,7 @@ impl Printer<'_> {
         }
     }
 
-    /// A part that is computed with.
+    /// Renders an operand of an arithmetic expression.
     fn operand(&mut self, condition: &Condition) -> Option<(String, Kind)> {
         match condition {
             Condition::Column(name) => self.column(name, true),
@@ -157,7 +157,7 @@ impl Printer<'_> {
         if from == to || !matches!(kind, Kind::Number | Kind::Whole) {
             return Some((name, kind));
         }
-        // SQLite computes in doubles, where 0.1 + 0.2 isn't 0.3.
+        // SQLite computes in double precision, where 0.1 + 0.2 does not equal 0.3.
         let is_decimal = matches!(
             column.canonical,
             CanonicalType::Decimal { scale: 1.., .. } | CanonicalType::Numeric
@@ -182,7 +182,8 @@ impl Printer<'_> {
         exact.or_else(loose)
     }
 
-    /// Whether the source tells every two texts apart here.
+    /// Returns whether the source compares this string operand bytewise, or with the same collation
+    /// as the target.
     fn is_exact(&self, condition: &Condition) -> bool {
         match condition {
             Condition::Column(name) => self.place(name).is_some_and(|at| {

@@ -1,10 +1,11 @@
-//! Reads a condition: the grammar that the engines share, and PostgreSQL's way to print it.
+//! Parses SQL conditions. Supports the grammar common to all engines and the forms that PostgreSQL
+//! prints in its catalog.
 
 use super::parts::{Condition, Kind};
 use super::words::{Placed, Word, words};
 use crate::schema::Engine;
 
-/// None = it has something that isn't known here.
+/// Parses a condition. Returns `None` if it uses unsupported syntax.
 pub fn read(sql: &str, engine: Engine) -> Option<Condition> {
     let mut reader = Reader {
         words: words(sql, engine),
@@ -21,7 +22,7 @@ struct Reader {
     depth: u32,
 }
 
-/// Parentheses within each other.
+/// Maximum nesting depth of parentheses.
 const DEPTH_MAX: u32 = 50;
 
 impl Reader {
@@ -116,7 +117,8 @@ impl Reader {
         self.right(left, operator)
     }
 
-    /// PostgreSQL prints `IN (…)` as `= ANY (ARRAY[…])`, `NOT IN (…)` as `<> ALL (ARRAY[…])`.
+    /// Parses the right operand of a comparison. PostgreSQL prints `IN (…)` as `= ANY (ARRAY[…])`
+    /// and `NOT IN (…)` as `<> ALL (ARRAY[…])`.
     fn right(&mut self, left: Box<Condition>, operator: &'static str) -> Option<Condition> {
         let quantified = match operator {
             "=" => self.took("any"),
@@ -193,7 +195,7 @@ impl Reader {
                 "false" => Some(Condition::Truth(false)),
                 "array" => Some(Condition::Array(self.list("[", "]")?)),
                 "char_length" | "character_length" | "length" if self.took_mark("(") => {
-                    // LENGTH of MySQL counts bytes: the printer knows.
+                    // MySQL's LENGTH counts bytes; the renderer accounts for that.
                     let inner = Box::new(self.sum()?);
                     self.took_mark(")").then_some(())?;
                     Some(Condition::Length(inner, word == "length"))
@@ -215,7 +217,7 @@ impl Reader {
         }
     }
 
-    /// A column's name; what is called or qualified isn't known.
+    /// Parses a column reference. Function calls and qualified names are not supported.
     fn column(&mut self, name: String) -> Option<Condition> {
         match self.peek() {
             Some(Word::Mark("(" | ".")) => None,
@@ -232,7 +234,7 @@ impl Reader {
         self.took_mark(close).then_some(values)
     }
 
-    /// A type after `::`, as PostgreSQL prints it.
+    /// Parses the type name after `::`, as PostgreSQL prints it.
     fn kind(&mut self) -> Option<Kind> {
         let mut name = Vec::new();
         while let Some(Word::Bare(word)) = self.peek() {
@@ -260,7 +262,7 @@ impl Reader {
     }
 }
 
-/// Words that are no column's name.
+/// Keywords that are never treated as column names.
 const RESERVED: [&str; 14] = [
     "and", "or", "not", "is", "in", "null", "between", "like", "case", "when", "select", "exists",
     "collate", "escape",
@@ -277,7 +279,8 @@ fn joined(mut all: Vec<Condition>, join: fn(Vec<Condition>) -> Condition) -> Con
     }
 }
 
-/// A constant takes the kind, a column keeps its own if that is one of the same.
+/// Applies a cast. Literals are converted immediately; other operands keep the cast, which the
+/// renderer checks.
 fn cast(value: Condition, wanted: Kind) -> Option<Condition> {
     match (value, wanted) {
         (Condition::Text(text), Kind::Text | Kind::Date) => Some(Condition::Text(text)),

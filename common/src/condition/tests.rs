@@ -1,4 +1,4 @@
-//! What is translated, and what isn't.
+//! Tests of which conditions are translated between dialects and which are rejected.
 
 use super::*;
 use crate::schema::{CanonicalType as T, Column, Engine};
@@ -99,7 +99,7 @@ fn what_both_engines_say_is_carried() {
 fn what_may_mean_something_else_is_not() {
     use Engine::{Mysql, Postgres, Sqlite};
     for (from, sql) in [
-        // By case or not; by a collation's order.
+        // These depend on the case sensitivity or sort order of a collation.
         (Mysql, "`Name` = 'a'"),
         (Postgres, "(\"Name\" > 'a'::text)"),
         (Postgres, "(name ~~ 'a%'::text)"),

@@ -5,19 +5,19 @@ use crate::sql::lexer::{Syntax, Token, TokenKind};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Word {
-    /// A keyword, a function or a bare name, in lower case.
+    /// A keyword, function name or unquoted identifier, in lower case.
     Bare(String),
-    /// A quoted name.
+    /// A quoted identifier.
     Name(String),
     Text(String),
     Number(String),
     /// Operators and parentheses.
     Mark(&'static str),
-    /// Anything that isn't read here; it ends every attempt to understand.
+    /// An unsupported token, which makes parsing fail.
     Other,
 }
 
-/// A word and where it stands.
+/// A token with its byte range in the input.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Placed {
     pub word: Word,
@@ -25,7 +25,7 @@ pub struct Placed {
     pub end: usize,
 }
 
-/// Longer ones first.
+/// Operators and punctuation, longest first.
 const MARKS: [&str; 21] = [
     "<=>", "<=", ">=", "<>", "!=", "==", "::", "||", "&&", "(", ")", ",", "+", "-", "*", "=", "<",
     ">", "[", "]", ".",

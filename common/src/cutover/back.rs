@@ -1,6 +1,6 @@
-//! The way back where rows don't travel as they are: the mapping of a job, turned round. The source's columns
-//! are what they were, so their own types are the plan (`mapping/onto.rs`), and values are guarded against
-//! them; names are turned round here, and what can't be is named.
+//! Plans reverse replication by inverting a job's table and column mapping. The original source
+//! keeps its column types, and replicated values are checked against them. Renames are inverted;
+//! rules and casts that cannot be inverted are reported.
 
 use crate::check::{Check, End, Grade};
 use crate::code::{Code, Failure};
@@ -16,11 +16,11 @@ use crate::schema::{
     There,
 };
 
-/// Names that a line has room for.
+/// Maximum number of names listed in one message.
 const SHOWN_MAX: usize = 10;
 const WITHOUT: &str = "to cut over without reverse replication or failback, set `reverse = false` under \
      [cutover] in the job file and run `sterna apply -f FILE`";
-/// Values that hardly anybody has: they are told of, and worry nobody.
+/// Losses that affect only rare values. The check lists them without raising a warning.
 const EXOTIC: [Loss; 7] = [
     Loss::ZeroDate,
     Loss::DateRange,
@@ -31,7 +31,8 @@ const EXOTIC: [Loss; 7] = [
     Loss::InvalidText,
 ];
 
-/// Whether rows are changed on their way: to another engine, or by rules and casts.
+/// Returns whether rows are converted during the copy, because of a different engine, rules or
+/// casts.
 pub fn is_mapped(plan: &Plan) -> bool {
     let mut tables = plan.tables.iter();
     !is_alike(plan) || tables.any(|table| table.form == CellForm::Canonical)
@@ -41,7 +42,8 @@ fn is_alike(plan: &Plan) -> bool {
     plan.source.engine == plan.target.engine
 }
 
-/// What of the job can't be turned round; None = nothing.
+/// Returns a failed check that lists the rules and casts that cannot be inverted, or `None` if
+/// there are none.
 pub fn closed(plan: &Plan) -> Option<Check> {
     let one_way: Vec<String> = plan.tables.iter().flat_map(one_way).collect();
     let found = shown(&one_way)?;
@@ -53,8 +55,8 @@ pub fn closed(plan: &Plan) -> Option<Check> {
     )
 }
 
-/// What is in the way of the way back alone is in no other's: it says how to go without one, and counts only if one
-/// is `asked` for.
+/// Removes the reverse replication checks unless reverse replication is requested (`asked`).
+/// Otherwise adds the remedy of disabling it to each one that failed.
 pub fn only_where_asked(found: &mut Vec<Check>, asked: bool) {
     let is_of_it = |check: &Check| check.name.starts_with("way-back-");
     found.retain(|check| asked || !is_of_it(check));
@@ -95,7 +97,8 @@ fn one_way(table: &TablePlan) -> Vec<String> {
     found
 }
 
-/// The first ones, and how many more; None = there are none.
+/// Joins the first few names and appends the number of remaining ones. Returns `None` for an empty
+/// list.
 fn shown(all: &[String]) -> Option<String> {
     let mut text = all.get(..all.len().min(SHOWN_MAX))?.join(", ");
     if all.len() > SHOWN_MAX {
@@ -104,7 +107,8 @@ fn shown(all: &[String]) -> Option<String> {
     (!all.is_empty()).then_some(text)
 }
 
-/// The job that feeds a side of another one, for those of its tables that are `kept`.
+/// Builds the specification of the job that replicates to the inactive side, for the tables
+/// selected by `is_kept`.
 pub fn stream(
     spec: &JobSpec,
     plan: &Plan,
@@ -138,13 +142,13 @@ pub fn stream(
         .map(|table| table.source.full_name())
         .collect();
     stream.include = names.iter().map(|name| only(name)).collect();
-    // A rule for a table that is gone would be a mistake.
+    // A rule for a table that is no longer included would fail validation.
     stream.rules.retain(|rule| names.contains(&rule.table));
     if let Some(reverse) = &mut stream.reverse {
         reverse.unlike = tables.iter().flat_map(|table| generated(table)).collect();
     }
     if is_mapped(plan) {
-        // The target's columns were made for these values.
+        // The target's columns were created for these values, so their types are safe.
         stream.accept.push(Acceptance {
             loss: Loss::TypeCast,
             column: "*".to_owned(),
@@ -155,7 +159,8 @@ pub fn stream(
 
 fn turn_round(stream: &mut JobSpec, plan: &Plan, tables: &[&TablePlan]) {
     stream.exchange_ends();
-    // What is lost on the way there says nothing of the way back, and the source has its types.
+    // Accepted losses and casts apply only to the forward direction; the source keeps its own
+    // types.
     stream.accept.clear();
     stream.casts.clear();
     let names = tables.iter().map(|table| there(table, plan).full_name());
@@ -169,8 +174,8 @@ fn turn_round(stream: &mut JobSpec, plan: &Plan, tables: &[&TablePlan]) {
     }
 }
 
-/// A table as the target's server calls it: one that is set to fold names keeps them folded. An engine that never
-/// tells cases apart keeps them as they were written.
+/// Returns the target table under the name that the server stores. A server configured to fold
+/// names stores them in lower case; an engine that is always case-insensitive preserves their case.
 fn there(table: &TablePlan, plan: &Plan) -> TableSchema {
     let mut there = table.target.clone();
     let names = &plan.target.engine.facts().names;
@@ -181,7 +186,7 @@ fn there(table: &TablePlan, plan: &Plan) -> TableSchema {
     there
 }
 
-/// A copied column's name at the source, and the column at the target.
+/// Pairs the source name of each copied column with its target column.
 pub(super) fn pairs(table: &TablePlan) -> impl Iterator<Item = (&str, &Column)> {
     let rows = table.rows().copied_columns();
     rows.zip(table.target.copied_columns())
@@ -192,7 +197,8 @@ pub(super) fn pairs(table: &TablePlan) -> impl Iterator<Item = (&str, &Column)> 
         })
 }
 
-/// The rule that leads a table back; None = it needs none.
+/// Returns the rule that maps a target table back to its source table, or `None` if no rule is
+/// needed.
 fn turned(table: &TablePlan, plan: &Plan) -> Option<TableRule> {
     let there = there(table, plan);
     let mut columns = Vec::new();
@@ -204,14 +210,14 @@ fn turned(table: &TablePlan, plan: &Plan) -> Option<TableRule> {
             columns.push(ColumnRule {
                 column: target.name.clone(),
                 rename,
-                // The source's server makes its values.
+                // The source server generates this column's values.
                 drop,
                 ..ColumnRule::default()
             });
         }
     }
     let rename = (there.name != table.source.name).then(|| table.source.name.clone());
-    // Between databases of one engine a table without a rule isn't looked at, value by value.
+    // Between databases of the same engine, values are checked only in tables that have a rule.
     let is_changed = is_alike(plan) && table.form == CellForm::Canonical;
     (is_changed || rename.is_some() || !columns.is_empty()).then(|| TableRule {
         table: there.full_name(),
@@ -221,7 +227,8 @@ fn turned(table: &TablePlan, plan: &Plan) -> Option<TableRule> {
     })
 }
 
-/// Columns whose values came over as others, with the user's leave: the old ones are still at the source.
+/// Returns the non-key columns with an accepted loss. The source still holds their original values,
+/// so the two sides may differ.
 fn unlike(table: &TablePlan, plan: &Plan) -> Vec<(String, String)> {
     let (name, key) = (there(table, plan).full_name(), table.change_key());
     let places = pairs(table)
@@ -236,8 +243,8 @@ fn unlike(table: &TablePlan, plan: &Plan) -> Vec<(String, String)> {
         .collect()
 }
 
-/// Columns that the source's server fills by itself: at the target they have what applications wrote there, if
-/// anything.
+/// Returns the columns that are generated on the source but ordinary on the target, where they hold
+/// whatever applications wrote.
 fn generated(table: &TablePlan) -> Vec<(String, String)> {
     let made = pairs(table).zip(&table.columns);
     let made = made.filter(|(_, verdict)| verdict.generated);
@@ -245,7 +252,8 @@ fn generated(table: &TablePlan) -> Vec<(String, String)> {
         .collect()
 }
 
-/// What compares the two sides of such a stream: a job that is nobody's.
+/// Converts a replication job's specification into one for a standalone verification, which skips
+/// the columns that are known to differ.
 pub fn comparing(mut stream: JobSpec) -> JobSpec {
     let unlike = stream.reverse.take().map(|reverse| reverse.unlike);
     for (table, column) in unlike.unwrap_or_default() {
@@ -268,7 +276,8 @@ pub fn comparing(mut stream: JobSpec) -> JobSpec {
     stream
 }
 
-/// The plan of the way back by the job's plan alone, while there is nothing at the target yet.
+/// Predicts the reverse replication check from the job's plan alone, before the target tables
+/// exist.
 pub fn foreseen(spec: &JobSpec, plan: &Plan) -> Check {
     if let Some(closed) = closed(plan) {
         return closed;
@@ -302,7 +311,7 @@ pub fn foreseen(spec: &JobSpec, plan: &Plan) -> Check {
     check(plan::plan(catalog, &stream, 0, 1))
 }
 
-/// As the target's catalogue will tell of it.
+/// Returns the target table as the target's catalog will describe it once it is created.
 fn as_made(table: &TablePlan, plan: &Plan) -> TableSchema {
     let mut made = there(table, plan);
     let EndpointFacts { engine, .. } = plan.target;
@@ -314,7 +323,8 @@ fn as_made(table: &TablePlan, plan: &Plan) -> TableSchema {
     made
 }
 
-/// What should be known of the way back before it is relied on, by its plan.
+/// Builds the `way-back` check from the reverse replication plan. It lists the target values that
+/// the source could not store.
 pub fn check(planned: Result<Plan, Failure>) -> Check {
     let (name, end) = ("way-back", End::Both);
     let plan = match planned {
@@ -366,7 +376,7 @@ struct Led<'a> {
     verdict: &'a crate::fidelity::ColumnVerdict,
 }
 
-/// The names of some columns at the target, where applications will write.
+/// Returns the qualified names, on the original target, of the columns that match the predicate.
 fn columns(plan: &Plan, is_one: impl Fn(&Led<'_>) -> bool) -> Vec<String> {
     let mut names = Vec::new();
     for table in &plan.tables {

@@ -1,4 +1,4 @@
-//! What the leader does about cutovers: it sees how near the other side is, and what time it is.
+//! The leader's cutover decisions that depend on replication lag and elapsed time.
 
 use crate::check::{Check, End, Grade};
 use crate::code::{Code, Failure};
@@ -8,7 +8,8 @@ use crate::state::{Command, Cutover, Job, State, Step, refusal};
 use crate::status::following::follow_status;
 use crate::view::ClusterView;
 
-/// Words that are due: writes may be stopped, the authority changes, a round is given up.
+/// Returns the cutover commands that are due: block writes, switch the active side, or abort an
+/// attempt.
 pub fn decide(state: &State, view: &ClusterView) -> Vec<Command> {
     let due = |(id, job): (JobId, &Job)| {
         let cutover = job.cutover.as_deref()?;
@@ -88,7 +89,8 @@ fn too_long(job: &Job, cutover: &Cutover, stood_ms: u64) -> Failure {
     failure
 }
 
-/// The new side has been near enough for a while.
+/// Returns whether the lag is within `max_lag` and the new side has been transactionally consistent
+/// for at least `CUTOVER_STEADY_MS`.
 pub fn is_near(state: &State, view: &ClusterView, id: JobId) -> bool {
     let Some((max_ms, follow)) = { state.job(id) }.and_then(|job| {
         let (stream, of) = state.stream_of(id)?;
@@ -101,7 +103,8 @@ pub fn is_near(state: &State, view: &ClusterView, id: JobId) -> bool {
     follow.lag_ms.is_some_and(|ms| ms <= max_ms) && follow.caught_up_since_ms.is_some_and(steady)
 }
 
-/// How far the new side is behind. A cutover waits for one that will soon be near, and refuses another.
+/// Checks the replication lag before a cutover. Moderate lag is a warning, since the cutover waits
+/// for it to drop; lag far above `max_lag` fails the check.
 pub fn lag(state: &State, view: &ClusterView, (id, job): (JobId, &Job)) -> Check {
     let max_ms = job.spec.cutover.max_lag_ms;
     let stream = state.stream_of(id);
@@ -125,8 +128,8 @@ pub fn lag(state: &State, view: &ClusterView, (id, job): (JobId, &Job)) -> Check
     }
 }
 
-/// About how long writes would stand, in milliseconds: what is still to be applied, what is compared, each
-/// table's counters. Large objects come on top: nobody knows how many there are by now.
+/// Estimates the write downtime of a cutover in milliseconds, from the lag, the data to verify and
+/// the number of tables. Large objects are excluded, because their current number is unknown.
 pub fn estimated_stop_ms(state: &State, view: &ClusterView, id: JobId) -> Option<u64> {
     let (stream, job) = state.stream_of(id)?;
     let lag_ms = follow_status(stream, job, Some(view))?.lag_ms?;
@@ -140,9 +143,9 @@ pub fn estimated_stop_ms(state: &State, view: &ClusterView, id: JobId) -> Option
     Some(STEPS_MS + lag_ms + bytes / COMPARED_PER_MS + counters_ms)
 }
 
-/// What the steps take by themselves (measured, a busy machine with two cores).
+/// Fixed overhead of the cutover steps, measured on a busy two-core machine.
 const STEPS_MS: u64 = 500;
-/// What each table adds to them.
+/// Additional write downtime per table.
 const TABLE_MS: u64 = 1;
-/// Bytes of both ends that are compared in a millisecond.
+/// Assumed verification throughput, in bytes per millisecond.
 const COMPARED_PER_MS: u64 = 40_000;

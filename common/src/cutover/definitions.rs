@@ -1,5 +1,6 @@
-//! What the target needs beside its rows before applications come: which of the source's definitions a first
-//! cutover makes, which it only tells of, and which it takes back when it is given up.
+//! Handles schema changes made on the source between planning and cutover. Determines which ones
+//! the first cutover applies to the target, which it only reports, and which objects it drops again
+//! if it is aborted.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +16,8 @@ use crate::verify::{SchemaDifference, since};
 
 const NAME: &str = "definitions";
 
-/// Before a cutover: of what the source's catalogue has become since `plan` was made.
+/// Builds the `definitions` check before a cutover, from the source's schema changes since `plan`
+/// was created.
 pub fn foreseen(changed: &[SchemaDifference], plan: &Plan, spec: &JobSpec) -> Check {
     let lost = since::lost(changed, plan, spec);
     if !lost.is_empty() {
@@ -33,7 +35,7 @@ pub fn foreseen(changed: &[SchemaDifference], plan: &Plan, spec: &JobSpec) -> Ch
     left(&others)
 }
 
-/// Whether the first cutover of the job with this plan mends that by itself.
+/// Returns whether the job's first cutover applies this schema change to the target automatically.
 pub fn is_made(one: &SchemaDifference, plan: &Plan, spec: &JobSpec) -> bool {
     let keys = &plan.target.engine.facts().keys;
     let can = one.kind == "index" || (one.kind == "foreign_key" && !keys.in_definition);
@@ -44,16 +46,16 @@ pub fn is_made(one: &SchemaDifference, plan: &Plan, spec: &JobSpec) -> bool {
     is_key || revision::makes(one, plan, spec)
 }
 
-/// Whether the target's keys are the source's: not where others have brought the rows, nor where an application has made
-/// its own tables in another engine.
+/// Returns whether the job creates the source's keys on the target. It does not if another tool
+/// copied the rows, or if the tables were created by an application on a different engine.
 pub fn makes_keys(plan: &Plan, spec: &JobSpec) -> bool {
     let fills = [TargetMode::Append, TargetMode::Truncate].contains(&spec.target_mode);
     let are_theirs = fills && plan.source.engine != plan.target.engine;
     plan.surveyed && !spec.has_rows() && !are_theirs
 }
 
-/// `changed` where the source has `dropped` tables. The target keeps these, and only their foreign keys are in anybody's
-/// way: they refuse to delete the rows that they refer to.
+/// Replaces the differences of each table dropped on the source by the removal of its foreign keys.
+/// The target keeps the table, and those keys would block deletes of the rows that they reference.
 pub fn beside_dropped(
     mut changed: Vec<SchemaDifference>,
     plan: &Plan,
@@ -71,13 +73,14 @@ pub fn beside_dropped(
     changed
 }
 
-/// Where a catalogue couldn't be read. The cutover reads both again, and needs them then.
+/// Builds the warning for a catalog that could not be read. The cutover reads both catalogs again
+/// and fails if it cannot.
 pub fn unknown(why: Failure) -> Check {
     Check::warning(NAME, End::Both, why.code, why.what)
         .means("schema changes made on the source since the copy are unknown")
 }
 
-/// Of what the target has otherwise than the source, and nobody will make.
+/// Builds the check that lists the schema differences that Sterna does not apply to the target.
 pub fn left(changed: &[SchemaDifference]) -> Check {
     if changed.is_empty() {
         return Check::passed(
@@ -91,7 +94,8 @@ pub fn left(changed: &[SchemaDifference]) -> Check {
              apply them to the target manually")
 }
 
-/// The plan's objects that write at the target by themselves, also while it is only followed into.
+/// Returns the planned events and triggers that would write to the target while it still receives
+/// replicated changes.
 pub fn acting(plan: &Plan) -> impl Iterator<Item = &SchemaObject> {
     let fire = plan.target.engine.facts().objects.triggers_see_applied;
     let acts = move |one: &&SchemaObject| one.kind == "event" || (fire && one.kind == "trigger");

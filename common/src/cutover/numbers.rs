@@ -1,4 +1,5 @@
-//! Counters on their way to the other side: by the columns that they are of there.
+//! Maps sequence and AUTO_INCREMENT values to the corresponding columns of the new side during a
+//! cutover.
 
 use std::collections::BTreeMap;
 
@@ -7,14 +8,14 @@ use crate::id::TableNo;
 use crate::plan::{Plan, TablePlan};
 use crate::schema::{ColumnDefault, TableSchema};
 
-/// What the old side's counters would give next, for the side `to`.
+/// Translates the old side's next sequence values to the tables and columns of side `to`.
 pub fn carried(plan: &Plan, to: Side, numbers: Vec<Number>) -> Vec<Number> {
     let alike = plan.source.engine == plan.target.engine;
     let (mut carried, mut known) = (Vec::new(), BTreeMap::new());
     for number in numbers {
         let table = number.table.and_then(|no| plan.tables.get(no.0 as usize));
         let Some((no, table)) = number.table.zip(table) else {
-            // A sequence of no table has a like of the same name, or none.
+            // A standalone sequence has the same name on the other side, if it exists there.
             carried.push(number);
             continue;
         };
@@ -28,8 +29,8 @@ pub fn carried(plan: &Plan, to: Side, numbers: Vec<Number>) -> Vec<Number> {
     if alike {
         return carried;
     }
-    // Each engine has its own mind of which columns count: some by rows that are there, without a number
-    // that could be asked.
+    // Engines differ in which columns auto-increment. Some derive the next value from existing rows
+    // and have no counter to query.
     for (no, table) in (0u32..).map(TableNo).zip(&plan.tables) {
         let columns = &at(table, to).columns;
         let has_counter = columns.iter().any(|column| column.auto_increment);
@@ -59,7 +60,7 @@ fn at(table: &TablePlan, side: Side) -> &TableSchema {
     }
 }
 
-/// What the side `to` calls a column of the other one.
+/// Returns the name on side `to` of the column that is called `name` on the other side.
 fn led(table: &TablePlan, to: Side, name: &str) -> String {
     let mut pairs = back::pairs(table);
     let found = pairs.find_map(|(source, target)| match to {
@@ -91,7 +92,7 @@ mod tests {
         assert_eq!(there, [number("no", 7)]);
         let back = carried(&plan, Side::Source, vec![number("no", 9)]);
         assert_eq!(back, [number("id", 9)]);
-        // Nothing is known of it: the rows say where it goes on.
+        // Without a known value, the existing rows determine the next one.
         let back = carried(&plan, Side::Source, Vec::new());
         assert_eq!(back, [number("id", 1)]);
     }

@@ -1,23 +1,23 @@
-//! How those who write at the source are stopped. The target is new, and made by Sterna: it always has
-//! triggers.
+//! Methods of blocking writes on the source during a cutover. The target always uses triggers.
 
 use serde::{Deserialize, Serialize};
 
 use super::Hook;
 
-/// `stop` below `[cutover]`. All but the first can be got past by whoever means to: before the commit point
-/// the source's log is asked whether somebody did.
+/// The method of blocking writes on the source: `stop` under `[cutover]`. All methods except
+/// triggers can be bypassed, so the source's change log is checked for late writes before the
+/// commit point.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Stop {
-    /// One on every table, made while the applications work on, which ask a switch.
+    /// A trigger on every table, installed in advance, rejects writes once a flag is set.
     #[default]
     Triggers,
-    /// The database, or its whole server, takes no writes but Sterna's.
+    /// The database or its whole server is made read-only for all clients except Sterna.
     ReadOnly,
-    /// The user stops them, and says when that is done.
+    /// The operator stops the writers and confirms it.
     ByHand,
-    /// A program or a server of the user's does it.
+    /// A user-supplied program or HTTP endpoint blocks the writes.
     Hook(Hook),
 }
 

@@ -1,16 +1,16 @@
-//! Every type of each engine with its canonical type: what docs/types.md is computed from. The
-//! connectors read their own catalogues; a property test on real servers holds the two together.
+//! Lists each engine's data types with their canonical types, to generate docs/reference/types.md.
+//! Connectors classify types independently; a property test on real servers checks that both agree.
 
 use crate::schema::{CanonicalType, Engine};
 
-/// A type as its engine spells it.
+/// A native type name and its canonical type.
 #[derive(Clone, Debug)]
 pub struct Entry {
     pub native: &'static str,
     pub canonical: CanonicalType,
 }
 
-/// The types of an engine, related ones together.
+/// Returns all data types of an engine, with related types adjacent.
 pub fn of(engine: Engine) -> Vec<Entry> {
     let entries = engine.dialect().catalogue();
     let entry = |(native, canonical)| Entry { native, canonical };
@@ -50,7 +50,7 @@ pub fn binary(max: u32) -> CanonicalType {
     CanonicalType::Bytes { max_len: Some(max) }
 }
 
-/// Of an enumeration.
+/// Returns example values for an ENUM or SET type.
 pub fn values() -> Vec<String> {
     vec!["a".to_owned(), "b".to_owned()]
 }

@@ -1,5 +1,5 @@
-//! Defaults on the way to another engine. They concern rows that are yet to come: one that the target
-//! would refuse, or read in another way, is left out with a note.
+//! Maps column defaults to another engine. Defaults affect only future rows, so one that the target
+//! would reject or interpret differently is omitted with a note.
 
 mod value;
 
@@ -67,12 +67,12 @@ pub fn map_default(table: &str, column: &mut Column, ends: &Ends<'_>, mapping: &
     }
 }
 
-/// The note about a column that doesn't change itself in the target.
+/// Returns the note that a column's ON UPDATE CURRENT_TIMESTAMP clause is not migrated.
 pub fn not_updated(table: &str, column: &str) -> String {
     format!("{table}.{column}: ON UPDATE CURRENT_TIMESTAMP is not migrated")
 }
 
-/// Makes a default of another type than its column one of that type.
+/// Converts a default to the type of its column where the two differ.
 fn reword(default: &mut ColumnDefault, canonical: &CanonicalType, ends: &Ends<'_>) {
     use {CanonicalType as T, ColumnDefault as D};
     let is_now = match &*default {
@@ -82,7 +82,7 @@ fn reword(default: &mut ColumnDefault, canonical: &CanonicalType, ends: &Ends<'_
     };
     *default = match (&*default, canonical) {
         (_, T::Date) if is_now => D::Expression("CURRENT_DATE".to_owned()),
-        // Where any column takes any value, a moment is a text of one form, in UTC.
+        // A dynamically typed engine stores the current time as UTC text in a fixed format.
         (_, T::Text { .. }) if is_now && ends.from.facts().takes_any_value => {
             D::Expression("CURRENT_TIMESTAMP".to_owned())
         }
@@ -93,7 +93,7 @@ fn reword(default: &mut ColumnDefault, canonical: &CanonicalType, ends: &Ends<'_
     };
 }
 
-/// `NULL::character varying`: as good as none.
+/// Returns whether the expression is NULL, possibly with a cast such as `NULL::character varying`.
 fn is_null(text: &str) -> bool {
     let lower = text.to_ascii_lowercase();
     let Some(cast) = lower.trim_matches(['(', ')']).strip_prefix("null") else {
@@ -106,11 +106,11 @@ fn is_null(text: &str) -> bool {
             .is_some_and(|name| name.chars().all(of_type))
 }
 
-/// The target's function that gives the like of the source's.
+/// Returns the target's equivalent of a default function on the source.
 fn function(text: &str, canonical: &CanonicalType, ends: &Ends<'_>) -> Option<&'static str> {
     let lower = text.to_ascii_lowercase();
     let name = lower.trim_matches(['(', ')']);
-    // An extension's may be named with its schema.
+    // An extension's function may be schema-qualified.
     let name = name.rsplit('.').next().unwrap_or_default();
     let to = ends.to.dialect();
     to.default_function(name, canonical, ends.version)

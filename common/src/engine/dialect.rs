@@ -1,5 +1,5 @@
-//! What every engine answers. Most methods have an answer that fits an engine without the thing asked
-//! about: a new one begins with those that haven't.
+//! The [`Dialect`] trait, which every engine implements. Most methods have a default that suits an
+//! engine without the feature in question, so a new engine can start with the required methods.
 
 use std::collections::BTreeMap;
 
@@ -13,18 +13,18 @@ use crate::schema::{
     CanonicalType, Column, EndpointFacts, Engine, Index, SchemaObject, TableSchema,
 };
 
-/// An engine's types, names and definitions, as far as deciding depends on them.
+/// Engine-specific knowledge of types, identifiers and DDL, as needed for planning.
 pub trait Dialect: Sync {
     fn facts(&self) -> &'static Facts;
 
-    /// Every type with what it holds.
+    /// Returns every native data type with its canonical type.
     fn catalogue(&self) -> Entries;
 
-    /// What a type of this spelling can hold; None = it isn't known here.
+    /// Returns the canonical type for a parsed type name, or `None` if the type is unknown.
     fn read(&self, spelled: &Spelled) -> Option<CanonicalType>;
 
-    /// The type of a column for the values of another engine's, in canonical and in own words; None =
-    /// there is none. `table` is the source's, `referring` are those with a foreign key to it.
+    /// Chooses the canonical and native type for a column from another engine, or `None` if no type
+    /// fits. `table` is the source table, and `referring` are the tables with a foreign key to it.
     fn column(
         &self,
         table: &TableSchema,
@@ -32,7 +32,8 @@ pub trait Dialect: Sync {
         column: &Column,
     ) -> Option<(CanonicalType, String)>;
 
-    /// Keys, defaults and names of tables whose columns were made by [`Dialect::column`].
+    /// Adapts the keys, defaults and names of tables after [`Dialect::column`] has mapped their
+    /// columns.
     fn finish(
         &self,
         sources: &[&TableSchema],
@@ -41,16 +42,18 @@ pub trait Dialect: Sync {
         mapping: &mut Mapping,
     );
 
-    /// Whether a column may hold such values, which its canonical type doesn't tell of.
+    /// Returns whether a source column can contain the special values that `loss` describes, such
+    /// as zero dates or NaN.
     fn holds(&self, loss: Loss, column: &Column) -> bool;
 
-    /// Whether a column refuses such values, or makes others of them. `version` is the server's.
+    /// Returns whether a target column rejects or alters the special values that `loss` describes,
+    /// on a server of this `version`.
     fn refuses(&self, loss: Loss, column: &Column, version: &str) -> bool;
 
-    /// The schema that a URL leads to, as far as the URL says it.
+    /// Returns the default schema of a connection, if the URL determines it.
     fn default_schema(&self, url: &str) -> Option<String>;
 
-    /// Says what of a table's definition no other engine makes, and no column or key tells.
+    /// Adds notes for the features in a table's native DDL that are not migrated to other engines.
     fn left_out(&self, table: &TableSchema, mapping: &mut Mapping) {
         let _ = (table, mapping);
     }
@@ -61,30 +64,32 @@ pub trait Dialect: Sync {
         query.to_owned()
     }
 
-    /// What an option of another program's URL is in ours.
+    /// Translates a URL option of another driver or framework into Sterna's equivalent.
     fn url_option(&self, option: &Theirs<'_>) -> Said {
         let _ = option;
         Said::Unknown
     }
 
-    /// What a column declared as `canonical` takes all the same.
+    /// Returns the type of the values that a column declared as `canonical` can actually store.
     fn held(&self, canonical: &CanonicalType) -> CanonicalType {
         canonical.clone()
     }
 
-    /// What is lost by reading a column as its type says, where it may hold values of others.
+    /// Returns the losses that are possible because a dynamically typed column may hold values
+    /// outside its declared type.
     fn strays(&self, table: &TableSchema, source: &Column, target: &Column) -> Vec<Loss> {
         let _ = (table, source, target);
         Vec::new()
     }
 
-    /// What the server of this version is called: engines with one dialect differ in some types.
+    /// Returns the product name for a version string, such as MySQL or MariaDB. Flavors share a
+    /// dialect but differ in some types.
     fn flavour(&self, version: &str) -> &'static str {
         let _ = version;
         self.facts().title
     }
 
-    /// Tables of one flavour in the language of another.
+    /// Translates table definitions between two flavors of this engine.
     fn translate(
         &self,
         tables: &mut [TableSchema],
@@ -95,111 +100,117 @@ pub trait Dialect: Sync {
         let _ = (tables, source, target, mapping);
     }
 
-    /// `varchar(20) COLLATE x` as the type and the collation, where these are kept apart.
+    /// Splits `varchar(20) COLLATE x` into type and collation, if the engine stores them
+    /// separately.
     fn split_collation(&self, spelled: &str) -> (String, Option<String>) {
         (spelled.trim().to_owned(), None)
     }
 
-    /// A column for texts of so many characters, with its character set and collation where it needs
-    /// them.
+    /// Returns the column type for strings of up to `chars` characters, with a character set and
+    /// collation if the engine needs them.
     fn text_column(&self, chars: u32, is_ascii: bool) -> (String, Option<(String, String)>);
 
-    /// A type that other engines have no like of: arrays, domains, geometry, …
+    /// Returns whether the column's type has no equivalent in other engines, as with arrays,
+    /// domains and geometry.
     fn is_own_kind(&self, column: &Column) -> bool {
         let _ = column;
         false
     }
 
-    /// Whether a column's type is called like one for texts, whatever it is to hold.
+    /// Returns whether the column's native type name denotes text, regardless of its canonical
+    /// type.
     fn is_called_text(&self, column: &Column) -> bool {
         is_texty(&column.native_type)
     }
 
-    /// The type to cast another engine's column of numbers to, so that it is compared as one here, or `is_computed` with
-    /// as widely as there. None = it needs no cast.
+    /// Returns the type to which a numeric column from another engine must be cast in a condition,
+    /// so that it compares numerically or, if `is_computed`, has the same arithmetic range. Returns
+    /// `None` if no cast is needed.
     fn as_number(&self, column: &Column, is_computed: bool) -> Option<&'static str> {
         let _ = (column, is_computed);
         None
     }
 
-    /// How many of the `words` that the rest of a definition begins with its server prints, or leaves out, without any
-    /// difference in meaning.
+    /// Returns the number of leading `words` of a DDL fragment that the server may print or omit
+    /// without changing the meaning.
     fn needless_words(&self, words: &[&str]) -> usize {
         let _ = words;
         0
     }
 
-    /// A column that names the values it takes.
+    /// Returns whether the column's type lists its allowed values, as ENUM and SET do.
     fn lists_values(&self, column: &Column) -> bool {
         let _ = column;
         false
     }
 
-    /// Whether a column's own type tells less of its values than their canonical type; `foreign` =
-    /// they come from another engine.
+    /// Returns whether the column's native type is less specific than its canonical type. `foreign`
+    /// is true if the values come from another engine.
     fn says_less(&self, column: &Column, foreign: bool) -> bool {
         let _ = (column, foreign);
         false
     }
 
-    /// What a user may want to know of a column's new type.
+    /// Returns an explanatory remark about a column's target type, if one applies.
     fn remark(&self, source: &Column, target: &Column) -> Option<&'static str> {
         let _ = (source, target);
         None
     }
 
-    /// The column is the number by which the engine itself knows a row.
+    /// Returns whether the column is an alias of the engine's internal row id.
     fn is_row_number(&self, table: &TableSchema, column: &str) -> bool {
         let _ = (table, column);
         false
     }
 
-    /// The column is none of the table's own, but stands for the engine's number of the row.
+    /// Returns whether the column is a synthetic one that represents the engine's internal row id.
     fn is_hidden(&self, column: &Column) -> bool {
         let _ = column;
         false
     }
 
-    /// Blanks at the end of a column's texts make no difference.
+    /// Returns whether the column's collation ignores trailing spaces.
     fn pads(&self, column: &Column) -> bool {
         let _ = column;
         false
     }
 
-    /// Texts that differ in case alone are equal in the column.
+    /// Returns whether the column's collation is case-insensitive.
     fn folds_case(&self, column: &Column) -> bool {
         let _ = column;
         false
     }
 
-    /// Different values may be equal in the column, by its comparison.
+    /// Returns whether distinct values can compare as equal in the column.
     fn equates(&self, column: &Column) -> bool {
         let _ = column;
         false
     }
 
-    /// An index of a kind that its columns don't tell.
+    /// Returns whether an index is of a special kind, such as FULLTEXT, that its column list does
+    /// not describe.
     fn is_special_index(&self, definition: &str) -> bool {
         let _ = definition;
         false
     }
 
-    /// Texts of a table are compared byte by byte, where a column says no other.
+    /// Returns whether the table compares strings bytewise in columns without an explicit
+    /// collation.
     fn compares_bytes(&self, table: &TableSchema) -> bool {
         let _ = table;
         true
     }
 
-    /// Two databases of this engine order the column's values alike.
+    /// Returns whether any two databases of this engine sort the column's values in the same order.
     fn orders_alike(&self, column: &Column) -> bool;
 
-    /// Two columns may refer to each other.
+    /// Returns whether the types of two columns are compatible in a foreign key.
     fn refers(&self, one: &Column, two: &Column) -> bool {
         let _ = (one, two);
         true
     }
 
-    /// The function that gives the like of another engine's `name` as a default.
+    /// Returns this engine's equivalent of another engine's default function `name`.
     fn default_function(
         &self,
         name: &str,
@@ -207,7 +218,8 @@ pub trait Dialect: Sync {
         version: &str,
     ) -> Option<&'static str>;
 
-    /// Names of a table's parts that no other table of its schema may use, at a server of this version: (kind, name).
+    /// Returns the (kind, name) of each index or constraint of the table whose name must be unique
+    /// in the schema on this server `version`.
     fn shared_names(&self, table: &TableSchema, version: &str) -> Vec<(&'static str, String)>;
 
     /// Whether two rows of a source table may share a primary key value within a transaction.
@@ -216,31 +228,32 @@ pub trait Dialect: Sync {
         false
     }
 
-    /// The definition of an index says no more than its columns do.
+    /// Returns whether an index is fully described by its column list.
     fn is_plain_index(&self, index: &Index) -> bool {
         let _ = index;
         false
     }
 
-    /// Has a source's columns and indexes say what only its own definition does, for a table that is to be made from
-    /// them. A unique index may stand for the primary key: see [`Dialect::translate`].
+    /// Copies properties found only in the native DDL into the column and index metadata, so that
+    /// the table can be created from that metadata. A unique index may represent the primary key;
+    /// see [`Dialect::translate`].
     fn spell_out(&self, table: &mut TableSchema) {
         let _ = table;
     }
 
-    /// Where a table's options begin to say how it is partitioned, in an engine that says so there.
+    /// Returns the offset of the partitioning clause in a table's options, if there is one.
     fn partitions_in(&self, options: &str) -> Option<usize> {
         let _ = options;
         None
     }
 
-    /// The options of a table that has lost its primary key.
+    /// Removes the table options that require a primary key.
     fn without_key(&self, options: &mut String) {
         let _ = options;
     }
 
-    /// Refuses a schema map that the engine's own definitions can't follow. `defaults` are the names of the source's
-    /// and the target's default schemas.
+    /// Rejects a schema map that cannot be applied to the engine's native DDL. `defaults` are the
+    /// default schemas of source and target.
     fn refuse_moves(
         &self,
         map: &[(String, String)],
@@ -250,12 +263,12 @@ pub trait Dialect: Sync {
         Ok(())
     }
 
-    /// A table's own definitions for a target that calls schemas otherwise.
+    /// Renames schemas in a table's native DDL according to `moves`.
     fn rename_schemas(&self, table: &mut TableSchema, moves: &BTreeMap<String, String>) {
         let _ = (table, moves);
     }
 
-    /// The same for what isn't a table.
+    /// Renames schemas in the definition of a view, function or other non-table object.
     fn rename_object(
         &self,
         object: &mut SchemaObject,
@@ -265,7 +278,7 @@ pub trait Dialect: Sync {
         Renamed::Whole
     }
 
-    /// The same where only the default schema is called otherwise.
+    /// Renames schemas in a non-table object when only the name of the default schema differs.
     fn rename_default(
         &self,
         object: &mut SchemaObject,
@@ -275,109 +288,115 @@ pub trait Dialect: Sync {
         Renamed::Whole
     }
 
-    /// Writes a plan's definitions so that a target of this `version` means by them what the source does.
+    /// Rewrites planned DDL so that it has the same meaning on a target of this `version` as on the
+    /// source.
     fn respell(&self, version: &str, tables: Vec<&mut TableSchema>, objects: &mut [SchemaObject]) {
         let _ = (version, tables, objects);
     }
 
-    /// A definition as a server writes it that was given this text of it.
+    /// Normalizes DDL to the form that a server prints after executing it.
     fn settled(&self, text: String) -> String {
         text
     }
 
-    /// Whether two texts are one definition or name, as two servers write it, of whichever versions.
+    /// Returns whether two texts are the same definition or name as printed by different server
+    /// versions.
     fn is_respelled(&self, one: &str, two: &str) -> bool {
         let _ = (one, two);
         false
     }
 
-    /// For each table the place of the one that it is a partition of, where partitions are tables.
+    /// Returns, for each table, the index of the table of which it is a table partition, if any.
     fn parents(&self, tables: &[&TableSchema]) -> Vec<Option<usize>> {
         vec![None; tables.len()]
     }
 
-    /// What a table's own definition says of its family; None = it has none of these, or tables have no families.
+    /// Returns a table's parents and partition bounds from its native DDL. Returns `None` if the
+    /// table has no native DDL or the engine has no table hierarchies.
     fn kin<'a>(&self, table: &'a TableSchema) -> Option<Kin<'a>> {
         let _ = table;
         None
     }
 
-    /// What makes an object that tables may hang on the one that it is `now`; None = it can't be changed in place.
+    /// Returns the statements that alter an object on which tables may depend from `before` to
+    /// `now`, or `None` if it cannot be altered in place.
     fn change(&self, before: &SchemaObject, now: &SchemaObject) -> Option<Vec<String>> {
         let _ = (before, now);
         None
     }
 
-    /// Cells of such a column travel between two servers as the types send them.
+    /// Returns whether the column's values can be transferred in binary format between two servers
+    /// of this engine.
     fn is_binary(&self, column: &Column) -> bool {
         let _ = column;
         false
     }
 
-    /// What the server says of being written to is about this table too.
+    /// Returns whether the server's write detection covers this table.
     fn marks(&self, table: &TableSchema) -> bool {
         let _ = table;
         true
     }
 
-    /// What snapshot mode costs a source of this engine, for `sterna plan`.
+    /// Describes the impact of snapshot mode on a source of this engine, for `sterna plan`.
     fn snapshot_cost(&self) -> &'static str {
         "a read transaction stays open during the copy"
     }
 }
 
-/// See [`Dialect::kin`]. Names are SQL.
+/// A table's position in an inheritance or partition hierarchy. Names are quoted as in SQL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Kin<'a> {
     pub name: &'a str,
-    /// The tables that it inherits from, in their order.
+    /// The parent tables, in declaration order.
     pub parents: Vec<&'a str>,
-    /// Of a partition: `FOR VALUES …`, `DEFAULT`.
+    /// For a table partition, its bounds clause: `FOR VALUES …` or `DEFAULT`.
     pub bounds: Option<&'a str>,
 }
 
-/// What came of a definition whose schemas have other names.
+/// The result of renaming schemas in an object's definition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Renamed {
     Whole,
-    /// The text of a function, which is its author's, still has an old name.
+    /// The function body, which is never rewritten, still contains an old schema name.
     ButTheBody,
-    /// A table in it is called as its schema: which of the two is meant can't be told.
+    /// The definition is ambiguous, because a table in it has the same name as a schema.
     Unclear,
 }
 
-/// The two ends, as far as types depend on them.
+/// The properties of source and target that affect type mapping.
 #[derive(Clone, Copy, Debug)]
 pub struct Ends<'a> {
     pub from: Engine,
     pub to: Engine,
-    /// The target's version, as it says it.
+    /// The version string reported by the target server.
     pub version: &'a str,
-    /// So does the target with names of tables that differ in case alone.
+    /// Whether table names are case-insensitive on the target.
     pub folds_names: bool,
-    /// The table is there, with types of its own.
+    /// Whether the target table already exists and keeps its own column types.
     pub onto: bool,
 }
 
-/// What is found while tables are mapped.
+/// The errors, remedies and notes collected while tables are mapped.
 #[derive(Debug, Default)]
 pub struct Mapping {
-    /// Columns without a type in the target, and casts that can't be.
+    /// Errors about columns without a suitable target type and about invalid casts.
     pub types: Vec<String>,
-    /// Tables that can't be made, and names.
+    /// Errors about tables that cannot be created and about invalid names.
     pub tables: Vec<String>,
-    /// Tables at the target that can't take the rows.
+    /// Errors about existing target tables that cannot store the source's rows.
     pub differing: Vec<String>,
-    /// Losses that aren't accepted.
+    /// Errors about data losses that the user has not accepted.
     pub losses: Vec<String>,
-    /// What the job asks for in vain.
+    /// Errors about job options that match nothing or cannot be applied.
     pub spec: Vec<String>,
     pub fixes: std::collections::BTreeSet<String>,
     pub notes: Vec<String>,
 }
 
 impl Mapping {
-    /// The target can't have the table, whatever the job says of it; `why` follows its name.
+    /// Records that the table cannot be created on the target and suggests excluding it. `why`
+    /// completes a sentence that starts with the table name.
     pub fn refuse_table(&mut self, table: &str, why: &str) {
         self.tables.push(format!("{table} {why}"));
         self.fixes.insert(format!("exclude {table} with -x"));

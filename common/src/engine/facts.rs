@@ -1,85 +1,89 @@
-//! What is so of an engine whatever its version and settings. A new engine fills this in first.
+//! Static capabilities and limits of an engine, independent of its version and settings. A new
+//! engine defines these first.
 
 use crate::cell::Words;
 
 pub struct Facts {
-    /// As people write it.
+    /// The engine's display name.
     pub title: &'static str,
-    /// Of its URLs.
+    /// The URL schemes that select the engine.
     pub schemes: &'static [&'static str],
-    /// What drivers and frameworks write in place of the first of these.
+    /// Schemes that other drivers and frameworks use instead of the engine's primary scheme.
     pub aliases: &'static [&'static str],
-    /// What they look like, for messages.
+    /// The URL syntax, for use in messages.
     pub url_form: &'static str,
-    /// A database is a file, and a URL its path.
+    /// Whether a database is a file, whose path is given in the URL.
     pub is_file: bool,
-    /// What docs/types.md calls the engine as a source, the tests that prove its types, and a URL.
+    /// For docs/reference/types.md: the engine's heading as a source, the module that tests its
+    /// types, and an example URL.
     pub page: (&'static str, &'static str, &'static str),
-    /// Its servers that differ in types.
+    /// The server products that share this dialect but differ in types.
     pub flavours: &'static [Flavour],
-    /// What the bytes of a cell in native form are; bounds of key ranges are written alike.
+    /// The encoding of cells in native form. Key range bounds use the same encoding.
     pub words: Words,
     pub lexis: Lexis,
     pub names: Names,
     pub keys: Keys,
     pub objects: Objects,
     pub comments: Comments,
-    /// A column takes values of any kind, whatever its type.
+    /// Whether the engine is dynamically typed, so that any column can store any value.
     pub takes_any_value: bool,
-    /// A text may hold a NUL byte.
+    /// Whether text values can contain NUL bytes.
     pub nul_in_text: bool,
-    /// Its largest DECIMAL, where that has a bound.
+    /// The widest DECIMAL type, if the engine limits precision.
     pub largest_decimal: Option<&'static str>,
-    /// `ON UPDATE CURRENT_TIMESTAMP`.
+    /// Whether the engine supports `ON UPDATE CURRENT_TIMESTAMP`.
     pub updates_timestamps: bool,
-    /// Its servers fold rows into a digest themselves ...
+    /// Whether the server can compute row checksums itself.
     pub folds_rows: bool,
-    /// ... for less than sending them costs.
+    /// Whether computing checksums on the server is cheaper than sending the rows.
     pub folds_cheaply: bool,
-    /// Why a transaction may be held open until the decision, where a setting would prepare it.
+    /// The explanation shown when a server of this engine cannot prepare transactions, so that they
+    /// are held open until the commit decision.
     pub why_held: Option<&'static str>,
-    /// What a source does for a job that follows it and doesn't run; `UID` is the job's.
+    /// A description of what the source retains for a CDC job that is not running. `UID` stands for
+    /// the job's UID.
     pub kept: Option<&'static str>,
-    /// A cutover between two of its databases is built, and tried from end to end.
+    /// Whether cutover between two databases of this engine is implemented and tested end to end.
     pub is_cut_over: bool,
-    /// A replica is one of a whole server, and takes no writes.
+    /// Whether a replica is always a read-only copy of the whole server.
     pub replicates_whole: bool,
-    /// A server tells how far its replicas are behind, by their names.
+    /// Whether a primary reports the lag of each of its replicas by name.
     pub lists_lags: bool,
 }
 
-/// A server as a target of docs/types.md.
+/// A server product that appears as a target in docs/reference/types.md.
 pub struct Flavour {
     pub title: &'static str,
     pub version: &'static str,
-    /// The tests of its types.
+    /// The name of the test that covers its types.
     pub test: &'static str,
 }
 
-/// How conditions and names are written.
+/// The lexical rules of an engine's SQL dialect.
 pub struct Lexis {
-    /// Around names; doubled within one.
+    /// The identifier quote character, which is doubled inside an identifier.
     pub quote: char,
-    /// Definitions keep their comments.
+    /// Whether stored DDL retains its SQL comments.
     pub comments: bool,
-    /// How a comment behind a CHECK begins that says to other versions that it isn't enforced.
+    /// The start of the versioned comment that marks a CHECK constraint as not enforced.
     pub unenforced: Option<&'static str>,
-    /// A backslash escapes, and a text may have its character set in front.
+    /// Whether string literals support backslash escapes and character set introducers.
     pub escapes: bool,
-    /// `e'…'` is a text in which a backslash escapes.
+    /// Whether `e'…'` is a string literal with backslash escapes.
     pub escaped_texts: bool,
-    /// `"…"` is a text, not a name.
+    /// Whether `"…"` is a string literal rather than an identifier.
     pub double_quoted_texts: bool,
-    /// `[…]` is a name.
+    /// Whether `[…]` is a quoted identifier.
     pub bracketed_names: bool,
-    /// The function that counts a text's characters.
+    /// The function that returns the length of a string in characters.
     pub char_length: &'static str,
-    /// LENGTH counts bytes.
+    /// Whether LENGTH counts bytes rather than characters.
     pub length_in_bytes: bool,
 }
 
 impl Lexis {
-    /// A name as it stands in a statement.
+    /// Quotes an identifier for use in a SQL statement.
     pub fn quoted(&self, name: &str) -> String {
         let quote = self.quote;
         let doubled = name.replace(quote, &format!("{quote}{quote}"));
@@ -88,30 +92,30 @@ impl Lexis {
 }
 
 pub struct Names {
-    /// How names of columns are compared.
+    /// The case folding used to compare column names.
     pub fold: Fold,
-    /// Tables that differ in case alone are always one; else the server's settings tell.
+    /// Whether table names are always case-insensitive. If false, the server's settings decide.
     pub folds_tables: bool,
     pub longest: Longest,
-    /// No character beyond U+FFFF, and no blank at the end.
+    /// Whether identifiers must not contain characters above U+FFFF or end with a space.
     pub is_narrow: bool,
     pub may_be_empty: bool,
     pub columns_max: usize,
-    /// Beginnings of tables' names that are taken, in lower case.
+    /// Reserved table name prefixes, in lower case.
     pub reserved: &'static [&'static str],
-    /// Columns that every table has.
+    /// The names of the system columns that every table has.
     pub system_columns: &'static [&'static str],
-    /// What stands for a schema of its own in a hint.
+    /// The placeholder for a schema name in suggested commands.
     pub schema: &'static str,
-    /// The only schema there is.
+    /// The name of the only schema, if the engine has just one.
     pub only_schema: Option<&'static str>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fold {
-    /// Letter by letter.
+    /// Case-sensitive comparison.
     Exact,
-    /// `A` is `a`, `Ä` is not `ä`.
+    /// Case-insensitive for ASCII only: `A` equals `a`, but `Ä` differs from `ä`.
     Ascii,
     Unicode,
 }
@@ -123,49 +127,52 @@ pub enum Longest {
     Any,
 }
 
-/// Keys, indexes and CHECK constraints.
+/// An engine's support for keys, indexes and CHECK constraints.
 pub struct Keys {
-    /// Primary keys are made after the rows: sorting once costs less than placing each.
+    /// Whether primary keys are created after loading, because one sort is cheaper than maintaining
+    /// the index for each row.
     pub after_rows: bool,
-    /// Bytes of an index's entry, where there is a bound that only the values can tell is kept.
+    /// The maximum size of an index entry, if the engine enforces it per value rather than per
+    /// definition.
     pub entry_bytes_max: Option<u64>,
-    /// Indexes over some rows.
+    /// Whether partial indexes are supported.
     pub partial: bool,
-    /// The definition of an index names its table.
+    /// Whether the native DDL of an index includes the table name.
     pub index_names_table: bool,
-    /// A table's own definition holds its foreign keys.
+    /// Whether foreign keys are part of the table's CREATE TABLE statement.
     pub in_definition: bool,
-    /// A foreign key must have a name.
+    /// Whether every foreign key must have a name.
     pub must_be_named: bool,
-    /// A foreign key may be checked at the end of a transaction.
+    /// Whether foreign key checks can be deferred to the end of the transaction.
     pub deferred: bool,
-    /// `SET DEFAULT`, and `SET NULL` on a column that takes none.
+    /// Whether foreign keys may specify `SET DEFAULT`, or `SET NULL` on a NOT NULL column.
     pub sets_anything: bool,
-    /// What is referred to needs a unique key.
+    /// Whether the columns referenced by a foreign key must have a unique key.
     pub refer_to_unique: bool,
-    /// Adding a foreign key looks at the rows that are there.
+    /// Whether adding a foreign key validates the existing rows.
     pub are_checked: bool,
-    /// A foreign key without an index gets one.
+    /// Whether the server creates an index for a foreign key that has none.
     pub make_indexes: bool,
-    /// RESTRICT is NO ACTION.
+    /// Whether RESTRICT is equivalent to NO ACTION.
     pub restrict_is_no_action: bool,
-    /// A CHECK may be about a column that counts, or that a foreign key changes.
+    /// Whether a CHECK constraint may reference an auto-increment column or a column that a foreign
+    /// key action modifies.
     pub check_changing_columns: bool,
 }
 
-/// Views, triggers, types, …
+/// The behavior of an engine's triggers, types and other schema objects.
 pub struct Objects {
-    /// Triggers fire on changes that following applies.
+    /// Whether triggers fire on the changes that CDC applies.
     pub triggers_see_applied: bool,
-    /// A table's definition may name a type or a sequence, which a new copy of it has to bring along.
+    /// Whether tables can depend on types or sequences, which a reload must then also create.
     pub are_needed_by_tables: bool,
-    /// A type may get a label, and the log has no word of that.
+    /// Whether values can be added to an enum type without a record in the change log.
     pub get_labels_unseen: bool,
 }
 
 pub enum Comments {
     None,
     Any,
-    /// Characters of a table's and of a column's.
+    /// The maximum lengths, in characters, of a table comment and of a column comment.
     UpTo(usize, usize),
 }

@@ -1,12 +1,12 @@
-//! Indexes and foreign keys on the way to another engine: what the target can't have is left out with
-//! a note, because it concerns rows that are yet to come or how fast they are found.
+//! Maps indexes and foreign keys to another engine. Those that the target does not support are
+//! omitted with a note, since they affect only future writes and query speed.
 
 use std::collections::BTreeMap;
 
 use super::{Dialect, Ends, Mapping, names};
 use crate::schema::{Column, Engine, ForeignKey, TableSchema};
 
-/// Tables by those that their foreign keys refer to.
+/// An index from each table name to the tables that reference it through a foreign key.
 pub struct Referring<'a>(BTreeMap<String, Vec<&'a TableSchema>>);
 
 impl<'a> Referring<'a> {
@@ -21,21 +21,21 @@ impl<'a> Referring<'a> {
         Referring(referring)
     }
 
-    /// Those that refer to a table of this name, in whatever schema.
+    /// Returns the tables that reference a table of this name in any schema.
     pub fn to(&self, table: &TableSchema) -> &[&'a TableSchema] {
         let found = self.0.get(&table.name.to_ascii_lowercase());
         found.map_or(&[][..], Vec::as_slice)
     }
 }
 
-/// Whether a unique key or the primary key has the column.
+/// Returns whether the column is part of the primary key or of a unique index.
 pub fn is_unique(table: &TableSchema, name: &str) -> bool {
     let mut unique = table.indexes.iter().filter(|index| index.unique);
     table.primary_key.iter().any(|key| key == name)
         || unique.any(|index| index.columns.iter().any(|part| part.name == name))
 }
 
-/// Columns of a primary key hold no NULL but in SQLite.
+/// Makes the primary key columns NOT NULL. Only SQLite allows NULL in them.
 pub fn not_null_keys(
     source: &TableSchema,
     table: &mut TableSchema,
@@ -56,7 +56,7 @@ pub fn not_null_keys(
     }
 }
 
-/// The source may take texts for equal that the target tells apart.
+/// Adds notes where the source's collation treats strings as equal that the target distinguishes.
 pub fn note_collations(
     source: &TableSchema,
     table: &TableSchema,
@@ -89,7 +89,8 @@ pub fn note_collations(
     }
 }
 
-/// Indexes that the columns don't say everything of.
+/// Omits, with a note, expression indexes and other indexes that their column list does not fully
+/// describe.
 pub fn drop_special_indexes(
     source: &TableSchema,
     table: &mut TableSchema,
@@ -99,7 +100,7 @@ pub fn drop_special_indexes(
     let from = ends.from.dialect();
     table.indexes.retain(|index| {
         let native = index.native.as_deref().unwrap_or_default();
-        // The connectors give no columns where those don't say everything.
+        // Connectors return an empty column list for an index that columns alone cannot describe.
         let special = from.is_special_index(native);
         let kept = index.partial.is_some() || (!index.columns.is_empty() && !special);
         if !kept {
@@ -118,7 +119,7 @@ pub fn drop_special_indexes(
     }
 }
 
-/// Keys on the beginning of values become keys on whole ones.
+/// Converts prefix indexes to indexes on the full column values.
 pub fn drop_prefixes(source: &TableSchema, table: &mut TableSchema, mapping: &mut Mapping) {
     for index in &mut table.indexes {
         let prefixed = index.columns.iter().any(|part| part.prefix.is_some());
@@ -134,7 +135,8 @@ pub fn drop_prefixes(source: &TableSchema, table: &mut TableSchema, mapping: &mu
     }
 }
 
-/// Foreign keys as the target can have them. Schemas and tables are the target's already.
+/// Adapts foreign keys to what the target supports. Schemas and tables must already have their
+/// target names.
 pub fn map_foreign_keys(tables: &mut [TableSchema], to: Engine, mapping: &mut Mapping) {
     let all = tables.to_vec();
     let can = &to.facts().keys;
@@ -186,13 +188,14 @@ pub fn map_foreign_keys(tables: &mut [TableSchema], to: Engine, mapping: &mut Ma
     }
 }
 
-/// The note about a foreign key that is left out.
+/// Returns the note about a foreign key that is not created on the target.
 pub fn not_made(key: &ForeignKey, table: &TableSchema, why: &str) -> String {
     let (key, table) = (&key.name, &table.name);
     format!("foreign key {key} of {table} is not created: {why}")
 }
 
-/// Why a target of another engine can't have the key of `table` to `parent`, both as they are there; None = it can.
+/// Returns the reason why engine `to` cannot create the foreign key from `table` to `parent`, or
+/// `None` if it can. Both tables are target definitions.
 pub fn obstacle(
     key: &ForeignKey,
     table: &TableSchema,
@@ -200,7 +203,7 @@ pub fn obstacle(
     to: Engine,
 ) -> Option<String> {
     let (name, referred) = (&parent.name, &key.references_columns);
-    // SQLite looks at what a key refers to only when a row is written.
+    // SQLite validates the referenced columns only when a row is written.
     if referred.len() != key.columns.len() {
         return Some(format!("the referenced table {name} has no primary key with the same number of columns"));
     }
@@ -215,14 +218,14 @@ pub fn obstacle(
     lacks_key.then(|| format!("the referenced table {name} has no unique key on {}", referred.join(", ")))
 }
 
-/// Which of the numbered names is meant. SQLite finds them without case; PostgreSQL may have two that differ in nothing
-/// else.
+/// Returns the index of `name` in `names`, ignoring case but preferring an exact match. SQLite
+/// ignores case, whereas PostgreSQL allows names that differ only in case.
 pub fn called<'a>(names: impl Iterator<Item = (usize, &'a String)>, name: &str) -> Option<usize> {
     let alike = names.filter(|(_, one)| one.eq_ignore_ascii_case(name));
     alike.min_by_key(|(_, one)| *one != name).map(|(at, _)| at)
 }
 
-/// The place of the table that a foreign key names.
+/// Returns the index of the table that a foreign key references.
 pub fn place_of(tables: &[TableSchema], schema: &Option<String>, name: &str) -> Option<usize> {
     let beside = tables
         .iter()
@@ -231,7 +234,7 @@ pub fn place_of(tables: &[TableSchema], schema: &Option<String>, name: &str) -> 
     called(beside.map(|(at, table)| (at, &table.name)), name)
 }
 
-/// Has the key name its table and columns as these do.
+/// Rewrites the referenced table and column names in the letter case of their definitions.
 fn as_called(key: &mut ForeignKey, parent: &TableSchema) {
     key.references_table.clone_from(&parent.name);
     for name in &mut key.references_columns {
@@ -242,7 +245,7 @@ fn as_called(key: &mut ForeignKey, parent: &TableSchema) {
     }
 }
 
-/// Columns of a key that can't refer to each other in the target.
+/// Returns the first column pair of a foreign key whose types are incompatible on the target.
 fn strangers<'a>(
     key: &'a ForeignKey,
     table: &TableSchema,
@@ -256,7 +259,8 @@ fn strangers<'a>(
     })
 }
 
-/// The name of a column's type, in lower case: lengths make no difference to a key.
+/// Returns the column's type name in lower case, without its length, which does not matter for
+/// foreign keys.
 pub fn type_name(column: &Column) -> String {
     let native = column.native_type.to_ascii_lowercase();
     let name = native.split('(').next();

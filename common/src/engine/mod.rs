@@ -1,8 +1,8 @@
-//! What an engine is: a folder for each, behind one trait. Everybody else asks the trait, names no
-//! engine, and compares no type or statement in an engine's own words (`tests/tidy.rs` sees to it).
+//! Engine-specific planning logic, with one submodule per engine. All other code uses [`Dialect`]
+//! and must not name an engine or inspect its native types or SQL; `tests/tidy.rs` enforces this.
 //!
-//! What an engine can't do is a fact it states in [`Facts`]; what takes more than a word is a method
-//! of [`Dialect`]. Nothing here knows jobs, plans or connections.
+//! Simple capabilities are fields of [`Facts`], and behavior is in the methods of [`Dialect`]. This
+//! module does not depend on jobs, plans or connections.
 
 pub mod archive;
 pub mod catalogue;
@@ -28,7 +28,7 @@ use crate::schema::{EndpointFacts, Engine};
 use crate::sql::lexer::{CommentStyle, Syntax};
 
 impl Engine {
-    /// The engine's folder.
+    /// Returns the engine's [`Dialect`] implementation.
     pub fn dialect(self) -> &'static dyn Dialect {
         match self {
             Engine::Sqlite => &sqlite::Sqlite,
@@ -37,7 +37,8 @@ impl Engine {
         }
     }
 
-    /// The engine by a URL's scheme; of an archive, what a plan knows of it.
+    /// Returns the engine that a URL's scheme selects. For an archive URL, returns the engine
+    /// recorded in it by planning.
     pub fn of_url(url: &str) -> Option<Engine> {
         if crate::archive::is_archive(url) {
             return archive::planned(url).map(|planned| planned.engine);
@@ -70,19 +71,20 @@ impl Engine {
         }
     }
 
-    /// As people write it.
+    /// Returns the engine's display name.
     pub fn title(self) -> &'static str {
         self.facts().title
     }
 }
 
-/// Whether two servers of one engine have types, collations or clauses that the other lacks.
+/// Returns whether source and target are different flavors of one engine, such as MySQL and
+/// MariaDB.
 pub fn other_flavour(source: &EndpointFacts, target: &EndpointFacts) -> bool {
     let flavour = |facts: &EndpointFacts| facts.engine.dialect().flavour(&facts.version);
     source.engine == target.engine && flavour(source) != flavour(target)
 }
 
-/// As people know it.
+/// Shows the engine and version, and for an archive the backup.
 impl fmt::Display for EndpointFacts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (title, version) = (self.engine.title(), &self.version);
@@ -95,8 +97,8 @@ impl fmt::Display for EndpointFacts {
 }
 
 impl EndpointFacts {
-    /// What is known of a target once the source is: an archive is what is put into it. One of which a
-    /// backup was chosen is what that holds.
+    /// Completes the target's facts from the source's. An archive that receives a new backup adopts
+    /// the source's engine and version; all other targets are unchanged.
     pub fn after(self, source: &EndpointFacts) -> EndpointFacts {
         match self.archive.as_deref() {
             Some("") => EndpointFacts {

@@ -1,4 +1,4 @@
-//! Names that an engine can have, and which of them are one to it.
+//! Validates, compares and shortens identifiers according to an engine's rules.
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -6,7 +6,7 @@ use super::{Fold, Longest, Mapping, Names};
 use crate::schema::Engine;
 
 impl Names {
-    /// What a column's name is compared by.
+    /// Returns a column name in the case-folded form in which the engine compares it.
     pub fn folded(&self, name: &str) -> String {
         match self.fold {
             Fold::Exact => name.to_owned(),
@@ -15,16 +15,16 @@ impl Names {
         }
     }
 
-    /// Whether two names are one, where case makes no difference if it ever does.
+    /// Returns whether two names are equal under the engine's case folding.
     pub fn alike(&self, one: &str, two: &str) -> bool {
         match self.fold {
             Fold::Exact => one == two,
             Fold::Ascii => one.eq_ignore_ascii_case(two),
-            // Asked for every pair of some ten thousand tables.
+            // Fast path: this may be called for every pair among tens of thousands of tables.
             Fold::Unicode if one.is_ascii() && two.is_ascii() => one.eq_ignore_ascii_case(two),
             Fold::Unicode => {
-                // Most differ at their first letters: that takes no copies of both. A sigma is written
-                // otherwise at a word's end.
+                // Compare lazily first, since most names differ early and this needs no allocation.
+                // Sigma has a special form at the end of a word.
                 let sigma = |c: char| if c == 'ς' { 'σ' } else { c };
                 let letters = |name| str::chars(name).flat_map(char::to_lowercase).map(sigma);
                 letters(one).eq(letters(two)) && one.to_lowercase() == two.to_lowercase()
@@ -32,7 +32,8 @@ impl Names {
         }
     }
 
-    /// The same of tables' names, at a server that does or doesn't fold these.
+    /// Returns whether two table names are equal. `folds` is true if the server is configured to
+    /// ignore their case.
     pub fn alike_tables(&self, one: &str, two: &str, folds: bool) -> bool {
         if self.folds_tables || folds {
             self.alike(one, two)
@@ -41,7 +42,8 @@ impl Names {
         }
     }
 
-    /// What a table's name is compared by, at a server that does or doesn't fold these.
+    /// Returns a table name in the form in which it is compared. `folds` is true if the server is
+    /// configured to ignore case.
     pub fn folded_table(&self, name: &str, folds: bool) -> String {
         if self.folds_tables || folds {
             self.folded(name)
@@ -50,7 +52,7 @@ impl Names {
         }
     }
 
-    /// Whether a character can stand in a name.
+    /// Returns whether the character is allowed in an identifier.
     fn has(&self, character: char) -> bool {
         character != '\0' && (!self.is_narrow || u32::from(character) <= 0xFFFF)
     }
@@ -63,7 +65,7 @@ impl Names {
         }
     }
 
-    /// Whether the engine can call something so.
+    /// Returns whether `name` is a valid identifier for the engine.
     pub fn fits(&self, name: &str) -> bool {
         (self.may_be_empty || !name.is_empty())
             && self.has_room(name.chars().count(), name.len())
@@ -72,8 +74,8 @@ impl Names {
     }
 }
 
-/// Shortens the name of an index or constraint that the engine can't have: its beginning and a
-/// fingerprint of the whole.
+/// Replaces an index or constraint name that is invalid for the engine by a valid prefix and a hash
+/// of the full name, and adds a note.
 pub fn shorten(name: &mut String, engine: Engine, kind: &str, table: &str, mapping: &mut Mapping) {
     let names = &engine.facts().names;
     if name.is_empty() || names.fits(name) {

@@ -1,17 +1,18 @@
-//! A type as an engine spells it, in its parts, and what it can hold. For casts; a connector reads its
-//! own catalogue by itself. None = not known here.
+//! Parses SQL type names, as written in casts, and maps them to canonical types. Connectors
+//! classify the types in their catalogs independently.
 
 use crate::schema::{CanonicalType, Engine};
 use crate::sql::lexer::Syntax;
 
-/// What a type of `engine` can hold.
+/// Returns the canonical type for a type name of `engine`, or `None` if it is unknown.
 pub fn canonical(engine: Engine, spelled: &str) -> Option<CanonicalType> {
     engine.dialect().read(&Spelled::of(spelled)?)
 }
 
-/// `decimal ( 10, 2 ) unsigned` in its parts.
+/// A parsed type name such as `decimal(10, 2) unsigned`: the base name, its arguments and any
+/// suffix.
 pub struct Spelled {
-    /// Lower case, single blanks.
+    /// The name before the parenthesis, in lower case and with single spaces.
     pub head: String,
     pub numbers: Vec<u32>,
     pub texts: Vec<String>,
@@ -75,13 +76,13 @@ impl Spelled {
     }
 }
 
-/// Whether a type is one for texts by its name.
+/// Returns whether a type name contains TEXT or CHAR.
 pub fn is_texty(native: &str) -> bool {
     let upper = native.to_ascii_uppercase();
     upper.contains("TEXT") || upper.contains("CHAR")
 }
 
-/// Whether `name` stands as a word of its own in a statement, without case.
+/// Returns whether `name` occurs as a whole word in `text`, ignoring case.
 pub fn mentions(text: &str, name: &str) -> bool {
     let (text, name) = (text.to_lowercase(), name.to_lowercase());
     if name.is_empty() {

@@ -1,11 +1,12 @@
-//! URLs as other programs write them, in the words of ours: a scheme with a driver's name
-//! (`postgresql+psycopg2://`), JDBC's, options of drivers, frameworks and libpq. What isn't known stays as it
-//! is, so that whoever connects names it. Opens nothing; a text may hold a password, and none is repeated.
+//! Converts the connection URLs of other tools to Sterna's format. Handles driver suffixes
+//! (`postgresql+psycopg2://`), JDBC URLs, and the options of drivers, frameworks and libpq. Unknown
+//! options are left in place for the connector to reject. URLs may contain passwords and are never
+//! echoed.
 
 use super::url::{decoded, encoded};
 use crate::schema::Engine;
 
-/// Options about how another program works, without `-` and `_`: nothing here depends on them.
+/// Options of other programs that are irrelevant to Sterna, in lower case and without `-` and `_`.
 const OTHERS: &[&str] = &[
     "allowmultiqueries",
     "allowpublickeyretrieval",
@@ -57,7 +58,7 @@ const OTHERS: &[&str] = &[
     "writetimeout",
 ];
 
-/// Others say in several options what is one here: of these the strictest counts.
+/// TLS modes from strictest to weakest. If several options translate to modes, the strictest wins.
 const MODES: [&[&str]; 2] = [
     &[
         "ssl-mode=VERIFY_IDENTITY",
@@ -73,10 +74,11 @@ const MODES: [&[&str]; 2] = [
     ],
 ];
 
-/// What a URL says of whom may be trusted, or of who one is, is never passed over.
+/// Substrings that mark an option as related to TLS or authentication. Such unknown options are
+/// never dropped silently.
 const GUARDS: [&str; 8] = ["ssl", "tls", "cert", "trust", "auth", "krb", "gss", "role"];
 
-/// The URL in our own words.
+/// Converts another tool's connection URL to Sterna's format.
 pub fn ours(text: &str) -> String {
     let head = text.get(..5).filter(|h| h.eq_ignore_ascii_case("jdbc:"));
     let jdbc = head.is_some();
@@ -96,7 +98,7 @@ pub fn ours(text: &str) -> String {
             return format!("{own}:{}", path(rest, jdbc, !driver.is_empty()));
         }
         Some(body) => body.to_owned(),
-        // Of a server on this machine.
+        // `jdbc:postgresql:DB` refers to a local server.
         None if jdbc && own == "postgresql" => format!("/{}", rest.trim_start_matches('/')),
         None => return text.to_owned(),
     };
@@ -135,8 +137,8 @@ pub fn ours(text: &str) -> String {
     url.written(own)
 }
 
-/// Go's driver names the network, as in `u:p@tcp(h:3306)/d` and `u@unix(/run/s)/d`: the place without it, and the
-/// socket as an option.
+/// Removes the network syntax of Go's MySQL driver, as in `u:p@tcp(h:3306)/d` or
+/// `u@unix(/run/s)/d`. Returns the plain location and any `socket` option.
 fn without_network(place: &str) -> (String, Option<String>) {
     let within = |network: &str| {
         let (info, rest) = place.rsplit_once(network)?;
@@ -152,16 +154,16 @@ fn without_network(place: &str) -> (String, Option<String>) {
     }
 }
 
-/// An option as somebody typed it.
+/// A URL option as the user wrote it.
 pub struct Theirs<'a> {
     pub typed: &'a str,
-    /// In lower case, without `-` and `_`.
+    /// The option name in lower case, without `-` and `_`.
     pub key: String,
     pub value: &'a str,
     pub jdbc: bool,
 }
 
-/// A part of a URL that others may write as an option.
+/// A URL component that other tools may pass as a query option.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
     User,
@@ -171,7 +173,8 @@ pub enum Part {
     Database,
 }
 
-/// What an option means to us.
+/// The translation of a URL option: keep it, replace it, move it to a URL component, drop it, or
+/// treat it as unknown.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Said {
     Ours,
@@ -186,7 +189,7 @@ fn said(engine: Engine, option: &Theirs<'_>) -> Said {
     let directory = value.starts_with('/') || value.to_ascii_lowercase().starts_with("%2f");
     match key {
         "user" | "username" => return Said::Part(Part::User),
-        // Elsewhere it is refused with a word about where it belongs.
+        // Outside JDBC, a password option is rejected later with a hint about where to put it.
         "password" if option.jdbc => return Said::Part(Part::Password),
         "host" if !directory => return Said::Part(Part::Host),
         "port" => return Said::Part(Part::Port),
@@ -196,13 +199,13 @@ fn said(engine: Engine, option: &Theirs<'_>) -> Said {
     }
     let guards = GUARDS.iter().any(|word| key.contains(word));
     match engine.dialect().url_option(option) {
-        // JDBC's drivers have hundreds of them.
+        // JDBC drivers have hundreds of options, so unknown ones are dropped.
         Said::Unknown if option.jdbc && !guards => Said::Nothing,
         found => found,
     }
 }
 
-/// Of an SQLite file. SQLAlchemy has a slash more than others before a path.
+/// Extracts the path from a SQLite URL. SQLAlchemy puts an extra slash before the path.
 fn path(rest: &str, jdbc: bool, driver: bool) -> &str {
     let bare = if jdbc || driver {
         rest.split('?').next().unwrap_or(rest)
@@ -216,12 +219,12 @@ fn path(rest: &str, jdbc: bool, driver: bool) -> &str {
     }
 }
 
-/// A URL's place taken apart, as it was typed.
+/// The components of a URL, still percent-encoded.
 #[derive(Debug, Default)]
 struct Parts {
-    /// `user[:password]`
+    /// The credentials, as `user[:password]`.
     info: String,
-    /// `host[:port]`
+    /// The server address, as `host[:port]`.
     host: String,
     path: Option<String>,
     options: Vec<String>,
@@ -242,7 +245,7 @@ impl Parts {
         }
     }
 
-    /// What the place itself says counts.
+    /// Moves an option into a URL component, unless the URL already has that component.
     fn take(&mut self, part: Part, value: &str, pair: &str) {
         let value = encoded(&decoded(value));
         match part {
@@ -255,7 +258,7 @@ impl Parts {
             Part::Database if self.path.as_deref().unwrap_or_default().is_empty() => {
                 self.path = Some(value);
             }
-            // Said twice: whoever connects refuses it by name.
+            // The component is given twice. Keep the option, so that the connector rejects it.
             _ => self.options.push(pair.to_owned()),
         }
     }
@@ -374,7 +377,8 @@ mod tests {
         }
     }
 
-    /// Whatever was a URL of ours before is the same text still: states and jobs are found by it.
+    /// A URL that is already in Sterna's format must not change, because state directories and jobs
+    /// are identified by it.
     #[test]
     fn our_own_urls_stay_letter_by_letter() {
         for text in [

@@ -1,4 +1,4 @@
-//! What URLs say.
+//! Percent-encoding and comparison of connection URLs.
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
@@ -9,17 +9,17 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'.')
     .remove(b'~');
 
-/// `%41` is `A`; what isn't two hexadecimal digits stays.
+/// Decodes percent escapes such as `%41`. Invalid escapes are left unchanged.
 pub fn decoded(text: &str) -> String {
     percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
-/// A text as a part of a URL.
+/// Percent-encodes `text` for use as a URL component.
 pub fn encoded(text: &str) -> String {
     utf8_percent_encode(text, ESCAPED).to_string()
 }
 
-/// Whether two URLs lead to the same place, however the way there is encrypted.
+/// Returns whether two URLs are equal apart from their TLS options.
 pub fn is_same_place(one: &str, two: &str) -> bool {
     fn parts(url: &str) -> impl Iterator<Item = &str> {
         const TLS: [&str; 9] = [

@@ -1,17 +1,18 @@
-//! Columns of a foreign key must be of types that the target compares.
+//! Gives the referencing and referenced columns of each foreign key numeric types that are
+//! compatible on the target.
 
 use super::keys::{called, place_of};
 use crate::schema::{CanonicalType, Column, TableSchema};
 
-/// A column's place: its table's, and its own in it.
+/// The index of a table and the index of a column within it.
 type Place = (usize, usize);
 
-/// Where one is a whole number and the other a decimal, the one that refers takes the type of what it
-/// refers to, whose values it has. `one_width`: whole numbers that refer to each other are of one width,
-/// the wider one.
+/// Aligns the numeric types of foreign key columns. If one is an integer and the other a decimal,
+/// the referencing column takes the referenced column's type. With `one_width`, two integer columns
+/// both take the wider type.
 pub fn agree(tables: &mut [TableSchema], one_width: bool) {
     let pairs = pairs(tables);
-    // A type wanders along the keys, one pair a turn at least.
+    // Type changes propagate along chains of keys, by at least one pair per pass.
     for _ in 0..=pairs.len() {
         let mut changed = false;
         for (own, referred) in &pairs {
@@ -50,7 +51,7 @@ fn at(tables: &[TableSchema], (table, column): Place) -> &Column {
     &tables[table].columns[column]
 }
 
-/// Each column of a foreign key, and what it refers to.
+/// Pairs each foreign key column with the column that it references.
 fn pairs(tables: &[TableSchema]) -> Vec<(Place, Place)> {
     let place = |schema: &Option<String>, table: &str, column: &str| {
         let at = place_of(tables, schema, table)?;

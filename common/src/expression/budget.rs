@@ -16,14 +16,15 @@ pub const TRIAL_BYTES: usize = 1 << 20;
 /// Budget of a row, plus [`INPUT_FACTOR`] times the size of the columns that the expression reads.
 const ROW_BYTES: usize = 64 << 20;
 const INPUT_FACTOR: usize = 32;
-/// What a value costs besides its content.
+/// Fixed memory overhead charged for each value.
 const VALUE_BYTES: usize = 48;
 /// The interpreter recurses once for each level of the syntax tree.
 pub const TREE_DEPTH_MAX: u16 = 44;
 /// Arguments of a metered function are evaluated twice, so nesting in them doubles the tree.
 const METERED_NESTING_MAX: u16 = 5;
 
-/// A name with `@` cannot be written in an expression.
+/// The internal function that charges the budget. Users cannot call it, because identifiers cannot
+/// contain `@`.
 const CHARGE: &str = "@charge";
 const METERED: [(&str, Function); 4] = [
     ("replace", charge_replace),
@@ -31,11 +32,12 @@ const METERED: [(&str, Function); 4] = [
     ("join", charge_join),
     ("format", charge_format),
 ];
-/// The receiver and the three arguments of `replace`.
+/// Maximum arity of a metered function: the receiver and the three arguments of `replace`.
 const ARITY_MAX: usize = 4;
 
 thread_local! {
-    /// None once exhausted. CEL functions are plain function pointers, which cannot carry state.
+    /// The remaining budget, or `None` once it is exhausted. It is thread-local because CEL
+    /// functions are plain function pointers without state.
     static REMAINING_BYTES: Cell<Option<usize>> = const { Cell::new(None) };
 }
 
@@ -43,7 +45,8 @@ pub fn for_row(input_bytes: usize) -> usize {
     ROW_BYTES.saturating_add(input_bytes.saturating_mul(INPUT_FACTOR))
 }
 
-/// None if `evaluate` exhausted the budget, even where an operator such as `||` absorbed the error.
+/// Runs `evaluate` with a budget of `bytes`. Returns `None` if the budget was exhausted, even if an
+/// operator such as `||` absorbed the error.
 pub fn within<T>(bytes: usize, evaluate: impl FnOnce() -> T) -> Option<T> {
     REMAINING_BYTES.set(Some(bytes));
     let result = evaluate();
@@ -78,7 +81,8 @@ pub fn is_too_deep(node: &mut IdedExpr, depth: u16, metered_nesting: u16) -> boo
         })
 }
 
-/// `matches` compiles its regex at every call, which takes time that the budget does not measure.
+/// Returns whether `matches` is called in a loop. It compiles its regex on every call, which takes
+/// time that the budget does not measure.
 pub fn compiles_regexes_in_loop(node: &mut IdedExpr, in_loop: bool) -> bool {
     let in_loop = in_loop || matches!(node.expr, Expr::Comprehension(_));
     (in_loop && matches!(&node.expr, Expr::Call(call) if call.func_name.ends_with("matches")))
@@ -93,7 +97,8 @@ pub fn instrument(program: &mut IdedExpr) {
     instrument_node(program, None);
 }
 
-/// `accumulator` is that of the innermost loop. It must stay bare, or the interpreter copies it at every iteration.
+/// Instruments one node. `accumulator` belongs to the innermost loop and must stay unwrapped, or
+/// the interpreter copies it on every iteration.
 fn instrument_node(node: &mut IdedExpr, accumulator: Option<&str>) {
     if let Expr::Comprehension(inner) = &mut node.expr {
         instrument_node(&mut inner.iter_range, accumulator);
@@ -197,12 +202,13 @@ fn charge_join<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Charged<'b, 'v> {
     })
 }
 
-/// `%x` doubles its argument.
+/// Charges twice the size of the arguments, because `%x` doubles its input.
 fn charge_format<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Charged<'b, 'v> {
     charge(args, |args| 2 * deep_size(args[1].as_ref()))
 }
 
-/// Empty for any other type, which the metered function then refuses.
+/// Returns the string argument at `position`, or an empty string for any other type, which the
+/// metered function then rejects.
 fn string<'a>(args: &'a [CowVal<'_, '_>], position: usize) -> &'a str {
     let value = args
         .get(position)
@@ -210,7 +216,7 @@ fn string<'a>(args: &'a [CowVal<'_, '_>], position: usize) -> &'a str {
     value.map_or("", |value| value.inner())
 }
 
-/// How often the first argument occurs in the receiver, up to the optional limit.
+/// Counts the occurrences of the first argument in the receiver, up to the optional limit.
 fn occurrences(args: &[CowVal<'_, '_>], limit_position: usize) -> usize {
     let limit = args
         .get(limit_position)

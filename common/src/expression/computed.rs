@@ -1,12 +1,12 @@
-//! Computed columns: how the value of an expression is written in the column's type.
+//! Converts the result of an expression to the type of a computed column.
 
 use cel::Value;
 
 use crate::canonical::{digits, int_range};
 use crate::schema::CanonicalType;
 
-/// Appends the canonical text of `value`; Ok(false) = NULL. The error says what is wrong without
-/// naming the value.
+/// Appends the canonical text of `value` to `out`. Returns `Ok(false)` for NULL. Error messages do
+/// not include the value.
 pub fn write(value: &Value, ty: &CanonicalType, out: &mut Vec<u8>) -> Result<bool, String> {
     let text = match (ty, value) {
         (_, Value::Null) => return Ok(false),

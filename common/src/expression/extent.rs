@@ -38,7 +38,7 @@ pub fn measure(text: &str) -> (usize, usize) {
     (tokens, deepest)
 }
 
-/// What follows the literal that `text` starts with.
+/// Returns the remainder of `text` after its leading literal.
 fn skip_literal<'a>(text: &'a str, delimiter: &str, has_escapes: bool) -> &'a str {
     let mut chars = text[delimiter.len()..].chars();
     loop {

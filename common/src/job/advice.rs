@@ -1,4 +1,5 @@
-//! The ways on that a job's failure names, where they depend on what its target is.
+//! Adapts the remedies of a failure to the job's kind of target: tables that the job created,
+//! existing tables, or a backup.
 
 use super::{JobSpec, TargetMode};
 use crate::code::{Code, Failure};
@@ -10,7 +11,7 @@ const NEW_BACKUP: &str = "running the same command again begins a new backup; in
 const RESTART_APPEND: &str = "cancel the job, delete the rows that it added, and start it again";
 
 impl JobSpec {
-    /// The command that copies `tables` again, whose names have commas between.
+    /// Returns the command that reloads `tables`, a comma-separated list of names.
     pub fn reload_command(&self, tables: &str) -> String {
         self.reload_action(tables).render(RunMode::Cluster)
     }
@@ -44,7 +45,8 @@ impl JobSpec {
         self.reload_remedy(tables).render(RunMode::Cluster)
     }
 
-    /// Whether only a new beginning helps: rows at the target may be wrong, or the backup that they come from is gone.
+    /// Returns whether the job must start over after this failure, because the target's rows may be
+    /// wrong or the backup being restored is gone.
     pub fn is_spoiled_by(&self, failure: &Failure) -> bool {
         use Code::{Differences, LogLost, SourceChanged, SourceOther};
         matches!(
@@ -64,8 +66,8 @@ impl JobSpec {
             && self.purpose.is_migration()
     }
 
-    /// Whether it is a backup that can't go on after this failure: it is of one moment, and no table of it is
-    /// copied again.
+    /// Returns whether the job is a backup that cannot continue after this failure. A backup is
+    /// consistent at one point in time, so it cannot reload single tables.
     pub fn is_lost_backup(&self, failure: &Failure) -> bool {
         let of_one_table = failure.table.is_some()
             || matches!(failure.code, Code::SchemaDrift | Code::ReplayMismatch);
@@ -73,14 +75,16 @@ impl JobSpec {
         is_backup && (of_one_table || self.is_spoiled_by(failure) || self.misses_own_files(failure))
     }
 
-    /// Of a backup: what it had written was pruned, removed or damaged.
+    /// For a backup job, returns whether the failure means that files it wrote were pruned, deleted
+    /// or damaged.
     fn misses_own_files(&self, failure: &Failure) -> bool {
         matches!(failure.code, Code::NoSuchBackup | Code::ArchiveDamaged)
             && !self.source.is_archive()
     }
 
-    /// Codes and tasks advise as for a database whose tables the job has made. A backup isn't mended, an
-    /// application's tables aren't to be dropped unawares, and one that holds rows of others can't be copied again.
+    /// Adapts the failure's remedies to this job. The default remedies assume that the job created
+    /// the target tables. However, a backup cannot be repaired, existing tables must not be dropped
+    /// without a warning, and tables with rows from other sources cannot be reloaded.
     pub fn advised(&self, mut failure: Failure) -> Failure {
         if self.misses_its_backup(&failure) {
             let restart =

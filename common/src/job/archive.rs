@@ -1,4 +1,5 @@
-//! What a job can't ask of an archive.
+//! Job options for backups and restores: incremental chains, backup scope, and validation of
+//! options that archives do not support.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,26 +9,26 @@ use crate::engine::archive::{self, Until};
 use crate::id::JobUid;
 use crate::schema::EndpointFacts;
 
-/// What a backup has to do with others.
+/// A backup's role in a chain of incremental backups.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Chain {
-    /// The source goes on keeping its log when it is made, for those that go on from it.
+    /// A full backup after which the source retains its change log for incremental backups.
     Begins,
-    /// It has only what changed since.
+    /// An incremental backup, which contains only the changes since its parent.
     Since(Since),
 }
 
-/// What an incremental backup goes on from.
+/// The parent of an incremental backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Since {
     pub backup: String,
-    /// Under whose name the source keeps its log: the job of the chain's first backup.
+    /// The job that took the chain's full backup. The source retains its change log under this UID.
     pub keeper: JobUid,
 }
 
 impl JobSpec {
-    /// What an incremental backup goes on from; None = it is none.
+    /// Returns the parent of an incremental backup, or `None` for any other job.
     pub fn since(&self) -> Option<&Since> {
         match &self.chain {
             Some(Chain::Since(since)) => Some(since),
@@ -52,7 +53,7 @@ impl JobSpec {
         }
     }
 
-    /// The command that makes a backup which needs no other.
+    /// Returns the remedy that tells the user how to take a new full backup.
     pub fn full_backup(&self) -> String {
         let plain = |c: char| c.is_ascii_alphanumeric() || "-_.:/@%=+,".contains(c);
         let word = |url: &str| {
@@ -67,7 +68,7 @@ impl JobSpec {
             && self.casts.is_empty()
             && self.include.is_empty()
             && self.exclude.is_empty();
-        // Without its rules it would keep what they mask.
+        // A command without the job's rules would back up the data that they mask.
         let command = if is_plain {
             format!(
                 "sterna backup create {} {} --keep-log",
@@ -80,12 +81,13 @@ impl JobSpec {
         format!("{command}: creates a full backup as the base for new incremental backups")
     }
 
-    /// Rows are read at the source.
+    /// Returns whether the job bulk-copies rows from the source.
     pub fn copies(&self) -> bool {
         !self.has_rows() && self.since().is_none()
     }
 
-    /// An archive takes tables as they are: to their source it is a server of its own kind.
+    /// Returns a copy in which an archive target has the source's engine, since an archive stores
+    /// tables unconverted.
     pub fn known_ends(&self) -> JobSpec {
         let mut spec = self.clone();
         if let (true, Some(engine)) = (spec.target.is_archive(), spec.source.engine()) {
@@ -94,7 +96,8 @@ impl JobSpec {
         spec
     }
 
-    /// An archive that is read is the database that it was made from, of which its `facts` tell.
+    /// Returns a copy in which an archive source has the engine, version and backup given by
+    /// `facts`.
     pub fn reading(&self, facts: &EndpointFacts) -> JobSpec {
         let mut spec = self.clone();
         spec.source.url = archive::as_planned(&spec.source.url, facts);
@@ -122,7 +125,7 @@ fn location(source: &Endpoint) -> String {
     Vec::from_iter(std::iter::once(address).chain(options)).join(" ")
 }
 
-/// Where in a job file, and why.
+/// Returns the options that are invalid with an archive, as pairs of job file key and message.
 pub fn problems(spec: &JobSpec) -> Vec<(&'static str, &'static str)> {
     let mut problems = Vec::new();
     let (source, target) = (spec.source.is_archive(), spec.target.is_archive());

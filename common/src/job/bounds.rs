@@ -1,13 +1,16 @@
-//! Validates the parts of a job that cost the coordinator time for every table or at every tick.
+//! Validates a job's options: rejects conflicting and internal ones, and limits the patterns and
+//! windows that cost the coordinator time for every table or tick.
 
 use super::{JobSpec, Problem, Purpose};
 use crate::pattern::{PATTERN_BYTES_MAX, Pattern, is_literal};
 
-/// Patterns of one job, plain names included.
+/// Maximum number of patterns in a job, including plain names.
 const PATTERNS_MAX: usize = 100_000;
-/// Patterns with wildcards: each is compiled, and all must fit in the pattern cache.
+/// Maximum number of patterns with wildcards. Each is compiled, and all must fit in the pattern
+/// cache.
 const WILDCARD_PATTERNS_MAX: usize = 1_000;
-/// The leader checks every window at the start and end of every other. One for each hour of the week is 168.
+/// Maximum number of throttling windows, which the leader compares pairwise. One per hour of the
+/// week would be 168.
 const WINDOWS_MAX: usize = 256;
 
 impl JobSpec {
@@ -24,7 +27,7 @@ impl JobSpec {
         include.chain(all).collect()
     }
 
-    /// Invalid patterns and exceeded bounds.
+    /// Returns the errors for invalid patterns and exceeded limits.
     pub(super) fn bound_problems(&self) -> Vec<Problem> {
         let mut problems = Vec::new();
         let mut add = |path: &str, message| {

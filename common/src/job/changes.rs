@@ -1,22 +1,23 @@
-//! What differs between two descriptions of one job, and what of that a job can still take when its
-//! plan is made: what is copied, from where, to where and how it is cut is fixed by then.
+//! Compares two specifications of a job and determines which options may change after planning. The
+//! plan fixes the source, target, table selection and partitioning.
 
 use std::fmt;
 
 use crate::engine::url::is_same_place;
 use crate::job::{Endpoint, FollowMode, JobSpec, Purpose};
 
-/// The key of what the leader alone acts by, windows among it.
+/// The key under which changes to throttling settings and windows are reported. Only the leader
+/// uses these settings.
 pub const THROTTLE: &str = "throttle";
 
-/// An option that is another one now.
+/// An option that differs between two specifications of a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// Its key in a job file.
+    /// The option's key in a job file.
     pub key: &'static str,
-    /// On the command line; empty = it isn't there.
+    /// The option's command-line flag; empty if it has none.
     pub flag: &'static str,
-    /// A job takes it whatever it has done already.
+    /// Whether the option may still change after the job is planned.
     pub at_any_time: bool,
 }
 
@@ -29,10 +30,10 @@ impl fmt::Display for Change {
     }
 }
 
-/// Key, flag, and whether it differs.
+/// An option's key, its flag, and whether its value differs.
 type Compared = (&'static str, &'static str, bool);
 
-/// Everything that differs.
+/// Returns all options that differ between two specifications.
 pub fn changes(before: &JobSpec, after: &JobSpec) -> Vec<Change> {
     let change = |at_any_time: bool| {
         move |(key, flag, _): Compared| Change {
@@ -156,7 +157,7 @@ fn free(one: &JobSpec, two: &JobSpec) -> [Compared; 15] {
     ]
 }
 
-/// Whether both are migrations of the same two databases: a job that compares is another one.
+/// Returns whether both jobs are migrations from the same source to the same target.
 pub fn is_one_migration(before: &JobSpec, after: &JobSpec) -> bool {
     before.purpose == Purpose::Migrate
         && after.purpose == Purpose::Migrate
@@ -191,7 +192,7 @@ mod tests {
         );
     }
 
-    /// Each option of the job's description, changed alone, is noticed.
+    /// Changes each option in turn and expects exactly one difference.
     #[test]
     fn no_option_is_forgotten() {
         let before = JobSpec::new("j", Endpoint::new("sqlite:a"), Endpoint::new("sqlite:b"));

@@ -1,4 +1,4 @@
-//! Which of the source's tables are a job's, by its patterns.
+//! Selects a job's source tables and objects according to its include and exclude patterns.
 
 use std::collections::BTreeSet;
 use std::slice;
@@ -8,7 +8,7 @@ use crate::family::Family;
 use crate::pattern::Pattern;
 use crate::schema::{Engine, ObjectStage, SchemaObject, TableSchema};
 
-/// A job's patterns, ready to be compared.
+/// A job's compiled table patterns.
 struct Choice<'a> {
     include: Vec<Pattern<'a>>,
     within: Vec<Pattern<'a>>,
@@ -24,18 +24,20 @@ fn is_match(patterns: &[Pattern<'_>], names: &[&str]) -> bool {
     patterns.iter().any(fits)
 }
 
-/// Where there are no patterns, everything does.
+/// Returns whether any name matches an include list. An empty list matches everything.
 fn fits(patterns: &[Pattern<'_>], names: &[&str]) -> bool {
     patterns.is_empty() || is_match(patterns, names)
 }
 
 impl Choice<'_> {
-    /// Of a table that is included by one of the names `own`, and otherwise known by all of `line`.
+    /// Returns whether a table is selected. Include patterns are matched against `own`, and the
+    /// other patterns against `line`: the table and its partitioned ancestors.
     fn takes(&self, own: &[&str], line: &[&str]) -> bool {
         fits(&self.include, own) && self.allows(line)
     }
 
-    /// The same, whether or not it is included.
+    /// Returns whether a table is within the parent job's selection and not excluded, ignoring the
+    /// include patterns.
     fn allows(&self, line: &[&str]) -> bool {
         fits(&self.within, line) && !is_match(&self.exclude, line)
     }
@@ -50,8 +52,8 @@ impl JobSpec {
         }
     }
 
-    /// The full names of the job's tables among all of a source. A pattern for a partitioned table means its
-    /// partitions too: they hold its rows.
+    /// Returns the full names of the source tables that the job selects. A pattern that matches a
+    /// partitioned table also selects its table partitions.
     pub fn choose<'a>(
         &self,
         engine: Engine,
@@ -59,7 +61,8 @@ impl JobSpec {
     ) -> BTreeSet<String> {
         let (choice, family) = (self.choice(), Family::new(engine, tables.clone()));
         let names: Vec<String> = tables.into_iter().map(TableSchema::full_name).collect();
-        // These name every table that they mean, but for partitions that a new copy of their table would lack.
+        // Reload and reverse jobs list each table explicitly. The exception is a table partition
+        // that the reloaded parent would otherwise lack.
         let is_listed = |line: &[&str]| match &self.reload {
             Some(reload) => line.windows(2).all(|pair| {
                 let whole = reload.wholes.get(pair[0]);
@@ -67,9 +70,10 @@ impl JobSpec {
             }),
             None => self.reverse.is_some(),
         };
-        // Their columns are its own: they are changed together, and the old heirs don't fit a new copy of it.
+        // Reloading a parent also reloads its child tables, because they share its columns and
+        // would not match the new copy.
         let takes_heirs = self.reload.is_some() && self.target.engine() == Some(engine);
-        // A partition has no place at the target without its table, which may have come or got another name.
+        // A table partition needs its partitioned table on the target, which may be new or renamed.
         let is_new = |at: &usize| {
             { self.reload.iter() }
                 .all(|reload| !reload.wholes.values().any(|whole| *whole == names[*at]))
@@ -95,7 +99,8 @@ impl JobSpec {
         taken.map(|at| names[at].clone()).collect()
     }
 
-    /// The job's choice by names alone, and the include patterns that match none of them.
+    /// Returns the names in `tables` that the job selects, ignoring hierarchies, and the include
+    /// patterns that match no name.
     pub fn select<'a>(&self, tables: &[&'a str]) -> (Vec<&'a str>, Vec<String>) {
         let choice = self.choice();
         let unmatched = { choice.include.iter().zip(&self.include) }
@@ -106,18 +111,18 @@ impl JobSpec {
         (tables.iter().copied().filter(wanted).collect(), unmatched)
     }
 
-    /// Whether [`JobSpec::select`] takes the table of this name.
+    /// Returns whether [`JobSpec::select`] selects the table with this name.
     pub fn chooses(&self, table: &str) -> bool {
         self.choice().takes(&[table], &[table])
     }
 
-    /// Whether one of `exclude` matches it.
+    /// Returns whether an exclude pattern matches the table.
     pub fn excludes(&self, table: &str) -> bool {
         is_match(&patterns(&self.exclude), &[table])
     }
 
-    /// Whether the target keeps its own of this object, however it differs: a restore of some tables puts these back
-    /// among others, which have gone on since, and so have the types and routines that all of them share.
+    /// Returns whether an existing target object must be kept even if it differs. A restore of
+    /// selected tables must not revert the types and routines that they share with newer tables.
     pub fn leaves_alone(&self, object: &SchemaObject) -> bool {
         const ROUTINES: [&str; 6] = [
             "function",
@@ -132,12 +137,13 @@ impl JobSpec {
         self.restores_some() && (is_shared || object.optional)
     }
 
-    /// Whether it takes tables that it names out of an archive.
+    /// Returns whether the job restores only selected tables from an archive.
     pub fn restores_some(&self) -> bool {
         self.source.is_archive() && !self.include.is_empty()
     }
 
-    /// The one of `exclude` that matches an object's title. It spells the kind out, so that no pattern for tables does.
+    /// Returns the exclude pattern that matches a non-table object. The pattern must start with the
+    /// object's kind, so that table patterns never match.
     pub fn excluding(&self, object: &SchemaObject) -> Option<&str> {
         let (kind, title) = (format!("{} ", object.owner_kind()), object.title());
         let excludes = |glob: &&String| {

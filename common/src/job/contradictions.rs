@@ -1,9 +1,9 @@
-//! Options that don't go together, or that nobody sets.
+//! Detects job options that conflict with each other or are reserved for internal use.
 
 use crate::job::{Dropped, FollowMode, JobSpec, TargetMode};
 
 impl JobSpec {
-    /// Each with its path in a job file, and what is wrong.
+    /// Returns each conflicting option's job file key with an error message.
     pub(super) fn contradictions(&self) -> impl Iterator<Item = (&'static str, &'static str)> {
         let from = self.from.is_some();
         let found = [

@@ -1,4 +1,4 @@
-//! Which jobs are refused, and which tables are chosen.
+//! Tests of job validation and table selection.
 
 use super::*;
 

@@ -1,10 +1,10 @@
-//! `[cutover]`: how the authority moves, and the hooks that lead clients there.
+//! Parses the `[cutover]` section of a job file: limits, the write block method and hooks.
 
 use super::text::parse_time;
 use super::{Check, Fields, Node, Value, join};
 use crate::cutover::{CutoverOptions, Hook, HookKind, HookRun, Stop};
 
-/// A hook that says nothing of it.
+/// The default timeout of a hook.
 const HOOK_TIMEOUT_MS: u64 = 10_000;
 
 impl Check {
@@ -58,7 +58,7 @@ impl Check {
             .ok()
     }
 
-    /// One word, or a hook.
+    /// Reads `cutover.stop`, which is either a method name or a hook.
     fn stop(&mut self, fields: &Fields<'_>) -> Stop {
         let key = "stop";
         let Some(node) = fields.get(key) else {

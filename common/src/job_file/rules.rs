@@ -1,5 +1,5 @@
-//! What a job file says about values and names: `accept`, `casts`, `schema_map` and the rules of
-//! tables. Whether the tables and columns are there isn't known here.
+//! Parses the transformation settings of a job file: `accept`, `casts`, `schema_map` and table
+//! rules. Table and column names are validated later, during planning.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ const TRIMS: [(&str, Trim); 3] = [
 ];
 
 impl Check {
-    /// Everything a job changes on the way.
+    /// Reads the accepted losses, casts, schema map and table rules into `spec`.
     pub(super) fn changes(&mut self, fields: &Fields<'_>, spec: &mut JobSpec) {
         for (line, text) in self.texts(fields, "accept") {
             match text.parse() {
@@ -154,7 +154,7 @@ impl Check {
         }
     }
 
-    /// A text that isn't empty; one that is missing has been said.
+    /// Reads a non-empty string. Returns an empty string if the key is absent or invalid.
     fn name(&mut self, fields: &Fields<'_>, path: &str, needed: bool) -> String {
         let text = self.text(fields, path, needed);
         if text.as_deref() == Some("") {
@@ -168,7 +168,7 @@ impl Check {
         (!name.is_empty()).then_some(name)
     }
 
-    /// The items of a list of tables, with their paths (`table[1]`).
+    /// Returns the items of a list of tables, with paths such as `table[1]`.
     pub(super) fn items<'a>(&mut self, fields: &Fields<'a>, path: &str) -> Vec<(String, &'a Node)> {
         let key = path.rsplit('.').next().unwrap_or(path);
         let Some(node) = fields.get(key) else {
@@ -187,7 +187,7 @@ impl Check {
         found
     }
 
-    /// A list of texts with their lines.
+    /// Reads a list of strings, with the line number of each.
     fn texts(&mut self, fields: &Fields<'_>, path: &str) -> Vec<(u32, String)> {
         let key = path.rsplit('.').next().unwrap_or(path);
         let Some(node) = fields.get(key) else {

@@ -1,4 +1,4 @@
-//! Job files as trees: what is read, and that all problems come at once.
+//! Tests of job file parsing and error reporting.
 
 use super::*;
 

@@ -1,6 +1,6 @@
-//! Small texts of a job file: times with their unit.
+//! Parses durations in job files.
 
-/// `500ms`, `30s`, `10m`, `24h`, `7d`, in milliseconds.
+/// Parses a duration such as `500ms`, `30s`, `10m`, `24h` or `7d` into milliseconds.
 pub fn parse_time(text: &str) -> Result<u64, String> {
     let wrong = || format!("{text:?} is not a valid duration: use a number with ms, s, m, h or d, as in \"30s\"");
     let split = text.find(|c: char| !c.is_ascii_digit()).ok_or_else(wrong)?;

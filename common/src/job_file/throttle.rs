@@ -1,5 +1,5 @@
-//! `throttle` and `windows` of a job file: how a job spares its databases. Also read alone, from what
-//! `sterna set` makes of a running job's.
+//! Parses the `throttle` and `windows` sections of a job file. `sterna set` also uses this to
+//! change the settings of a running job.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ const KEYS: [&str; 8] = [
     "governor",
 ];
 
-/// Reads a tree that has these two keys and nothing else.
+/// Parses a value tree that contains only the `throttle` and `windows` keys.
 pub fn read_throttle(root: &Node) -> Result<Throttle, Vec<FileProblem>> {
     let (throttle, check) = check_throttle(root);
     if check.problems.is_empty() {
@@ -32,7 +32,7 @@ pub fn read_throttle(root: &Node) -> Result<Throttle, Vec<FileProblem>> {
     }
 }
 
-/// Keys of such a tree that don't exist, whatever their values.
+/// Returns the errors for unknown keys in a tree of throttling settings, ignoring invalid values.
 pub fn unknown_keys(root: &Node) -> Vec<FileProblem> {
     let (_, mut check) = check_throttle(root);
     check
@@ -78,7 +78,7 @@ impl Check {
         throttle
     }
 
-    /// A text that `parse` understands.
+    /// Reads a key and converts its value with `parse`.
     fn amount<T>(
         &mut self,
         fields: &Fields<'_>,
@@ -86,7 +86,7 @@ impl Check {
         parse: fn(&str) -> Result<T, String>,
     ) -> Option<T> {
         let text = match &fields.get(path.rsplit('.').next().unwrap_or(path))?.value {
-            // Where a unit is missing the message shows how to write it.
+            // Pass a bare number on as text, so that the parser's message shows the missing unit.
             Value::Int(number) => number.to_string(),
             _ => self.text(fields, path, false)?,
         };
@@ -110,7 +110,8 @@ impl Check {
         }
     }
 
-    /// Figures of both ends, and the other keys beside them.
+    /// Reads the load thresholds for source and target. Also returns the section's fields, which
+    /// may include the keys in `more`.
     fn loads<'a>(&mut self, fields: &Fields<'a>, path: &str, more: &[&str]) -> (Loads, Fields<'a>) {
         let key = path.rsplit('.').next().unwrap_or(path);
         let mut loads = Loads::default();
@@ -132,7 +133,8 @@ impl Check {
         (loads, fields)
     }
 
-    /// `{ Threads_running = 60 }`, or as gh-ost has it: `"Threads_running=60,Threads_connected=500"`.
+    /// Reads load thresholds written as `{ Threads_running = 60 }` or, as in gh-ost,
+    /// `"Threads_running=60,Threads_connected=500"`.
     fn levels(&mut self, node: &Node, path: &str) -> BTreeMap<String, Level> {
         let mut levels = BTreeMap::new();
         let mut add = |check: &mut Check, line: u32, name: &str, text: &str| {
@@ -292,7 +294,7 @@ mod tests {
         Node { line: 1, value }
     }
 
-    /// `a.b` is a `b` in an `a`.
+    /// Sets the value at a dotted key path.
     fn set(root: &mut Node, path: &str, node: Node) {
         let nested = path.rsplit('.').fold(node, |node, key| {
             let (key, line) = (key.to_owned(), 1);

@@ -1,5 +1,5 @@
-//! The other way round: how a job spares its databases, as a job file says it, so that it can be shown,
-//! compared and changed key by key.
+//! Converts throttling settings back to a job file value tree, so that they can be displayed,
+//! compared and edited by key.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ fn text(text: impl ToString) -> Value {
     Value::Text(text.to_string())
 }
 
-/// The tree that is read as `throttle`, without what is as it is by itself.
+/// Converts throttling settings to a job file value tree, omitting unset options.
 pub fn tree(throttle: &Throttle) -> Node {
     let mut all: Entries = Vec::new();
     let mut add = |key: &str, value: Option<Value>| {
@@ -95,7 +95,7 @@ fn replica(replica: &Replica) -> Value {
     let (kind, name) = match password {
         SecretRef::Env(name) => ("env", name),
         SecretRef::File(name) => ("file", name),
-        // Never in a job file.
+        // This kind of reference never appears in a job file.
         SecretRef::Session(name) => ("session", name),
     };
     map(vec![
@@ -123,7 +123,7 @@ fn window(window: &Window) -> Value {
     map(entries)
 }
 
-/// Every value by its path; a list is one.
+/// Flattens a tree into a map from dotted key path to formatted value. A list is a single value.
 pub fn flat(root: &Node) -> BTreeMap<String, String> {
     fn walk(path: &str, node: &Node, all: &mut BTreeMap<String, String>) {
         match &node.value {
@@ -145,7 +145,7 @@ pub fn flat(root: &Node) -> BTreeMap<String, String> {
     all
 }
 
-/// A key as TOML has it.
+/// Quotes a key if TOML requires it.
 fn quoted(key: &str) -> String {
     let bare = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);
     if !key.is_empty() && key.chars().all(bare) {
@@ -175,7 +175,7 @@ fn inline(value: &Value) -> String {
     }
 }
 
-/// What is another value in `after`: `KEY=VALUE`, or `KEY unset`.
+/// Lists the settings that differ in `after`, as `KEY=VALUE` or `KEY unset`.
 pub fn differences(before: &Throttle, after: &Throttle) -> Vec<String> {
     let (before, after) = (flat(&tree(before)), flat(&tree(after)));
     let set = after
@@ -186,7 +186,7 @@ pub fn differences(before: &Throttle, after: &Throttle) -> Vec<String> {
     set.chain(gone.map(|key| format!("{key} unset"))).collect()
 }
 
-/// Puts what `over` says in the place of what `root` says, key by key.
+/// Merges `over` into `root` recursively. Values in `over` take precedence.
 pub fn merge(root: &mut Node, over: Node) {
     let Value::Map(entries) = over.value else {
         *root = over;
@@ -204,7 +204,7 @@ pub fn merge(root: &mut Node, over: Node) {
     }
 }
 
-/// Takes a key and all below it out; false = it isn't there.
+/// Removes a key and its subtree. Returns false if the key does not exist.
 pub fn remove(root: &mut Node, path: &[String]) -> bool {
     let (Value::Map(entries), Some((first, rest))) = (&mut root.value, path.split_first()) else {
         return false;

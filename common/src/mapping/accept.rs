@@ -1,10 +1,11 @@
-//! Which losses the user accepted, and which acceptances fit nothing.
+//! Matches the user's accepted losses against the planned columns, and finds acceptances that match
+//! nothing.
 
 use crate::fidelity::{Acceptance, Loss};
 use crate::job::JobSpec;
 use crate::pattern::Pattern;
 
-/// The job's acceptances, and what each has met so far.
+/// The job's accepted losses, with a record of what each has matched so far.
 pub struct Accepted<'a>(Vec<Entry<'a>>);
 
 struct Entry<'a> {
@@ -25,7 +26,8 @@ impl<'a> Accepted<'a> {
         Accepted(spec.accept.iter().map(entry).collect())
     }
 
-    /// A column of the plan, by every name it may be called, and what it may lose.
+    /// Returns whether each of a column's `losses` is accepted, and records the matches. `names`
+    /// are all the names by which a pattern may refer to the column.
     pub fn meet(&mut self, names: &[String], losses: &[Loss]) -> Vec<bool> {
         let mut accepted = vec![false; losses.len()];
         for entry in &mut self.0 {
@@ -43,14 +45,16 @@ impl<'a> Accepted<'a> {
         accepted
     }
 
-    /// Acceptances that concern nothing. A bare `*` may.
+    /// Returns an error for each acceptance that matched nothing, except those with the pattern
+    /// `*`.
     pub fn unused(&self) -> Vec<String> {
         let named = self.0.iter().filter(|entry| entry.acceptance.column != "*");
         let told = |entry: &Entry<'_>| {
             let Acceptance { loss, column } = entry.acceptance;
             match (entry.met_column, entry.met_loss) {
                 (_, true) => None,
-                // A cast that an earlier version didn't know may change nothing.
+                // A cast that needed acceptance in an earlier version may now be known to be
+                // lossless.
                 (true, false) if *loss == Loss::TypeCast => None,
                 (false, _) => Some(format!(
                     "the accepted loss {loss}:{column} matches no column of the job (use \
@@ -69,7 +73,7 @@ impl<'a> Accepted<'a> {
 
 impl Entry<'_> {
     fn takes(&self, names: &[String]) -> bool {
-        // A name with brackets in it may be meant as it stands.
+        // A name that contains brackets may be meant literally rather than as a glob.
         let exact = names.contains(&self.acceptance.column);
         exact || names.iter().any(|name| self.pattern.is_match(name))
     }

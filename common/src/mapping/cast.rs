@@ -1,33 +1,34 @@
-//! Casts the user asks for: which one a column has, and the target's type it names.
+//! Finds the user-specified cast for a column, validates it and applies it to the target type.
 
 use crate::engine::{Mapping, spelling};
 use crate::job::JobSpec;
 use crate::rules::TableRule;
 use crate::schema::{CanonicalType, Column, Engine, TableSchema};
 
-/// Where a shaped table comes from: rules have given it and its columns their names in the target.
+/// The source table and rule behind a transformed table, whose table and column names may have
+/// changed.
 #[derive(Clone, Debug)]
 pub struct Origin<'a> {
-    /// What rules and acceptances are about.
+    /// The full name of the source table, which rules and accepted losses refer to.
     pub full_name: String,
     pub rule: Option<&'a TableRule>,
 }
 
 impl<'a> Origin<'a> {
-    /// The source's name of a shaped column; a computed one has its own.
+    /// Returns the source name of a transformed column. A computed column keeps its own name.
     pub fn column<'b>(&'b self, shaped: &'b str) -> &'b str {
         let behind = self.rule.and_then(|rule| rule.behind(shaped));
         behind.map_or(shaped, |rule| &rule.column)
     }
 
-    /// The expression of a computed column.
+    /// Returns the column's expression if it is a computed column.
     pub fn expression(&self, shaped: &str) -> Option<&'a str> {
         let computed = self.rule.and_then(|rule| rule.computed(shaped));
         computed.map(|computed| computed.expression.as_str())
     }
 }
 
-/// The rule behind a shaped table.
+/// Finds the source table name and the rule that produced a transformed table.
 pub fn origin<'a>(spec: &'a JobSpec, shaped: &TableSchema) -> Origin<'a> {
     let name = shaped.full_name();
     let rule = { spec.rules.iter() }.find(|rule| rule.makes(shaped, &name));
@@ -37,7 +38,8 @@ pub fn origin<'a>(spec: &'a JobSpec, shaped: &TableSchema) -> Origin<'a> {
     }
 }
 
-/// The type that the job gives to a column of a shaped table, in the target's own spelling.
+/// Returns the native target type that the job specifies for a column of a transformed table, if
+/// any.
 pub fn cast_of<'a>(spec: &'a JobSpec, origin: &Origin<'a>, column: &Column) -> Option<&'a str> {
     if let Some(computed) = origin.rule.and_then(|rule| rule.computed(&column.name)) {
         return Some(&computed.ty);
@@ -46,8 +48,8 @@ pub fn cast_of<'a>(spec: &'a JobSpec, origin: &Origin<'a>, column: &Column) -> O
     for_column(spec, origin.rule, name, column)
 }
 
-/// The same by the source's names: a rule's own cast goes before the job's general ones, of which
-/// the first that fits counts.
+/// Returns the cast for a source column. A cast in the column's rule takes precedence; otherwise
+/// the first matching job-wide cast applies.
 pub fn for_column<'a>(
     spec: &'a JobSpec,
     rule: Option<&'a TableRule>,
@@ -62,8 +64,8 @@ pub fn for_column<'a>(
     general.map(|cast| cast.to.as_str())
 }
 
-/// Gives a column the type. One that isn't understood keeps the canonical type, and its verdict is
-/// that it may change values.
+/// Sets the column's type to `cast`. For an unknown type the canonical type is kept, and the column
+/// is later classified as lossy.
 pub(super) fn apply(
     column: &mut Column,
     cast: &str,
@@ -92,8 +94,8 @@ pub(super) fn apply(
     }
 }
 
-/// A type goes into a statement as it is written: words, numbers, parentheses and quoted texts,
-/// with no way to end the statement.
+/// Returns whether `cast` is safe to embed in DDL: only words, numbers, balanced parentheses and
+/// string literals, with no way to end the statement.
 fn is_type(cast: &str) -> bool {
     let mut quoted = false;
     let mut depth = 0i32;

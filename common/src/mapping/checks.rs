@@ -1,5 +1,5 @@
-//! CHECK constraints and the conditions of partial indexes on the way to another table: what both
-//! engines mean the same by is carried, the rest is a note with the constraint's own words.
+//! Maps CHECK constraints and partial indexes to the target. Conditions with the same meaning on
+//! both engines are translated; the others are omitted and quoted in a note.
 
 use std::collections::BTreeSet;
 
@@ -17,16 +17,16 @@ fn between<'a>(source: &'a TableSchema, target: &'a TableSchema, ends: &Ends<'_>
     }
 }
 
-/// Gives each target its source's constraints. Columns have the target's types by now.
+/// Translates the CHECK constraints of each table. Columns must already have their target types.
 pub fn carry(
     sources: &[&TableSchema],
     tables: &mut [TableSchema],
     ends: &Ends<'_>,
     mapping: &mut Mapping,
 ) {
-    // MySQL has one space of their names in a database.
+    // MySQL requires CHECK constraint names to be unique per database.
     let mut seen = BTreeSet::new();
-    // The engine's own definition has them.
+    // Native DDL already includes the constraints.
     let made_anew = |(_, table): &(&&TableSchema, &mut TableSchema)| table.native_ddl.is_none();
     for (source, table) in sources.iter().zip(tables).filter(made_anew) {
         let mut kept = Vec::new();
@@ -58,7 +58,8 @@ pub fn carry(
     }
 }
 
-/// MySQL lets no CHECK be about a column that counts, or that a foreign key changes.
+/// Returns whether the target allows a CHECK on these columns. MySQL forbids AUTO_INCREMENT columns
+/// and columns that a foreign key action modifies.
 fn takes(table: &TableSchema, columns: &[String], to: Engine) -> bool {
     let acts = |action: &str| !matches!(action, "" | "NO ACTION" | "RESTRICT");
     let is_changed = |name: &String| {
@@ -81,7 +82,8 @@ fn shown(check: &CheckConstraint) -> String {
     }
 }
 
-/// Indexes over some rows: MySQL has none.
+/// Translates the predicates of partial indexes. On a target without partial indexes, a non-unique
+/// one becomes a full index and a unique one is omitted.
 pub fn partial_indexes(
     source: &TableSchema,
     table: &mut TableSchema,
@@ -95,7 +97,7 @@ pub fn partial_indexes(
             return true;
         };
         if !has_partial && !index.unique && !partial.columns.is_empty() {
-            // Over all rows it finds the same ones.
+            // A full index serves the same queries.
             index.columns = std::mem::take(&mut partial.columns);
             index.partial = None;
             return true;

@@ -1,9 +1,9 @@
-//! Comments of tables and columns, as far as the target has them.
+//! Truncates or omits table and column comments according to what the target supports.
 
 use crate::engine::{Comments, Mapping};
 use crate::schema::{Engine, TableSchema};
 
-/// Tables that a note names.
+/// Maximum number of tables listed in a note.
 const NAMED_MAX: usize = 5;
 
 pub fn map(tables: &mut [TableSchema], to: Engine, mapping: &mut Mapping) {

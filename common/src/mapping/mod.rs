@@ -1,8 +1,8 @@
-//! From the source's types to the target's, with a verdict for every column. What has no type in
-//! the target, what would change values without leave and what can't be made are one error that
-//! lists everything at once; what is left out without changing a value is a note.
+//! Maps source tables and types to the target and gives each column a fidelity verdict. Unsupported
+//! types, unaccepted losses and tables that cannot be created are reported together in one error.
+//! Omissions that change no value become notes.
 //!
-//! What each end's types hold, refuse and are called is asked of [`crate::engine`]. Knows no SQL.
+//! All engine-specific knowledge comes from `Dialect`; this module generates no SQL.
 
 mod accept;
 mod cast;
@@ -31,19 +31,20 @@ use crate::naming;
 use crate::pattern::Pattern;
 use crate::schema::{CanonicalType, Column, EndpointFacts, Engine, TableSchema, There};
 
-/// What [`map_tables`] made.
+/// The result of [`map_tables`].
 #[derive(Debug, Default)]
 pub struct Mapped {
-    /// For each source table the target's, copied columns in the same order, and their verdicts.
+    /// For each source table, the target table and its column verdicts. Copied columns keep their
+    /// order.
     pub tables: Vec<(TableSchema, Vec<ColumnVerdict>)>,
-    /// What is left out without changing a value.
+    /// Notes about definitions that are omitted or adapted without changing any value.
     pub notes: Vec<String>,
-    /// Full names of the target's tables that are there already, with types of their own.
+    /// Full names of the target tables that already exist and keep their own column types.
     pub taken: BTreeSet<String>,
 }
 
-/// The target's schema of each source table (as the job's rules shaped it, see [`as_read`]). One
-/// engine on both ends keeps everything but what a rule or cast of the job changes.
+/// Computes the target definition of each source table, to which [`as_read`] and the job's rules
+/// have been applied. Within one engine, only rules and casts change the definition.
 pub fn map_tables(
     sources: &[&TableSchema],
     source: &EndpointFacts,
@@ -53,7 +54,7 @@ pub fn map_tables(
     map_onto(sources, (source, target), &There::default(), spec)
 }
 
-/// The same, where rows go to tables that are at the target already.
+/// Like [`map_tables`], but adopts the definitions of tables that already exist on the target.
 pub fn map_onto(
     sources: &[&TableSchema],
     (source, target): (&EndpointFacts, &EndpointFacts),
@@ -87,8 +88,8 @@ pub fn map_onto(
     let (mut verdicts, mut taken) = (Vec::new(), BTreeSet::new());
     let mut wanted = accept::Accepted::new(spec);
     for (from, to) in sources.iter().zip(&mut tables) {
-        // Between two databases of one engine only what a rule has changed is made to fit, or what an application
-        // has made otherwise for another flavour of it.
+        // Within one engine, the existing definition is adopted only if a rule changed the table,
+        // or if the application defined it differently for another flavor.
         let fits = ends.from == ends.to
             && origin(spec, from).rule.is_none()
             && !(other_flavour(source, target) && onto::differs(to, there, target));
@@ -104,7 +105,8 @@ pub fn map_onto(
         let dialect = ends.to.dialect();
         { tables.iter_mut() }.for_each(|table| dialect.rename_schemas(table, &moves));
     }
-    // A way back, and a reload, have those of the first copy, whose columns may be gone or have other names.
+    // Reverse and reload jobs inherit the original job's accepted losses, whose columns may have
+    // been dropped or renamed.
     if spec.reverse.is_none() && spec.reload.is_none() {
         mapping.spec.extend(wanted.unused());
     }
@@ -115,9 +117,9 @@ pub fn map_onto(
     })
 }
 
-/// The table as rows are read when its form is canonical: to another engine a generated column is
-/// an ordinary one whose values are copied; a dynamic column takes the type of its cast. Returns
-/// notes. `table` is the source's own, before rules.
+/// Adjusts a source table, before rules are applied, for reading in canonical form, and returns
+/// notes. Across engines, generated columns become ordinary copied columns. An untyped column takes
+/// the type of its cast.
 pub fn as_read(table: &mut TableSchema, spec: &JobSpec, from: Engine, to: Engine) -> Vec<String> {
     let mut notes = Vec::new();
     let name = table.full_name();
@@ -155,7 +157,8 @@ pub fn as_read(table: &mut TableSchema, spec: &JobSpec, from: Engine, to: Engine
     notes
 }
 
-/// Everything stays, but for casts. A table with a rule or a cast is made from its columns.
+/// Maps a table within one engine by applying only its casts. A table with a rule or cast is
+/// created from its column metadata instead of native DDL.
 fn same_engine(
     source: &TableSchema,
     engine: Engine,
@@ -193,7 +196,7 @@ fn same_engine(
     table
 }
 
-/// The tables in the words of another engine.
+/// Maps tables to a different engine.
 fn other_engine(
     sources: &[&TableSchema],
     ends: &Ends<'_>,
@@ -217,7 +220,8 @@ fn other_engine(
     mapped
 }
 
-/// The columns in the target's types; keys, defaults and the like still as at the source.
+/// Returns the table with its columns mapped to target types. Keys and defaults are not yet
+/// adapted.
 fn new_columns(
     source: &TableSchema,
     referring: &Referring<'_>,
@@ -231,7 +235,8 @@ fn new_columns(
     table.native_options = String::new();
     table.member = None;
     for column in &mut table.columns {
-        // A generated column that wasn't made ordinary before has no values to copy.
+        // A generated column that was not converted to an ordinary one earlier has no values to
+        // copy.
         column.generated = None;
         column.charset = None;
         column.collation = None;
@@ -240,7 +245,7 @@ fn new_columns(
             continue;
         }
         if let CanonicalType::Int { .. } = column.canonical {
-            // Whatever it is called, all that it holds must fit.
+            // Use the range that the source can actually store, which may exceed the declared type.
             column.canonical = ends.from.dialect().held(&column.canonical);
         }
         match ends.to.dialect().column(source, referring, column) {
@@ -254,7 +259,7 @@ fn new_columns(
     table
 }
 
-/// Where an accepted loss leaves NULL, the column takes it.
+/// Makes a column nullable if an accepted loss replaces its values with NULL.
 fn take_nulls(
     table: &mut TableSchema,
     verdicts: &[ColumnVerdict],
@@ -294,7 +299,7 @@ fn take_nulls(
     }
 }
 
-/// The notes, or everything that is in the tables' way.
+/// Returns the notes, or one failure that lists all mapping errors.
 fn finish(mapping: Mapping) -> Result<Vec<String>, Failure> {
     let found = [
         (Code::UnsupportedType, mapping.types),
@@ -312,7 +317,7 @@ fn finish(mapping: Mapping) -> Result<Vec<String>, Failure> {
     Err(mapping.fixes.into_iter().fold(failure, Failure::fix))
 }
 
-/// There is nothing in the target that the column could become.
+/// Records that the target has no type for the column.
 fn no_type(table: &TableSchema, column: &Column, to: Engine, mapping: &mut Mapping) {
     let name = format!("{}.{}", table.full_name(), column.name);
     mapping.types.push(format!(

@@ -1,5 +1,5 @@
-//! Names in the target. Tables and columns are never renamed by themselves: a name the target
-//! can't have, or takes for another's, is refused with the rule that mends it.
+//! Maps schemas and validates table and column names for the target. Tables and columns are never
+//! renamed automatically: an invalid or colliding name is an error that suggests a rename rule.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,8 +8,8 @@ use crate::job::JobSpec;
 use crate::naming::{self, Unmapped};
 use crate::schema::TableSchema;
 
-/// Gives tables, and the keys that refer to them, their schemas in the target. The job's rules have named
-/// them already: asked once more, those that exchange two names would take both back.
+/// Assigns target schemas to tables and foreign keys. Rename rules have already been applied and
+/// must not be applied again, which would undo a swap of two names.
 pub fn map_schemas(
     sources: &[&TableSchema],
     tables: &mut [TableSchema],
@@ -68,7 +68,8 @@ pub fn map_schemas(
     }
 }
 
-/// Refuses what the target can't call or tell apart, and tables it can't hold.
+/// Reports table and column names that are invalid or collide on the target, and tables with an
+/// unsupported number of columns.
 pub fn refuse(
     tables: &[TableSchema],
     ends: &Ends<'_>,
@@ -79,7 +80,7 @@ pub fn refuse(
     let mut seen: BTreeMap<(Option<String>, String), String> = BTreeMap::new();
     for table in tables {
         let folded = names.folded_table(&table.name, ends.folds_names);
-        // The default schema may be called by its name too.
+        // The default schema may also be named explicitly.
         let schema = table.schema.clone();
         let schema = schema.filter(|schema| default_schema != Some(schema.as_str()));
         if let Some(other) = seen.insert((schema, folded), table.full_name()) {

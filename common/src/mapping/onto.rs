@@ -1,11 +1,11 @@
-//! Onto tables that the application made itself: their own types are the plan, and values are guarded
-//! against them. So are their keys and indexes, under whatever names.
+//! Maps onto target tables that already exist. The plan adopts their column types, keys and
+//! indexes, and values are checked against those types.
 
 use crate::engine::{Mapping, Names, spelling};
 use crate::schema::{Column, EndpointFacts, Engine, TableSchema, There};
 use crate::transform::uuid::Spelling;
 
-/// The table of `there` that rows of `table` go to.
+/// Finds the existing target table that corresponds to `table`.
 fn find<'a>(
     table: &TableSchema,
     there: &'a There,
@@ -19,7 +19,8 @@ fn find<'a>(
     there.tables.iter().find(same)
 }
 
-/// Where every value fits, the application's types still say how it spells some.
+/// On a dynamically typed target, adopts only those existing column types that imply UUIDs without
+/// hyphens.
 fn spell(table: &mut TableSchema, found: &TableSchema, names: &Names) {
     for column in &mut table.columns {
         let own = { found.columns.iter() }.find(|own| names.alike(&own.name, &column.name));
@@ -31,7 +32,8 @@ fn spell(table: &mut TableSchema, found: &TableSchema, names: &Names) {
     }
 }
 
-/// Whether two columns of one engine are of one type, however each server spells it: `int(11)` and `int`.
+/// Returns whether two columns of one engine have the same type, ignoring notation such as
+/// `int(11)` and `int`.
 pub fn is_alike(one: &Column, other: &Column, engine: Engine) -> bool {
     let told = |column: &Column| {
         let word = column
@@ -44,7 +46,8 @@ pub fn is_alike(one: &Column, other: &Column, engine: Engine) -> bool {
     told(one) == told(other) && (one.charset.is_none() || one.charset == other.charset)
 }
 
-/// Whether the table that is there has other types than the planned one of its engine.
+/// Returns whether the existing target table differs from the planned one in column types or
+/// nullability.
 pub fn differs(table: &TableSchema, there: &There, target: &EndpointFacts) -> bool {
     let Some(found) = find(table, there, target) else {
         return false;
@@ -56,7 +59,8 @@ pub fn differs(table: &TableSchema, there: &There, target: &EndpointFacts) -> bo
     })
 }
 
-/// Makes a planned table what is there already. Returns whether there is one.
+/// Replaces the planned columns, keys and indexes with those of the existing target table. Returns
+/// false if there is none or the target is dynamically typed.
 pub fn take(
     table: &mut TableSchema,
     there: &There,
@@ -111,7 +115,7 @@ pub fn take(
     table.auto_increment = table.auto_increment.max(found.auto_increment);
     table.foreign_keys.clone_from(&found.foreign_keys);
     table.checks.clear();
-    // What only its own definition could make is there.
+    // Indexes that need native DDL already exist, so the plan can omit them.
     let plain = found
         .indexes
         .iter()

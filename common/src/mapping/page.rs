@@ -1,5 +1,5 @@
-//! docs/types.md: every type of every engine on its way to every other, computed through
-//! [`super::map_tables`] itself.
+//! Generates docs/reference/types.md by running every type of every engine through `map_tables` for
+//! each other engine.
 
 use super::map_tables;
 use crate::engine::{Flavour, catalogue};
@@ -66,7 +66,7 @@ const NAMES: &str = "\n## Names and schemas\n\n- Table and column names are pres
      Sterna infers its type from its values. A\n  value of another class that is found later \
      is a `storage-class` loss.\n";
 
-/// The page.
+/// Renders the type mapping reference as Markdown.
 pub fn types() -> String {
     let mut page = HEAD.to_owned();
     page.push_str(

@@ -1,21 +1,22 @@
-//! Whether every value of one canonical type is a value of another: arithmetic on types, without
-//! engines.
+//! Determines whether every value of one canonical type can be represented in another,
+//! independently of any engine.
 
 use crate::fidelity::Loss;
 use crate::schema::CanonicalType;
 
-/// What becomes of values on the way from one type to another.
+/// The effect on values of converting one canonical type to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// They keep their meaning; those that don't fit are named. Empty = all fit.
+    /// Values keep their meaning, but those described by these losses do not fit. An empty list
+    /// means that all values fit.
     Kept(Vec<Loss>),
-    /// The type itself changes values.
+    /// The conversion itself can change values.
     Changed,
-    /// There is no way.
+    /// The types cannot be converted.
     Impossible,
 }
 
-/// How values of `from` become values of `to`.
+/// Classifies the conversion from type `from` to type `to`.
 pub fn step(from: &CanonicalType, to: &CanonicalType) -> Step {
     use CanonicalType as T;
     let unless = |fits: bool, loss: Loss| Step::Kept(if fits { Vec::new() } else { vec![loss] });
@@ -58,7 +59,7 @@ pub fn step(from: &CanonicalType, to: &CanonicalType) -> Step {
             Loss::NotAMember,
         ),
         (T::Text { .. }, T::Enum { .. }) => unless(false, Loss::NotAMember),
-        // Servers round without a word.
+        // Servers round fractional seconds silently.
         _ if is_coarser(from, to) => Step::Changed,
         (T::DateTime { .. } | T::Timestamp { .. }, T::DateTime { .. } | T::Timestamp { .. })
         | (T::Time { .. }, T::Time { .. }) => Step::Kept(Vec::new()),
@@ -67,7 +68,7 @@ pub fn step(from: &CanonicalType, to: &CanonicalType) -> Step {
     }
 }
 
-/// Whether times lose digits after the point.
+/// Returns whether the conversion loses fractional seconds.
 pub fn is_coarser(from: &CanonicalType, to: &CanonicalType) -> bool {
     use CanonicalType as T;
     match (from, to) {
@@ -87,7 +88,7 @@ fn is_integer(canonical: &CanonicalType) -> bool {
     )
 }
 
-/// Whether every whole number of `inner` is one of `outer`.
+/// Returns whether the integer range of `outer` contains that of `inner`.
 fn contains(outer: &CanonicalType, inner: &CanonicalType) -> bool {
     match (bounds(outer), bounds(inner)) {
         (Some(outer), Some(inner)) => outer.0 <= inner.0 && inner.1 <= outer.1,
@@ -95,7 +96,7 @@ fn contains(outer: &CanonicalType, inner: &CanonicalType) -> bool {
     }
 }
 
-/// The smallest and the largest whole number.
+/// Returns the minimum and maximum values of an integer-valued type.
 fn bounds(canonical: &CanonicalType) -> Option<(i128, i128)> {
     match canonical {
         CanonicalType::Bool => Some((0, 1)),
@@ -117,7 +118,7 @@ fn bounds(canonical: &CanonicalType) -> Option<(i128, i128)> {
     }
 }
 
-/// Decimal digits of a whole number's largest value.
+/// Returns the number of decimal digits that an integer type needs.
 fn digits(canonical: &CanonicalType) -> u32 {
     match bounds(canonical) {
         Some((least, most)) => {
@@ -136,7 +137,8 @@ fn within(length: Option<u32>, max: Option<u32>) -> bool {
     }
 }
 
-/// Characters of the longest canonical text; None = no bound.
+/// Returns the maximum length in characters of a type's canonical text, or `None` if it is
+/// unbounded.
 fn text_length(canonical: &CanonicalType) -> Option<u32> {
     let longest = |values: &[String]| values.iter().map(|v| v.chars().count() as u32).max();
     match canonical {
@@ -162,7 +164,7 @@ fn text_length(canonical: &CanonicalType) -> Option<u32> {
     }
 }
 
-/// Kinds of values that have no meaning as each other.
+/// Returns whether a conversion between the two types is meaningless, such as from UUID to date.
 fn impossible(from: &CanonicalType, to: &CanonicalType) -> bool {
     use CanonicalType as T;
     let number = |t: &T| {

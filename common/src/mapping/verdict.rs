@@ -1,5 +1,5 @@
-//! The verdict of every column: what its type can hold at the source, what the target's can, and
-//! what each engine does to values that no type tells of (NUL bytes, NaN, zero dates, -0).
+//! Computes each column's fidelity verdict from the ranges of its source and target types, and from
+//! each engine's handling of special values (NUL bytes, NaN, zero dates, -0).
 
 use super::accept::Accepted;
 use super::cast::{Origin, cast_of, origin};
@@ -14,7 +14,7 @@ use crate::pattern;
 use crate::schema::{CanonicalType, Column, TableSchema};
 use crate::transform::uuid::Spelling;
 
-/// The verdicts of a table's copied columns, in order.
+/// Returns the verdicts of a table's copied columns, in column order.
 pub fn of_table(
     ends: &Ends<'_>,
     spec: &JobSpec,
@@ -25,7 +25,7 @@ pub fn of_table(
 ) -> Vec<ColumnVerdict> {
     let origin = origin(spec, from);
     let default = naming::default_schema(&spec.source);
-    // Under a rule or a cast, columns are read by their types.
+    // In a table with a rule or cast, values are read according to their declared types.
     let is_typed = origin.rule.is_some() || { from.copied_columns() }
         .any(|one| cast_of(spec, &origin, one).is_some());
     let pairs = from.columns.iter().zip(&to.columns);
@@ -77,7 +77,8 @@ pub fn of_table(
         .collect()
 }
 
-/// What there is to say of a cast that may change the values of the column that is `shown` so.
+/// Records the error or note for a cast that may change values. `shown` is the column's qualified
+/// name.
 fn tell_cast(
     shown: &str,
     (source, target): (&Column, &Column),
@@ -106,7 +107,7 @@ fn tell_cast(
     }
 }
 
-/// Whether the target's column is one that was there already, and of another type than the source's.
+/// Returns whether the target column already exists with a different type, which amounts to a cast.
 fn is_taken(ends: &Ends<'_>, source: &Column, target: &Column) -> bool {
     let is_alike = ends.from == ends.to
         && source.canonical == target.canonical
@@ -114,15 +115,17 @@ fn is_taken(ends: &Ends<'_>, source: &Column, target: &Column) -> bool {
     ends.onto && !is_alike
 }
 
-/// Whether a column's values differ at the two ends since the first copy.
+/// Returns whether the initial copy changed the column's values, so that source and target are
+/// known to differ.
 fn is_unlike(spec: &JobSpec, origin: &Origin<'_>, shaped: &str) -> bool {
     let mut unlike = spec.reverse.iter().flat_map(|reverse| &reverse.unlike);
     let column = origin.column(shaped);
     unlike.any(|(table, name)| *table == origin.full_name && name == column)
 }
 
-/// On the way back to the column that they are of: what the first copy made a text of, for want of a type,
-/// is read by that server as it once wrote it, and any other text refused.
+/// In reverse replication, returns whether a column that was mapped to text is converted back to
+/// its original type. This is safe, because the server parses its own text format and rejects
+/// anything else.
 fn is_spelled_back(ends: &Ends<'_>, source: &Column, target: &Column) -> bool {
     use CanonicalType as T;
     let known = spelling::canonical(ends.to, &target.native_type);
@@ -133,8 +136,8 @@ fn is_spelled_back(ends: &Ends<'_>, source: &Column, target: &Column) -> bool {
     matches!(source.canonical, T::Text { .. }) && (known.is_none() || is_kind)
 }
 
-/// Marks what is accepted by the job's options as they are now, in verdicts that were given with others. A
-/// cast that changes values stays accepted: rows were written by it.
+/// Updates the accepted flags in existing verdicts from the job's current options. A lossy cast
+/// stays accepted, because rows have already been written with it.
 pub fn accept_anew(
     rows: &TableSchema,
     target: &TableSchema,
@@ -160,7 +163,7 @@ pub fn accept_anew(
     }
 }
 
-/// What a column may be called in an acceptance, the usual one first.
+/// Returns the names by which `--accept` can refer to a column, with the preferred name first.
 fn names(
     origin: &Origin<'_>,
     shaped: &str,
@@ -179,7 +182,7 @@ fn names(
 
 struct Judged {
     losses: Vec<Loss>,
-    /// The target's type says something else than the source's.
+    /// Whether the target type is wider or less specific than the source type.
     widened: bool,
     impossible: bool,
     why: String,
@@ -211,7 +214,7 @@ fn judge(
         why: String::new(),
     };
     if ends.from == ends.to && !is_cast {
-        // MariaDB and MySQL are one engine, with some types and collations of their own.
+        // MariaDB and MySQL count as one engine but differ in some types and collations.
         judged.widened = source.native_type != target.native_type;
         if source.collation != target.collation && keys::is_unique(to, &target.name) {
             judged.losses.push(Loss::RowIdentity);
@@ -219,8 +222,8 @@ fn judge(
         return judged;
     }
     let known = spelling::canonical(ends.to, &target.native_type);
-    // An enumeration or domain of the target's own: its catalogue tells what that holds. One of texts may
-    // be anything.
+    // For an existing enum or domain, trust the canonical type from the target's catalog, unless it
+    // is text, which could stand for any type.
     let is_open = matches!(
         target.canonical,
         CanonicalType::Text { .. } | CanonicalType::Any
@@ -261,8 +264,8 @@ fn judge(
     judged
 }
 
-/// Whether an existing target column only travels as text, but is of a `declared` type that gives the source's
-/// values another meaning: an interval reads a bare number as seconds.
+/// Returns whether an existing target column is transferred as text but has a `declared` type that
+/// would reinterpret the source's values. For example, an interval reads a bare number as seconds.
 fn is_reinterpreted(source: &Column, target: &Column, declared: Option<&CanonicalType>) -> bool {
     let is_text = |canonical: &CanonicalType| matches!(canonical, CanonicalType::Text { .. });
     let Some(declared) = declared.filter(|declared| !is_text(declared)) else {
@@ -276,8 +279,8 @@ fn is_reinterpreted(source: &Column, target: &Column, declared: Option<&Canonica
     is_text(&target.canonical) && !keeps_meaning
 }
 
-/// How values become those of the other type. Within one engine rows travel as they are; to another one, and onto
-/// an application's own types, they are looked at on the way.
+/// Classifies a column's conversion. Within one engine, values are passed through. Across engines
+/// and for existing target tables, Sterna checks and converts them itself.
 fn way(ends: &Ends<'_>, source: &Column, target: &Column) -> Step {
     let held = ends.from.dialect().held(&source.canonical);
     match Spelling::new(source, target) {
@@ -288,8 +291,8 @@ fn way(ends: &Ends<'_>, source: &Column, target: &Column) -> Step {
     }
 }
 
-/// What two types of one canonical kind differ in: the source's may hold it, the target's refuses it.
-/// No rule names a pair of engines.
+/// Returns the losses for special values that the source column can hold and the target column
+/// rejects. Each dialect answers only for itself.
 fn between(ends: &Ends<'_>, from: &TableSchema, source: &Column, target: &Column) -> Vec<Loss> {
     let (holder, taker) = (ends.from.dialect(), ends.to.dialect());
     let lost =
@@ -299,7 +302,7 @@ fn between(ends: &Ends<'_>, from: &TableSchema, source: &Column, target: &Column
     losses
 }
 
-/// Whether the target's type tells less of the values than the source's.
+/// Returns whether the target type is wider or less specific than the source type.
 fn says_less(
     ends: &Ends<'_>,
     source: &Column,
@@ -316,7 +319,7 @@ fn says_less(
         || to.says_less(target, ends.from != ends.to)
 }
 
-/// What a user may want to know of it, in a few words.
+/// Returns a short remark that explains the conversion, or an empty string.
 fn why(ends: &Ends<'_>, source: &Column, target: &Column) -> String {
     use CanonicalType as T;
     if let Some(remark) = ends.to.dialect().remark(source, target) {

@@ -1,5 +1,5 @@
-//! Tables that an application made itself, under names of another case: PostgreSQL's are mostly lower, those of
-//! an application on MySQL often not, and both mean the same to it.
+//! Matches source tables and columns to existing target ones whose names differ only in letter
+//! case. An application often uses mixed case on MySQL and lower case on PostgreSQL.
 
 use std::collections::BTreeMap;
 
@@ -10,8 +10,9 @@ use crate::schema::{Engine, TableRef, TableSchema};
 
 use super::target;
 
-/// The job with rules by which its rows go to such tables, where only one can be meant. Without them the
-/// application would find its tables empty, and others beside them.
+/// Returns the job with added rename rules for existing tables and columns that match unambiguously
+/// except for case. Otherwise Sterna would create new tables and leave the application's tables
+/// empty.
 pub fn onto(
     spec: &JobSpec,
     tables: &[&TableSchema],
@@ -55,7 +56,8 @@ pub fn onto(
     spec
 }
 
-/// Tables that differ from the job's in case alone, which it would leave as they are.
+/// Returns the existing target tables that differ from a planned table only in case, and that the
+/// job would therefore not fill.
 pub fn missed(places: &[TableRef], there: &[TableSchema], to: Engine) -> Vec<String> {
     let names = &to.facts().names;
     let known = Known::new(places, there, names);
@@ -67,14 +69,14 @@ pub fn missed(places: &[TableRef], there: &[TableSchema], to: Engine) -> Vec<Str
     places.iter().filter_map(other).collect()
 }
 
-/// A table's schema, and its name without case.
+/// A table's schema and lower-case name.
 type Key = (Option<String>, String);
 
 fn key(schema: &Option<String>, name: &str) -> Key {
     (schema.clone(), name.to_ascii_lowercase())
 }
 
-/// The tables at a target, and those that are to go there.
+/// The existing and planned target tables, indexed by lower-case name.
 struct Known<'a> {
     there: BTreeMap<Key, Vec<&'a TableSchema>>,
     places: BTreeMap<Key, usize>,
@@ -99,7 +101,8 @@ impl<'a> Known<'a> {
         known
     }
 
-    /// The one table at the target that is called so: exactly, or else but for the case.
+    /// Finds the existing table with exactly this name, or else the only one that differs just in
+    /// case.
     fn meant(&self, place: &TableRef) -> Option<&'a TableSchema> {
         let key = key(&place.schema, &place.name);
         let alike = self.there.get(&key)?;

@@ -1,11 +1,11 @@
-//! Generated columns whose values travel: to another engine, and into an archive, which keeps them for engines that
-//! can't make them.
+//! Handles generated columns whose values are copied: to another engine, or to an archive, which
+//! stores them for engines that cannot compute them.
 
 use crate::mapping::Mapped;
 use crate::schema::{Catalog, Generated, InspectedTable};
 use crate::shape::Shaping;
 
-/// Columns of each table whose values its server makes, and another engine's doesn't.
+/// Returns each table's generated columns that become ordinary columns because the engines differ.
 pub fn abroad(catalog: &Catalog) -> Vec<Vec<String>> {
     let alike = catalog.source.engine == catalog.target.engine;
     let of = |table: &InspectedTable| {
@@ -16,10 +16,11 @@ pub fn abroad(catalog: &Catalog) -> Vec<Vec<String>> {
     catalog.tables.iter().map(of).collect()
 }
 
-/// What makes each column of each table, after the rules.
+/// The generation expression, if any, of each column of each table after rules are applied.
 pub struct Made(Vec<Vec<Option<Generated>>>);
 
-/// Has the values of all columns read. `shaping` is that of the tables as they were.
+/// Turns generated columns into ordinary ones, so that their values are read. Returns the
+/// expressions from `shaping`, which was computed before this change.
 pub fn made_ordinary(catalog: &mut Catalog, shaping: Shaping) -> Made {
     let tables = catalog.tables.iter_mut();
     for column in tables.flat_map(|table| &mut table.schema.columns) {
@@ -33,7 +34,7 @@ pub fn made_ordinary(catalog: &mut Catalog, shaping: Shaping) -> Made {
 }
 
 impl Made {
-    /// In the archive's schema they are what they were.
+    /// Restores the generation expressions in the table definitions that the archive stores.
     pub fn again(self, mapped: &mut Mapped) {
         for ((table, _), made) in mapped.tables.iter_mut().zip(self.0) {
             for (column, made) in table.columns.iter_mut().zip(made) {

@@ -1,12 +1,12 @@
-//! Tables without a key in a job that follows. Their changes can't be applied twice, so those that the copy
-//! holds are left out, by the one snapshot that it was read in: such a table is one partition, whatever else
-//! it could be cut by (SQLite's rowid, a key that is generated or doesn't travel).
+//! Plans tables without a key as one partition in CDC jobs.
 
 use super::Plan;
 use crate::job::FollowMode;
 use crate::partition::Split;
 
-/// The plan with each of them whole. An archive is of one moment in all its parts.
+/// In a CDC job, makes each table without a key one partition, even if a rowid or an uncopied key
+/// could split it. Its changes are not idempotent, so replay must skip those visible in the single
+/// snapshot that it was read in. An archive source is exempt, because it is consistent throughout.
 pub(super) fn whole(mut plan: Plan) -> Plan {
     if plan.follow != FollowMode::Off && plan.source.archive.is_none() {
         for table in &mut plan.tables {

@@ -1,4 +1,4 @@
-//! The tables among which a copy of some of them is planned.
+//! Plans a reload in the context of the parent job's other tables.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,8 +8,8 @@ use crate::job::JobSpec;
 use crate::rules::places_of;
 use crate::schema::{InspectedTable, TableSchema};
 
-/// Without those that the source has no more, unless it has made them again: nothing is called like them any more, in
-/// whatever letters, nor like what they had.
+/// Returns `others` without the tables that were dropped on the source and not recreated, so that
+/// their table and index names can be reused.
 pub fn still_there<'a>(
     others: &'a [TablePlan],
     spec: &JobSpec,
@@ -27,7 +27,8 @@ pub fn still_there<'a>(
     Cow::Owned(others.iter().filter(is_there).cloned().collect())
 }
 
-/// The job with the rules that its tables were planned with, which [`crate::naming::onto`] may have added.
+/// Returns the job with the rules that its tables were planned with, including renames added to
+/// match existing target tables.
 pub fn as_planned(spec: &JobSpec, planned: &[TablePlan], tables: &[&TableSchema]) -> JobSpec {
     let mut spec = spec.clone();
     let is_there: BTreeSet<String> = tables.iter().map(|table| table.full_name()).collect();
@@ -45,13 +46,14 @@ pub fn as_planned(spec: &JobSpec, planned: &[TablePlan], tables: &[&TableSchema]
     spec
 }
 
-/// The others with `tables` in their places or after them, and where each of these is.
+/// Merges `tables` into `others`, replacing tables of the same name. Also returns the resulting
+/// index of each of `tables`.
 pub fn among<'a>(
     tables: &[&'a TableSchema],
     others: &'a [TablePlan],
 ) -> (Vec<&'a TableSchema>, Vec<usize>) {
     let mut all: Vec<&TableSchema> = others.iter().map(TablePlan::rows).collect();
-    // The first of a name counts.
+    // Iterate in reverse, so that the first table of a name wins.
     let by_name: BTreeMap<String, usize> = { all.iter().enumerate().rev() }
         .map(|(place, other)| (other.full_name(), place))
         .collect();

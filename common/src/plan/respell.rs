@@ -1,8 +1,8 @@
-//! Definitions in the source's own words, for a target of a version that reads some of them otherwise.
+//! Adapts native DDL to the target's server version.
 
 use super::Plan;
 
-/// See [`crate::engine::Dialect::respell`].
+/// Rewrites the plan's native DDL so that it keeps its meaning on the target's server version.
 pub(super) fn for_target(mut plan: Plan) -> Plan {
     let tables = plan.tables.iter_mut().map(|table| &mut table.target);
     let dialect = plan.target.engine.dialect();

@@ -1,4 +1,4 @@
-//! Plans, and what is cut for them.
+//! Tests of planning.
 
 use crate::fidelity::{Acceptance, PossibleLoss};
 use crate::job::Endpoint;
@@ -83,8 +83,8 @@ fn bounds_are_thinned_until_they_fit_and_stay_in_order() {
     assert!(left.windows(2).all(|two| two[0].0 < two[1].0));
 }
 
-/// An application's own tables at the target may be called otherwise: the plan has rules for them then, the job
-/// hasn't.
+/// If existing target tables have different names, the plan contains rename rules that the job does
+/// not.
 #[test]
 fn what_is_accepted_later_is_called_as_at_the_source() {
     let facts = |engine, version: &str| EndpointFacts {

@@ -1,11 +1,12 @@
-//! Which tables an object is about. A server knows that when it is asked; an archive has to remember it, so that a
-//! restore of some tables leaves the views and triggers of the others alone.
+//! Dependencies of schema objects on tables. An archive must record them, so that a restore of
+//! selected tables skips the views and triggers of the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{SchemaObject, TableSchema};
 
-/// Makes what each object [needs](SchemaObject::needs) a list of `tables` alone: a view stands for those that it reads.
+/// Reduces each object's [dependencies](SchemaObject::needs) to tables, by replacing views with the
+/// tables that they read.
 pub fn settle<'a>(objects: &mut [SchemaObject], tables: impl Iterator<Item = &'a TableSchema>) {
     let tables: BTreeSet<String> = tables.map(TableSchema::full_name).collect();
     let views = objects
@@ -26,8 +27,8 @@ pub fn settle<'a>(objects: &mut [SchemaObject], tables: impl Iterator<Item = &'a
     }
 }
 
-/// The objects for a job of the `chosen` tables, by full name. One that is about others too is made where the target
-/// has those.
+/// Returns the objects that belong to the `chosen` tables, given by full name. An object that also
+/// depends on other tables becomes optional.
 pub fn of_chosen(
     objects: &[SchemaObject],
     chosen: &BTreeSet<String>,

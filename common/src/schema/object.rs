@@ -1,42 +1,44 @@
-//! What a database defines beside its tables.
+//! Schema objects other than tables: views, types, sequences, routines and triggers.
 
 use serde::{Deserialize, Serialize};
 
-/// A view, type, sequence, routine, trigger, …: whatever isn't a table's column, key or index.
+/// A view, type, sequence, routine, trigger or other object that is not part of a table definition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SchemaObject {
-    /// `view`, `trigger`, `function`, …: lower case, for people.
+    /// The object's kind in lower case, such as `view`, `trigger` or `function`.
     pub kind: String,
-    /// As people write it, with schema or table where it belongs to one.
+    /// The display name, qualified by its schema or table if it has one.
     pub name: String,
     pub stage: ObjectStage,
-    /// In the source's dialect, run one after another, names relative to the default schema.
-    /// Repeatable as a whole after `undo`.
+    /// The statements that create the object, in order and in the source's dialect. Names are
+    /// relative to the default schema. They can be rerun after `undo`.
     pub statements: Vec<String>,
-    /// Removes it if it is there (`DROP … IF EXISTS …`).
+    /// The statements that remove the object if it exists (`DROP … IF EXISTS …`).
     #[serde(default)]
     pub undo: Vec<String>,
-    /// It is made only if the target takes it: it needs what isn't carried, or came after the plan. A note says so.
+    /// Whether failure to create the object is only noted. This is set if it depends on something
+    /// that is not migrated, or appeared after planning.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub optional: bool,
-    /// The tables and views that it belongs to or reads, by full name. A plan keeps them for an archive only: see
-    /// [`super::needs`].
+    /// The full names of the tables and views that the object belongs to or reads. A plan keeps
+    /// them only for an archive target.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub needs: Vec<String>,
 }
 
 impl SchemaObject {
-    /// It is where a sequence stands, which goes on with every row.
+    /// Returns whether the object is the current value of a sequence.
     pub fn is_value(&self) -> bool {
         self.kind.starts_with("value of") || self.kind.ends_with(" value")
     }
 
-    /// It defines nothing, but says what the object of its name holds: a value, or rows.
+    /// Returns whether the entry sets the contents of another object, such as its value or rows,
+    /// instead of defining one.
     pub fn is_state(&self) -> bool {
         self.owner_kind() != self.kind
     }
 
-    /// Its kind, or that of the object whose state it is.
+    /// Returns the object's kind, or for contents, the kind of the object that they belong to.
     pub fn owner_kind(&self) -> &str {
         let kind = self.kind.as_str();
         let of = kind
@@ -45,19 +47,21 @@ impl SchemaObject {
         of.or(kind.strip_suffix(" value")).unwrap_or(kind)
     }
 
-    /// As people name it, like `view totals`.
+    /// Returns the kind and name for display, such as `view totals`.
     pub fn title(&self) -> String {
         format!("{} {}", self.owner_kind(), self.name)
     }
 }
 
-/// When an object is made.
+/// The point in a job at which an object is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ObjectStage {
-    /// Tables may need it: schemas, extensions, types, sequences, functions. What fails here for
-    /// want of a table is tried again once the tables are there.
+    /// Before the tables, which may depend on it: schemas, extensions, types, sequences and
+    /// functions. An object that fails because a table is missing is retried after the tables are
+    /// created.
     BeforeTables,
-    /// It needs the data, or would act on it: views, triggers, rules, policies, sequence values.
+    /// After the load, because it needs the data or would act on it: views, triggers, rules,
+    /// policies and sequence values.
     AfterData,
 }

@@ -1,4 +1,5 @@
-//! Everything that is wrong with a job's rules, said at once and before anything is changed.
+//! Validates a job's rules against the source tables, and reports all errors together before
+//! anything is changed.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,7 @@ use crate::nearest::nearest;
 use crate::rules::{ColumnRule, Mask, TableRule};
 use crate::schema::{CanonicalType, Column, Engine, TableSchema};
 
-/// Refuses rules that don't fit, and tables that would be one in the target.
+/// Rejects invalid rules and tables whose names would collide on the target.
 pub fn refuse(
     sources: &[&TableSchema],
     spec: &JobSpec,
@@ -41,7 +42,7 @@ pub fn refuse(
     })
 }
 
-/// The problems of the rules, each with the table (and column) it is about.
+/// Returns the errors in the job's rules, each prefixed with its table and column.
 fn problems(sources: &[&TableSchema], spec: &JobSpec, target: Engine) -> Vec<String> {
     let mut problems = Vec::new();
     let names: Vec<String> = sources.iter().map(|table| table.full_name()).collect();
@@ -75,7 +76,8 @@ fn problems(sources: &[&TableSchema], spec: &JobSpec, target: Engine) -> Vec<Str
     problems
 }
 
-/// Generated columns that are made from a masked one, also by way of others, and keep their values.
+/// Returns an error for each generated column that depends on a masked column, directly or
+/// indirectly, and is neither masked nor dropped.
 pub fn unmasked(table: &TableSchema, rule: &TableRule, engine: Engine) -> Vec<String> {
     let masked = rule.columns.iter().filter(|change| change.mask.is_some());
     let mut open: Vec<(&str, &str)> = masked.map(|one| (&*one.column, &*one.column)).collect();
@@ -104,7 +106,7 @@ pub fn unmasked(table: &TableSchema, rule: &TableRule, engine: Engine) -> Vec<St
     made.into_iter().map(told).collect()
 }
 
-/// Tables that would be one in the target, by their name there.
+/// Returns the groups of source tables that would get the same target name, keyed by that name.
 fn same_names(
     sources: &[&TableSchema],
     spec: &JobSpec,
@@ -120,7 +122,7 @@ fn same_names(
     named
 }
 
-/// What is wrong with the rule of one table.
+/// Collects the errors in the rule of one table.
 struct Mistakes<'a> {
     table: &'a TableSchema,
     target: Engine,
@@ -181,7 +183,8 @@ impl Mistakes<'_> {
                     None
                 }
             };
-            // Only the kind of value is known here, not whether it is a number in a text.
+            // A sample string says nothing about whether real results would be numeric, so it is
+            // not checked.
             let tried = tried.filter(|value| !matches!(value, Value::String(_)));
             if let (Some(ty), Some(value)) = (ty, tried)
                 && let Err(what) = computed::write(&value, &ty, &mut Vec::new())
@@ -216,7 +219,7 @@ impl Mistakes<'_> {
         }
     }
 
-    /// A generated column is made of others by their old names and values.
+    /// Reports generated columns that depend on a column that the rule drops, renames or masks.
     fn generated(&mut self, rule: &TableRule) {
         let gone =
             |change: &ColumnRule| change.drop || change.rename.is_some() || change.mask.is_some();
@@ -227,7 +230,8 @@ impl Mistakes<'_> {
                 continue;
             };
             for change in rule.columns.iter().filter(|change| gone(change)) {
-                // Only within one engine is a column still generated here.
+                // Columns are still generated at this point only if source and target use the same
+                // engine.
                 if reads(&generated.expression, self.target, &change.column) {
                     found.push((column.name.clone(), change.column.clone()));
                 }
@@ -242,7 +246,8 @@ impl Mistakes<'_> {
         }
     }
 
-    /// One text for all rows can't be a key.
+    /// Reports primary and unique keys in which every column is redacted, which would make all rows
+    /// duplicates.
     fn keys(&mut self, rule: &TableRule) {
         let redacted = |name: &str| {
             let mask = rule.of(name).and_then(|change| change.mask.as_ref());
@@ -272,7 +277,7 @@ impl Mistakes<'_> {
         }
     }
 
-    /// The columns that are written have different names, and there is one.
+    /// Checks that at least one column remains and that all column names are distinct.
     fn names(&mut self, rule: &TableRule) {
         let kept = self
             .table

@@ -1,5 +1,5 @@
-//! Keys, indexes and constraints after a rule: those that name a renamed column follow it, those
-//! that can't are left out, and a note says so.
+//! Adjusts keys, indexes, constraints and table partitioning to a table's rule. Renames are
+//! propagated, and anything that cannot be preserved is omitted with a note.
 
 use crate::condition;
 use crate::engine::spelling::mentions;
@@ -8,7 +8,7 @@ use crate::naming::Parents;
 use crate::rules::{ColumnRule, Mask, TableRule};
 use crate::schema::{Engine, ForeignKey, TableSchema};
 
-/// The primary key and the indexes of a table.
+/// Adjusts the primary key and indexes of a table to its rule.
 pub fn keys(rule: &TableRule, table: &mut TableSchema, engine: Engine, notes: &mut Vec<String>) {
     let full_name = table.full_name();
     let dropped = |name: &String| rule.of(name).is_some_and(|change| change.drop);
@@ -63,7 +63,7 @@ pub fn keys(rule: &TableRule, table: &mut TableSchema, engine: Engine, notes: &m
     });
 }
 
-/// Partitions by a column that goes, is masked or gets another name are left out.
+/// Removes the table's partitioning clause if the rule drops, masks or renames one of its columns.
 pub fn partitions(
     rule: &TableRule,
     table: &mut TableSchema,
@@ -87,7 +87,7 @@ pub fn partitions(
     }
 }
 
-/// CHECK constraints stay, but for those about a column that the rule is about.
+/// Omits the CHECK constraints that reference a column with a rule.
 pub fn checks(rule: &TableRule, table: &mut TableSchema, notes: &mut Vec<String>) {
     let full_name = table.full_name();
     table.checks.retain(|check| {
@@ -113,7 +113,8 @@ fn rename(rule: &TableRule, name: &mut String) {
     }
 }
 
-/// Foreign keys follow the columns on both of their ends. `shaped` are the sources after their rules.
+/// Adjusts foreign keys to the rules of both their tables. `shaped` are the `sources` after
+/// transformation.
 pub fn foreign_keys<'a>(
     sources: &[&TableSchema],
     spec: &JobSpec,
@@ -175,7 +176,7 @@ pub fn foreign_keys<'a>(
     }
 }
 
-/// Why a foreign key can't be kept.
+/// Returns the reason why the rules make a foreign key invalid, if they do.
 fn in_the_way(own: &TableRule, other: &TableRule, key: &ForeignKey) -> Option<String> {
     for (name, to) in key.columns.iter().zip(&key.references_columns) {
         let (change, change_to) = (own.of(name), other.of(to));
@@ -193,10 +194,10 @@ fn in_the_way(own: &TableRule, other: &TableRule, key: &ForeignKey) -> Option<St
     None
 }
 
-/// What makes a difference to a column's values.
+/// Returns the value changes that must be equal on both sides of a foreign key.
 fn values(change: Option<&ColumnRule>) -> (Option<crate::rules::Trim>, Option<&Mask>) {
     match change {
-        // A value that becomes NULL refers to nothing: no conflict.
+        // null_if is irrelevant, because NULL references nothing.
         Some(change) => (change.trim, change.mask.as_ref()),
         None => (None, None),
     }

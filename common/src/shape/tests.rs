@@ -1,4 +1,4 @@
-//! Shaping: what rules make of tables, and every mistake at once.
+//! Tests of applying rules to table definitions and of rule validation.
 
 use super::*;
 use crate::code::Code;
@@ -54,7 +54,7 @@ fn table(name: &str, columns: Vec<Column>) -> TableSchema {
     }
 }
 
-/// `orders.user` refers to `users.id`.
+/// Returns two tables in which `orders.user` references `users.id`.
 fn shop() -> Vec<TableSchema> {
     let mut users = table(
         "users",
@@ -195,7 +195,7 @@ fn keys_indexes_and_foreign_keys_follow() {
     assert_eq!(indexes, ["by_mail"]);
     assert_eq!(users.schema.indexes[0].columns[0].name, "email");
     assert_eq!(users.schema.indexes[0].native, None);
-    // A table without a rule follows too, its rows are passed through.
+    // A table without a rule also has its foreign key updated, but keeps native cells.
     let key = &orders.schema.foreign_keys[0];
     assert_eq!(key.references_table, "people");
     assert_eq!(key.references_columns, ["uid"]);
@@ -215,7 +215,8 @@ fn keys_indexes_and_foreign_keys_follow() {
     }
 }
 
-/// A table takes the name of another one, which takes its own, or a third.
+/// One table is renamed to the name of another, which is renamed to the first table's name or to a
+/// third.
 #[test]
 fn tables_that_take_others_names_keep_their_own_rules() {
     let named = |table: &str, to: &str, id: ColumnRule| TableRule {
@@ -278,7 +279,7 @@ fn what_needs_a_dropped_or_differently_changed_column_goes_with_a_note() {
             shaping.notes
         );
     }
-    // Both ends hashed under one salt still fit.
+    // The foreign key stays valid if both columns are hashed with the same salt.
     let both = vec![
         rule("users", vec![hashed("id")]),
         rule("orders", vec![hashed("user")]),
@@ -430,7 +431,7 @@ fn objects_that_name_what_is_renamed_are_left_out() {
     assert_eq!(notes.len(), 1);
 }
 
-/// SQLite folds the letters of ASCII and no others.
+/// SQLite ignores the case of ASCII letters only.
 #[test]
 fn names_are_one_where_the_target_takes_them_for_one() {
     let shaped = |one: &str, two: &str| {

@@ -1,5 +1,5 @@
-//! Options of a job that are changed after it was submitted: taken as far as what is done already
-//! allows, or refused by name, and nothing is changed then.
+//! Changes the options of a submitted job. If the job has progressed too far for any changed
+//! option, the whole request is rejected with that option's name.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,7 +12,8 @@ use crate::pattern::Pattern;
 use crate::state::{Applied, EventKind, Intent, Job, Phase, Rejected, State};
 
 impl State {
-    /// The job is to run as `spec` says from now on, if it still runs as `before` says.
+    /// Replaces a job's specification with `spec`. If `before` is given, it must equal the current
+    /// specification.
     pub(super) fn amend(
         &mut self,
         id: JobId,
@@ -57,7 +58,7 @@ impl State {
         let keys = changed.iter().map(|change| change.key.to_owned());
         let mut options: Vec<String> = keys.collect();
         if changed.iter().all(|change| change.key == THROTTLE) {
-            // The leader acts by these: whoever works goes on.
+            // Only the leader uses throttling settings, so running work is not interrupted.
             options = differences(&job.spec.throttle, &spec.throttle);
             job.spec = spec;
         } else {
@@ -65,23 +66,24 @@ impl State {
             job.take_options(spec);
             if leaves && job.plan.is_some() {
                 job.leave_excluded();
-                // A task knows what is left out from its beginning on.
+                // A CDC task reads the excluded tables only at startup, so replace it.
                 self.end_following(id);
                 self.advance(id);
             }
-            // Whoever follows does so by the old options, without an end.
+            // A running CDC task would keep the old options indefinitely, so restart it.
             self.take_back_follow(id, None);
         }
         self.amend_reverse(id);
         self.log(Some(id), EventKind::OptionsChanged { options });
-        // A cutover that can't go on by the new ones says so at once.
+        // Abort a cutover immediately if the new options make it impossible.
         self.step_cutover(id);
         Ok(Applied::Done)
     }
 }
 
 impl Job {
-    /// A conditional amendment edits the options in effect; an unconditional one declares them all anew.
+    /// Remembers the job file's throttling settings while `sterna set` overrides them. A
+    /// conditional amendment is an override; an unconditional one replaces the declared settings.
     fn track_declared_throttle(&mut self, amended: &JobSpec, is_conditional: bool) {
         let declared = self
             .declared_throttle
@@ -91,7 +93,7 @@ impl Job {
             (is_conditional && declared != amended.throttle).then_some(declared);
     }
 
-    /// The phase it is in, or goes on in.
+    /// Returns the current phase, or for a failed job the phase in which it would resume.
     fn place(&self) -> Phase {
         match self.phase {
             Phase::Failed => self.failed_in.unwrap_or(Phase::Checking),
@@ -101,16 +103,17 @@ impl Job {
 
     fn still_takes(&self, change: &Change, spec: &JobSpec) -> bool {
         match (change.key, &self.plan) {
-            // It would be another job.
+            // These options define the job's identity.
             ("name" | "purpose" | "source.url" | "target.url", _) => false,
-            // Nothing was made of it yet.
+            // Anything else may change before planning.
             (_, None) => true,
-            // Where it ends isn't decided before everything is copied.
+            // The job can switch between point-in-time and live until the copy is complete.
             ("follow.mode", Some(plan)) => {
                 let off = FollowMode::Off;
                 plan.follow != off && spec.follow != off && self.place() < Phase::Following
             }
-            // A table may leave once the others have their keys, which may refer to it. None comes back.
+            // A table can be excluded only after foreign keys that may reference it exist. An
+            // exclusion cannot be undone.
             ("tables.exclude", _) => {
                 let kept: BTreeSet<&String> = spec.exclude.iter().collect();
                 let grows = self
@@ -124,7 +127,7 @@ impl Job {
                     && !self.spec.target.is_archive();
                 grows && is_whole && is_own && self.is_followed() && !self.is_cutting_over()
             }
-            // For tables that are yet to be copied, or copied again.
+            // This applies to tables that are copied or reloaded later.
             ("follow.set_replica_identity", _) => spec.set_replica_identity && self.is_followed(),
             _ => false,
         }
@@ -135,7 +138,7 @@ impl Job {
         self.spec = spec;
         self.revision += 1;
         let Some(plan) = &mut self.plan else {
-            // What was looked at by the old options says nothing.
+            // An inspection with the old options is no longer valid.
             if self.phase != Phase::Failed {
                 self.drop_tasks();
                 self.catalog = None;

@@ -1,4 +1,4 @@
-//! What a task's result changes in its job.
+//! Applies the result of a finished task to its job.
 
 use crate::code::{Code, Failure};
 use crate::digest::Digest;
@@ -7,8 +7,8 @@ use crate::state::{Job, Rejected, SourceProof};
 use crate::task::{Settled, TargetCut, TaskKind, TaskResult};
 
 impl Job {
-    /// Takes in what a task found. `Err(Rejected)` if the result doesn't fit the task, `Ok(Err)`
-    /// if it fits and stops the job.
+    /// Applies a task's result. Returns `Err` if the result does not match the kind of task, and
+    /// `Ok(Err(_))` if it matches and fails the job.
     pub(super) fn take_result(
         &mut self,
         kind: &TaskKind,

@@ -1,5 +1,5 @@
-//! Tables of a job that aren't followed: which are to be copied again, which are gone or have left the job, and what a
-//! job that can't end without them says.
+//! Suspended tables, whose replication has stopped. Tracks which of them need a reload and which
+//! were dropped or excluded, and builds the failure for a job that cannot complete without them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ use crate::schema::TableSchema;
 use crate::state::{Job, Phase};
 
 impl Job {
-    /// Its options, with these patterns for its tables.
+    /// Returns the job's specification with `patterns` as its include list.
     fn narrowed(&self, patterns: &[String]) -> JobSpec {
         JobSpec {
             include: patterns.to_vec(),
@@ -23,7 +23,7 @@ impl Job {
         }
     }
 
-    /// Leaves out the tables that these patterns choose.
+    /// Suspends replication of the tables that match `patterns`.
     pub(super) fn set_aside(&mut self, patterns: &[String], why: &str) {
         let Some(plan) = &self.plan else { return };
         let spec = self.narrowed(patterns);
@@ -38,8 +38,8 @@ impl Job {
         }
     }
 
-    /// Tables that were altered before the source's log was kept are copied as they are by now, whatever the job is to
-    /// do about changes: none of their rows was read yet.
+    /// Schedules a reload of the tables that were altered between planning and the CDC start
+    /// position. This ignores the drift mode, because none of their rows has been read yet.
     pub(super) fn plan_again(&mut self, outdated: &BTreeSet<TableNo>) {
         let Some(plan) = &self.plan else { return };
         let tables = { outdated.iter() }.filter_map(|no| plan.tables.get(no.0 as usize));
@@ -51,8 +51,8 @@ impl Job {
         }
     }
 
-    /// What following found to be another table than the one copied, or a new one: wanted by itself
-    /// where the job is to go on so, and where its last copy didn't fail.
+    /// With `--drift apply`, schedules a reload of all altered and new tables whose last reload did
+    /// not fail.
     pub(super) fn want_reloads(&mut self) {
         if self.spec.drift != DriftMode::Apply {
             return;
@@ -66,7 +66,8 @@ impl Job {
         self.to_reload.extend(wanted);
     }
 
-    /// The command that repeats a failed reload. `key` is a table's name, or the user's pattern if planning failed.
+    /// Returns the command that retries a failed reload. `key` is a table name, or the user's
+    /// pattern if planning failed.
     pub(crate) fn retry_reload_action(&self, key: &str) -> Action {
         let mut tables = self.plan.iter().flat_map(|plan| &plan.tables);
         if self.apart.newcomers.contains(key) || tables.any(|table| table.source.full_name() == key)
@@ -77,14 +78,14 @@ impl Job {
         }
     }
 
-    /// Why no table is copied again that may hold rows of others.
+    /// Returns the failure for a reload of a table that may contain rows from other sources.
     pub(super) fn shared() -> Failure {
         let what = "the job appends to existing target tables, and a reload would also replace the \
              rows that it did not write";
         Failure::new(Code::WrongState, what)
     }
 
-    /// Whoever goes on with a job wants all of it followed again, also tables that came and couldn't be copied.
+    /// On resume, schedules a reload of all suspended tables and of new tables whose copy failed.
     pub(super) fn want_left(&mut self) {
         let left = self
             .aside()
@@ -98,7 +99,7 @@ impl Job {
         self.to_reload.extend(came.map(|name| only(name)));
     }
 
-    /// Tables that aren't followed and that the source has, as far as is known.
+    /// Returns the suspended tables that are not known to be dropped on the source.
     fn aside(&self) -> impl Iterator<Item = (&TablePlan, &Aside)> {
         let known = &self.apart.aside;
         let tables = { self.plan.iter() }.flat_map(|plan| (0u32..).map(TableNo).zip(&plan.tables));
@@ -106,7 +107,8 @@ impl Job {
         aside.filter(|(_, aside)| !aside.gone)
     }
 
-    /// Of the source's tables these patterns match only those `found`: what else was set aside of them was dropped.
+    /// Marks as dropped each suspended table that matches `patterns` but is not among the source
+    /// tables `found`.
     pub(super) fn note_gone(&mut self, patterns: &[String], found: &[String]) {
         let Some(plan) = &self.plan else { return };
         let spec = self.narrowed(patterns);
@@ -117,7 +119,8 @@ impl Job {
         }
     }
 
-    /// Lets go of the tables that were excluded since they were copied: to the job they are gone.
+    /// Stops replicating the tables that were excluded after being copied, and treats them as
+    /// dropped.
     pub(super) fn leave_excluded(&mut self) {
         for (no, name) in self.excluded() {
             let why = "the table was excluded".to_owned();
@@ -131,7 +134,8 @@ impl Job {
             .retain(|name, _| !self.spec.excludes(name));
     }
 
-    /// Tables that were copied and excluded since, themselves or with the one that they are partitions of.
+    /// Returns the planned tables that were excluded later, directly or through their partitioned
+    /// table.
     pub fn excluded(&self) -> BTreeMap<TableNo, String> {
         let Some(plan) = self.plan.as_ref().filter(|_| !self.spec.exclude.is_empty()) else {
             return BTreeMap::new();
@@ -146,11 +150,12 @@ impl Job {
         named.filter(|(_, name)| !kept.contains(name)).collect()
     }
 
-    /// A failure that names a value the log holds for ever, or a table that became another one while it
-    /// was copied: only a new copy of the table helps.
+    /// Schedules a reload if only that can resolve the failure: the change log contains an unusable
+    /// value, or the table was altered during its copy.
     pub(super) fn reload_after(&mut self, failure: &Failure, failed_in: Phase) {
         if self.spec.reverse.is_some() || self.spec.target.is_archive() {
-            // The way back leads to the application's own tables, and stays closed; a backup is of one moment.
+            // Reverse replication must not replace the application's tables, and a backup cannot
+            // reload tables.
             return;
         }
         let value = matches!(
@@ -165,7 +170,9 @@ impl Job {
         }
     }
 
-    /// A table `differs` that may have missed cascades. A job that goes on by itself copies all such tables again.
+    /// Handles a verification failure in a table that may have missed cascades. A job that recovers
+    /// automatically reloads all affected child tables; otherwise the cause is added to the
+    /// message.
     pub(super) fn reload_below(&mut self, missed: &Missed, mut differs: Failure) -> Failure {
         let name = |no: &TableNo| {
             let table = self.plan.as_ref()?.tables.get(no.0 as usize)?;
@@ -189,7 +196,7 @@ impl Job {
         differs
     }
 
-    /// What copies the table again, alone; None = nothing does, in this job or at this time.
+    /// Returns the command that reloads the table, or `None` if this job cannot reload it now.
     pub(super) fn reload_remedy(&self, table: TableNo) -> Option<Remedy> {
         let spec = &self.spec;
         let is_own = spec.reload.is_none() && spec.reverse.is_none() && !spec.target.is_archive();
@@ -198,7 +205,8 @@ impl Job {
         may.then(|| spec.reload_remedy(&table.source.full_name()))
     }
 
-    /// A table that somebody has altered or dropped at the target refuses every attempt.
+    /// Adds a reload remedy to a rejected statement, because retries cannot succeed if the target
+    /// table was altered or dropped.
     pub(super) fn with_reload(&self, table: TableNo, failure: Failure) -> Failure {
         let is_bare = failure.code == Code::TargetRejected && failure.fixes.is_empty();
         match self.reload_remedy(table).filter(|_| is_bare) {
@@ -212,14 +220,14 @@ impl Job {
         }
     }
 
-    /// Those that the source has no more.
+    /// Returns the names of the planned tables that no longer exist on the source.
     pub(super) fn gone_tables(&self) -> BTreeSet<String> {
         let gone = { self.apart.aside.iter() }.filter(|(_, aside)| aside.gone);
         let named = gone.filter_map(|(no, _)| self.plan.as_ref()?.tables.get(no.0 as usize));
         named.map(|table| table.source.full_name()).collect()
     }
 
-    /// What a job that is to end can't stand for: tables that aren't followed and should be.
+    /// Returns the failure that prevents completion while tables that should be replicated are not.
     pub(super) fn left_behind(&self) -> Option<Failure> {
         let mut left: Vec<(String, String)> = { self.aside() }
             .map(|(table, aside)| (table.source.full_name(), aside.why.clone()))
@@ -230,12 +238,13 @@ impl Job {
         for (name, failure) in &self.not_reloaded {
             match left.iter_mut().find(|(known, _)| known == name) {
                 Some((_, why)) => why.clone_from(&failure.what),
-                // The last proof names it, unless somebody has brought it to the target meanwhile.
+                // The final verification reports the table, unless it has been copied by other
+                // means.
                 None if self.is_verifiable() => {}
                 None if self.apart.newcomers.contains(name) => {
                     left.push((name.clone(), failure.what.clone()));
                 }
-                // Its old copy is there, and followed.
+                // The old copy still exists and is being replicated.
                 None => {}
             }
         }
@@ -257,13 +266,14 @@ impl Job {
         Some(failure)
     }
 
-    /// What the last look at the catalogue found, with why a table that it misses couldn't be copied.
+    /// Extends a failure of the final schema check with the reason why one of the `missed` tables
+    /// could not be copied.
     pub(super) fn with_reason(&self, mut failure: Failure, missed: &[&str]) -> Failure {
         let failed = self
             .not_reloaded
             .iter()
             .filter(|(table, _)| missed.contains(&table.as_str()));
-        // Those that were copied together share the failure of one.
+        // Tables that were reloaded together share one failure, so prefer the table that it names.
         if let Some((table, why)) = failed.min_by_key(|(table, why)| !why.what.contains(*table)) {
             failure
                 .what
@@ -273,11 +283,12 @@ impl Job {
         failure
     }
 
-    /// For a table whose copy has failed: to try the same again is none.
+    /// Returns the remedies for a table whose reload failed.
     fn ways_on(&self, table: &str, why: &Failure) -> Vec<Remedy> {
         let again = Remedy::from(self.retry_reload_action(table));
         let mut fixes = match why.code {
-            // It was altered again and again, and its advice is about the copy's own job.
+            // The table was altered repeatedly, and the original remedies refer to the internal
+            // reload job.
             Code::SchemaDrift => vec![again],
             _ if self.spec.shares_tables() => Vec::new(),
             _ => {

@@ -1,5 +1,5 @@
-//! The invariants of the state, each with its name. The simulation asks after every step, a debug
-//! build after every entry.
+//! The named invariants of the replicated state. The simulation checks them after every step, and
+//! debug builds after every log entry.
 
 use std::fmt;
 
@@ -21,7 +21,7 @@ impl fmt::Display for Violation {
 }
 
 impl State {
-    /// Every broken invariant; empty = all hold.
+    /// Returns all violated invariants.
     pub fn check(&self) -> Vec<Violation> {
         let mut found = Vec::new();
         if self.names != self.names_of_workers() {
@@ -37,7 +37,8 @@ impl State {
         found
     }
 
-    /// single_owner: who holds a lease is a registered worker, and an ended job has none.
+    /// Checks `single_owner`: every lease holder is a registered worker, and an ended job has no
+    /// leases.
     fn check_owners(&self, id: JobId, job: &Job, found: &mut Vec<Violation>) {
         let mut owners: Vec<_> = job
             .partitions()
@@ -65,8 +66,8 @@ impl State {
     }
 }
 
-/// no_commit_without_decision, decision_stable: a transaction's epoch was minted, and no partition
-/// that was ever assigned is without an epoch.
+/// Checks `no_commit_without_decision` and `decision_stable`: every transaction has an epoch that
+/// was issued, and an inherited commit decision is older than the current lease.
 fn check_transactions(id: JobId, job: &Job, found: &mut Vec<Violation>) {
     for (no, partition) in (0u32..).zip(job.partitions()) {
         let txn = match &partition.stage {
@@ -89,7 +90,7 @@ fn check_transactions(id: JobId, job: &Job, found: &mut Vec<Violation>) {
     }
 }
 
-/// ledger_matches: what the totals say is what the partitions say; the indexes are the partitions.
+/// Checks `ledger_matches`: the table totals and in-memory indexes agree with the partitions.
 fn check_counts(id: JobId, job: &Job, found: &mut Vec<Violation>) {
     let mut rebuilt = job.clone();
     rebuilt.reindex();
@@ -131,7 +132,8 @@ fn check_counts(id: JobId, job: &Job, found: &mut Vec<Violation>) {
     }
 }
 
-/// A job is past copying only with every partition committed; an ended one has no open task.
+/// Checks that a job past the copy has all partitions committed, and that a completed job has no
+/// open task.
 fn check_phase(id: JobId, job: &Job, found: &mut Vec<Violation>) {
     if job.phase.is_past_copying() && job.committed() as usize != job.partitions().len() {
         found.push(violation(

@@ -1,4 +1,5 @@
-//! Everything that can change the state. One log entry carries the time and a batch of these.
+//! The commands that change the replicated state. A Raft log entry holds a timestamp and a batch of
+//! commands.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,14 +13,14 @@ use crate::schema::Catalog;
 use crate::task::TaskResult;
 use crate::throttle::Reason;
 
-/// One entry of the Raft log. Time enters the state here and nowhere else.
+/// One entry of the Raft log. Its timestamp is the state's only source of time.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Entry {
     pub at: Millis,
     pub commands: Vec<Command>,
 }
 
-/// What the outcome of a transaction is.
+/// The two-phase commit decision for a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Decision {
@@ -27,29 +28,30 @@ pub enum Decision {
     Abort,
 }
 
-/// What the user wants of a job, beside its phase.
+/// The user's requested state for a job, independent of its phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Intent {
     Run,
-    /// No new work is handed out; what is in flight ends.
+    /// Assign no new work, and let running work finish.
     Pause,
-    /// Roll back what is undecided, remove what is ours from the target, keep copied rows.
+    /// Roll back undecided transactions and remove Sterna's metadata from the target. Copied rows
+    /// are kept.
     Cancel,
 }
 
-/// Who a worker is, by its own words.
+/// The identity and capacity that a worker reports when it registers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerHello {
     pub name: String,
-    /// Random at each start of the process: a restarted worker is a new one.
+    /// A random number chosen at process start, so that a restarted worker counts as a new one.
     pub incarnation: u64,
     pub slots: u32,
     pub version: String,
 }
 
-/// A change of the state. `apply` is total: each either takes effect or is `Rejected` and changes
-/// nothing.
+/// A change to the replicated state. Every command either takes effect or is rejected without
+/// changing anything.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Command {
     SubmitJob {
@@ -60,77 +62,84 @@ pub enum Command {
         job: JobId,
         intent: Intent,
     },
-    /// The same job is to go on with other options.
+    /// Change the options of an existing job.
     AmendJob {
         job: JobId,
         spec: Box<JobSpec>,
-        /// Only if its options are these still; None = whatever they are.
+        /// The specification that the job must still have; `None` to replace it unconditionally.
         #[serde(default)]
         before: Option<Box<JobSpec>>,
     },
-    /// What holds the job back has lasted for a while, or is over.
+    /// Record the reasons for sustained throttling of a job. An empty list means that throttling
+    /// has ended.
     NoteThrottled {
         job: JobId,
         reasons: Vec<Reason>,
     },
-    /// A job that follows its source is to end: apply what the log holds, prove the result, let go.
+    /// Complete a CDC job: apply the remaining changes, verify the target, and release resources on
+    /// the source.
     Complete {
         job: JobId,
-        /// Of one that was cut over: the side without the authority takes writes again.
+        /// After a cutover, whether to also remove the write block from the inactive side.
         #[serde(default)]
         lift: bool,
     },
-    /// The authority is to move to this side; or (`dry_run`) what is in its way.
+    /// Start a cutover to side `to`, or with `dry_run` only run its checks.
     CutOver {
         job: JobId,
         to: Side,
         dry_run: bool,
     },
-    /// The user has stopped those who write at the source, where nobody else can.
+    /// Record the user's confirmation that writes to the source were stopped manually.
     StoppedByHand {
         job: JobId,
     },
-    /// The new side is near enough: clients are held, writes stopped. From here on time is short.
+    /// Pause clients and block writes, now that the new side has caught up. The write downtime
+    /// starts here.
     StopWrites {
         job: JobId,
         round: u32,
     },
-    /// **The commit point of a cutover.** Logged before anybody may write at the new side.
+    /// Switch the active side. This is **the commit point of a cutover**, and is logged before the
+    /// new side accepts writes.
     SwitchAuthority {
         job: JobId,
         round: u32,
     },
-    /// Before that point: all becomes as it was. None = whichever round is under way.
+    /// Roll back a cutover before its commit point. If `round` is `None`, the current attempt is
+    /// aborted.
     AbortCutover {
         job: JobId,
         round: Option<u32>,
         failure: Failure,
     },
-    /// Tables of a job that follows its source are to be copied again, alone; patterns as in a job's
-    /// choice of tables.
+    /// Reload the tables of a CDC job that match these patterns.
     Reload {
         job: JobId,
         tables: Vec<String>,
     },
     RegisterWorker(WorkerHello),
-    /// The worker is gone: every lease it held is free again.
+    /// Remove a worker and release all its leases.
     LoseWorker {
         worker: WorkerId,
         reason: String,
     },
-    /// A draining worker keeps what it has and gets nothing new.
+    /// Start or stop draining a worker. A draining worker finishes its work units and gets no new
+    /// ones.
     DrainWorker {
         worker: WorkerId,
         drain: bool,
     },
 
-    /// Mints the next epoch and fixes Abort for undecided transactions of older ones.
+    /// Lease a partition to a worker with a new epoch. This aborts undecided transactions of older
+    /// epochs.
     AssignPartition {
         job: JobId,
         partition: PartitionNo,
         worker: WorkerId,
     },
-    /// A partition nobody has begun keeps its first `kept` buckets; the rest is a new one.
+    /// Split a partition that has not started. It keeps its first `kept` buckets, and the rest
+    /// become a new partition.
     CutPartition {
         job: JobId,
         partition: PartitionNo,
@@ -142,32 +151,35 @@ pub enum Command {
         worker: WorkerId,
     },
 
-    /// The owner's PrepareAck: T is prepared in the target and can be committed after any crash
-    /// (or, for a held transaction, as long as its session lives).
+    /// Record that a partition's transaction is prepared on the target. It can be committed after
+    /// any crash or, if it is only held open, while its session lasts.
     RecordPrepared {
         lease: Lease,
         loaded: Loaded,
     },
-    /// **The commit point.** Logged before any Commit is sent.
+    /// Record the decision for a prepared transaction. This is **the commit point**, and is logged
+    /// before any worker is told to commit.
     Decide {
         job: JobId,
         partition: PartitionNo,
         epoch: Epoch,
         decision: Decision,
     },
-    /// A CommitAck. `committed` is the epoch whose transaction is in the ledger: the lease's own,
-    /// or an older one that was decided Commit and that this owner found or finished.
+    /// Record that a partition is committed. `committed` is the epoch in the ledger: the lease's
+    /// own, or an older one whose decided commit this worker found or completed.
     RecordCommitted {
         lease: Lease,
         committed: Epoch,
     },
-    /// The owner gives the unit up; `class` and the attempts so far tell what happens next.
+    /// Record that a work unit failed. `class` and the attempt count determine whether it is
+    /// retried.
     RecordFailed {
         lease: Lease,
         class: ErrorClass,
         failure: Failure,
     },
-    /// The owner gives the unit back unharmed (drain, shutdown): no attempt is counted.
+    /// Return a work unit because its worker is draining or stopping. This does not count as a
+    /// failed attempt.
     Release {
         lease: Lease,
     },
@@ -180,7 +192,7 @@ pub enum Command {
         job: JobId,
         plan: Plan,
     },
-    /// Planning found what stands in the way; nothing was changed.
+    /// Fail a job because planning found errors. No database has been changed.
     RefusePlan {
         job: JobId,
         failure: Failure,
@@ -188,7 +200,7 @@ pub enum Command {
 }
 
 impl Command {
-    /// The catalog a finished inspection brings, for tests and scripts.
+    /// Builds the command that records a finished inspection, for tests and scripts.
     pub fn inspected(lease: Lease, catalog: Catalog) -> Command {
         Command::RecordTask {
             lease,
@@ -197,7 +209,7 @@ impl Command {
     }
 }
 
-/// What an accepted command did, as far as the caller needs it.
+/// The result of an accepted command, including any id that it assigned.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Applied {
     Done,
@@ -206,7 +218,7 @@ pub enum Applied {
     Lease(Lease),
 }
 
-/// Why a command was refused. The state is as it was before.
+/// The reason why a command was rejected. The state is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Rejected {
     #[error("stale epoch: the request has {presented}, but the current epoch is {held}")]

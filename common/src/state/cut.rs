@@ -1,10 +1,10 @@
-//! A partition that would take too long is cut before anybody begins it: it keeps its first buckets,
-//! and the rest becomes a partition of its own, numbered after all others. Nothing is at the target of
-//! a partition without an epoch, so a cut concerns the log alone.
+//! Splits a partition before it starts. It keeps its first buckets, and the rest become a new
+//! partition with the next free number. Nothing has been written for it yet, so only the replicated
+//! state changes.
 //!
-//! Two reasons: rolling back takes about as long as loading, so that a unit is at most
-//! [`LOAD_MS_MAX`] of load at the pace that is measured; and when fewer partitions wait than slots
-//! are free, those slots take a part of the last ones.
+//! A partition is split if it would take longer than [`LOAD_MS_MAX`] at the measured throughput,
+//! since a rollback takes about as long as the load. It is also split if fewer partitions are
+//! waiting than slots are free.
 
 use crate::epoch::Epoch;
 use crate::id::{JobId, Millis, PartitionNo, TableNo};
@@ -14,7 +14,7 @@ use crate::state::stage::CutOff;
 use crate::state::{Applied, EventKind, Job, Partition, Phase, Rejected, Stage, State};
 use crate::task::Part;
 
-/// Buckets of a table that are a partition nobody has begun.
+/// The table and bucket count of a partition that has not started.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Extent {
     table: TableNo,
@@ -63,7 +63,8 @@ impl State {
 }
 
 impl Job {
-    /// Table, class and buckets of every partition; none where no row is copied.
+    /// Returns the table, class and buckets of every partition. The list is empty if the job copies
+    /// no rows.
     pub(crate) fn layout(&self) -> Vec<(TableNo, u32, Vec<u32>)> {
         let mut layout = match &self.plan {
             Some(plan) if self.spec.copies() => plan.partitions(),
@@ -77,7 +78,7 @@ impl Job {
         layout
     }
 
-    /// The partitions of a table as planned, before any was cut: from the first to before the last.
+    /// Returns the half-open range of a table's partition numbers as planned, before any split.
     pub fn planned_of(&self, table: TableNo) -> (u32, u32) {
         let layout = &self.index.layout;
         let planned = &layout[..layout.len() - self.cuts.len()];
@@ -85,7 +86,8 @@ impl Job {
         (before(table), before(TableNo(table.0 + 1)))
     }
 
-    /// What was cut off a table's partitions, in runs of at most `most`.
+    /// Returns the partitions split off from a table's planned ones, in consecutive runs of at most
+    /// `most`.
     pub(super) fn cut_off_of(&self, table: TableNo, most: u32) -> Vec<Part> {
         let layout = &self.index.layout;
         let planned = layout.len() - self.cuts.len();
@@ -103,7 +105,7 @@ impl Job {
         runs
     }
 
-    /// What a partition could be cut from; None if somebody has begun it.
+    /// Returns the extent of a partition that can still be split, or `None` if it has started.
     pub(crate) fn uncut(&self, no: PartitionNo) -> Option<Extent> {
         let (table, _, buckets) = self.index.layout.get(no.0 as usize)?;
         let buckets = buckets.len() as u32;
@@ -114,8 +116,9 @@ impl Job {
         })
     }
 
-    /// How many of its buckets a partition should keep, if it is too large: `pace` is what one stream
-    /// of the job loads, bytes a second; `waiting` partitions have `free` slots.
+    /// Returns the number of buckets that a partition should keep, or `None` if it need not be
+    /// split. `pace` is the throughput of one stream in bytes per second; `waiting` partitions
+    /// share `free` slots.
     pub(crate) fn buckets_to_keep(
         &self,
         extent: Extent,
@@ -133,7 +136,7 @@ impl Job {
         });
         let worth_sharing = bytes >= self.spec.split_bytes_min && waiting < free;
         let shared = if worth_sharing {
-            // The others that wait have a slot each.
+            // Each of the other waiting partitions takes one slot.
             count.div_ceil(u64::from(free + 1 - waiting))
         } else {
             count

@@ -1,17 +1,14 @@
-//! Cutover, and the way back: a round moves the authority from one side of a job to the other, in steps
-//! that are each in the log before anybody takes them.
+//! The cutover and failback state machine. An attempt moves the active side from one database to
+//! the other, in steps that are each logged before they run.
 //!
-//! - Until the commit point ([`super::Command::SwitchAuthority`]) every failure, the user's word and the time
-//!   limit lead to [`Step::Undoing`]: the old side's gate is opened, held clients go on, and all is as it
-//!   was. What undoes is repeated until it has worked.
-//! - After it the machine only goes forward, and every task is repeated until it has worked.
-//! - The side without the authority is fed by one stream: until the first commit point by the job
-//!   itself, then by a job of its own with the ends exchanged, see `reverse.rs`. Each begins at a place
-//!   in its source's log that was read while both sides were closed, so that none meets what another wrote.
-//!
-//! `steps.rs` has what each step begins with, `define.rs` the keys that came late, `undo.rs` the way out,
-//! `gone.rs` what becomes of a new side that is gone right behind the commit point, `by_hand.rs` what only the user
-//! can do, `proof.rs` what is compared when.
+//! - Before the commit point (`Command::SwitchAuthority`), any failure, abort request or timeout
+//!   leads to [`Step::Undoing`]: the old side accepts writes again and paused clients resume.
+//!   Rollback tasks are retried until they succeed.
+//! - After the commit point, the attempt only moves forward, and every task is retried until it
+//!   succeeds.
+//! - Exactly one job replicates to the inactive side: first the original job, then a separate job
+//!   per attempt. Each starts at a position read while both sides were blocked, so it never replays
+//!   another job's writes.
 
 mod by_hand;
 mod define;
@@ -30,7 +27,7 @@ use crate::limits::CUTOVER_LOOKED_MS;
 use crate::state::{Applied, Cutover, EventKind, Intent, Job, Phase, Rejected, State, Step};
 
 impl State {
-    /// Begins a round, or (`dry_run`) says what would be in its way.
+    /// Starts a cutover attempt, or with `dry_run` only its checks.
     pub(super) fn cut_over(
         &mut self,
         id: JobId,
@@ -42,7 +39,7 @@ impl State {
         let before = job.cutover.as_deref();
         if let Some(active) = before.filter(|cutover| !cutover.step.is_over()) {
             if (active.to, active.dry_run) == (to, dry_run) {
-                // The same request again, its answer was lost.
+                // A retry of the same request, whose response was lost.
                 return Ok(Applied::Done);
             }
             if dry_run || !job.lacks_new_side() {
@@ -51,7 +48,8 @@ impl State {
             self.turn_back(id);
             return Ok(Applied::Done);
         }
-        // One that only looked doesn't count, and the last that did more is told of still.
+        // A dry run does not use up an attempt number, and the last real attempt stays visible in
+        // the status.
         let counted = |before: &Cutover| before.round + u32::from(!before.dry_run);
         let round = before.map_or(1, counted);
         let last = match before {
@@ -95,7 +93,8 @@ impl State {
         Ok(Applied::Done)
     }
 
-    /// The target is near enough: clients are held, or writes stopped.
+    /// Starts the write downtime by pausing clients and blocking writes, once the new side has
+    /// caught up.
     pub(super) fn stop_writes(&mut self, id: JobId, round: u32) -> Result<Applied, Rejected> {
         let now = self.now;
         self.cutover_at(id, round, Step::Nearing)?;
@@ -109,7 +108,7 @@ impl State {
         Ok(Applied::Done)
     }
 
-    /// **The commit point** of a round: from this entry on the new side has the authority.
+    /// Makes the new side the active side. This is **the commit point** of a cutover attempt.
     pub(super) fn switch_authority(&mut self, id: JobId, round: u32) -> Result<Applied, Rejected> {
         let now = self.now;
         let cutover = self.cutover_at(id, round, Step::Ready)?;
@@ -147,7 +146,8 @@ impl State {
         Ok(Applied::Done)
     }
 
-    /// Tables that came, went or became others since the round began: neither the new side nor the way back knows.
+    /// Returns a failure if tables were created, dropped or altered since the attempt began,
+    /// because neither the new side nor reverse replication covers them.
     fn left_out(&self, id: JobId) -> Option<Failure> {
         let cutover = self.jobs.get(&id)?.cutover.as_deref()?;
         let apart = &self.jobs.get(&cutover.stream)?.apart;
@@ -158,7 +158,8 @@ impl State {
         (!is_same).then(|| Failure::new(Code::CutoverAborted, what))
     }
 
-    /// The round, if it stands at this step.
+    /// Returns the job's cutover if it is at this attempt and step, and otherwise rejects the
+    /// command.
     fn cutover_at(&mut self, id: JobId, round: u32, step: Step) -> Result<&mut Cutover, Rejected> {
         let cutover = self.job_mut(id)?.cutover.as_deref_mut();
         cutover
@@ -166,8 +167,8 @@ impl State {
             .ok_or_else(|| wrong("the cutover is no longer at that step"))
     }
 
-    /// Ends a job that was cut over: what is left of it at both ends goes; the gate of the side without
-    /// the authority stays closed, unless it is to be lifted.
+    /// Completes a job after a cutover and removes its objects from both sides. The inactive side
+    /// stays write-blocked unless `lift` is set.
     pub(super) fn complete_cut_over(&mut self, id: JobId, lift: bool) -> Result<Applied, Rejected> {
         let job = self.job_mut(id)?;
         if job.is_cutting_over() {
@@ -184,7 +185,8 @@ impl State {
         Ok(Applied::Done)
     }
 
-    /// What the user may want of a job that is, or was, cut over.
+    /// Rejects pause, resume and cancel requests that conflict with a cutover or target a reverse
+    /// replication job.
     pub(super) fn refuse_intent(&self, id: JobId, intent: Intent) -> Result<(), Rejected> {
         let Some(job) = self.jobs.get(&id) else {
             return Ok(());
@@ -193,7 +195,7 @@ impl State {
         if let Some(reverse) = &job.spec.reverse {
             let over = |main: &Job| matches!(main.phase, Phase::Completed | Phase::Cancelled);
             if intent == Intent::Cancel && self.jobs.get(&reverse.of).is_none_or(over) {
-                // What it couldn't remove then (a slot keeps the server's log) is removed now.
+                // Allow a retry of the cleanup, since a leftover replication slot retains WAL.
                 return Ok(());
             }
             return Err(wrong(
@@ -217,13 +219,14 @@ impl State {
 }
 
 impl Job {
-    /// A round is under way.
+    /// Returns whether a cutover attempt is in progress.
     pub fn is_cutting_over(&self) -> bool {
         let cutover = self.cutover.as_deref();
         cutover.is_some_and(|cutover| !cutover.step.is_over())
     }
 
-    /// Whoever means to can get past what stops writers in this round: the log is asked whether anybody did.
+    /// Returns whether this attempt's write block can be bypassed, so that the change log must be
+    /// checked for late writes.
     fn has_gaps(&self) -> bool {
         let cutover = self.cutover.as_deref();
         let to_target = cutover.is_some_and(|cutover| cutover.to == Side::Target);
@@ -262,7 +265,8 @@ impl Job {
         Ok(())
     }
 
-    /// What of its rules and casts can't be turned round, if it is to be led back.
+    /// Returns a failed check if reverse replication is requested but the job's rules or casts
+    /// cannot be inverted.
     pub(super) fn one_way(&self, to: Side) -> Option<Check> {
         let asked = self.spec.cutover.reverse && to == Side::Target;
         { self.plan.as_deref() }
@@ -271,7 +275,8 @@ impl Job {
     }
 }
 
-/// Why a round doesn't begin: everything that failed, with its figure.
+/// Builds the failure that rejects a cutover, listing each failed check with its finding and
+/// remedies.
 pub fn refusal(found: &[Check]) -> Failure {
     let failed = found.iter().filter(|check| check.grade == Grade::Failed);
     let mut what = Vec::new();
@@ -285,7 +290,7 @@ pub fn refusal(found: &[Check]) -> Failure {
     failure
 }
 
-/// The time limit of a write stop is over.
+/// Builds the failure for a cutover that exceeded its write downtime limit.
 pub fn too_long(stood_ms: u64) -> Failure {
     let what = format!(
         "writes were blocked for {}.{} s, which exceeds max_write_stop",

@@ -1,5 +1,6 @@
-//! Tables that the source has dropped while it was followed. The target's stay, unless the job says that they go:
-//! then one after the other, when everything else is done and proven, so that until then nothing is lost by it.
+//! Handles tables that were dropped on the source during CDC. The target keeps them by default.
+//! With `--dropped drop`, they are dropped one at a time after everything else is complete and
+//! verified.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +11,8 @@ use crate::state::{Job, Phase};
 use crate::task::TaskKind;
 
 impl Job {
-    /// Those that go when the job is completed. None where applications write to the target.
+    /// Returns the tables to drop from the target on completion. Returns none if the target is the
+    /// active side.
     pub fn to_drop(&self) -> BTreeSet<TableNo> {
         let is_over = matches!(self.phase, Phase::Completed | Phase::Cancelled);
         if self.spec.dropped == Dropped::Keep || !self.authority.is_source() || is_over {
@@ -25,8 +27,8 @@ impl Job {
             .collect()
     }
 
-    /// Whether the source has another table whose name is the same at the target: there it has taken the place of
-    /// this one, which is gone. An engine may take names for one that differ in upper and lower case.
+    /// Returns whether a current source table has the same target name as this dropped table, and
+    /// so has replaced it. The target may ignore case in names.
     pub fn is_replaced(&self, no: TableNo) -> bool {
         let Some(plan) = &self.plan else {
             return false;
@@ -43,8 +45,8 @@ impl Job {
         })
     }
 
-    /// The next of them that wasn't tried yet; false = there is none. Who refers to another goes before it: not
-    /// every engine can take a key from a table.
+    /// Adds a task to drop the next table, or returns false if none remains. Referencing tables go
+    /// first, because not every engine can drop a foreign key separately.
     pub(super) fn add_drop(&mut self) -> bool {
         let Some(plan) = &self.plan else {
             return false;

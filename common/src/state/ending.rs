@@ -1,4 +1,4 @@
-//! How a job ends, well or not, and how one that failed goes on.
+//! Ends a job by completion, failure or cancellation, and resumes a failed job.
 
 use crate::code::Failure;
 use crate::epoch::Epoch;
@@ -8,8 +8,8 @@ use crate::state::{Ending, EventKind, Intent, Job, Phase, Stage, State};
 use crate::task::{ResolveUnit, TaskKind};
 
 impl State {
-    /// Stops a job by an error. Before anything was changed at the target that is all; later a
-    /// resolve task ends what is open there.
+    /// Stops a job with an error. If the job may have changed the target, a resolve task first ends
+    /// its open transactions.
     pub(super) fn fail(&mut self, id: JobId, failure: Failure) {
         if self.takes_failure(id, &failure) {
             return;
@@ -20,7 +20,8 @@ impl State {
             None => failure,
         };
         if let Some(ending) = job.ending {
-            // The cleaning itself fails for good: say so, the next resume or cancel tries again.
+            // The cleanup itself failed permanently. Report that; the next resume or cancel retries
+            // it.
             job.unfinished = Some(ending).filter(|ending| *ending != Ending::Failed);
             job.failure = Some(failure.clone());
             job.failed_in.get_or_insert(job.phase);
@@ -31,7 +32,7 @@ impl State {
             return self.enter(id, Phase::Failed);
         }
         if job.follows_again(&failure) {
-            // As one that is resumed there.
+            // Return to replication, as if the job had been resumed.
             job.drop_tasks();
             job.add_take_back();
             self.enter(id, Phase::Following);
@@ -39,7 +40,7 @@ impl State {
         }
         job.failure = Some(failure.clone());
         if job.spec.reload.is_some() {
-            // It keeps nothing to go on with: another one begins anew.
+            // A reload cannot be resumed; a new one starts from scratch.
             self.note_failed_reload(id, &failure);
             self.log(Some(id), EventKind::JobFailed { failure });
             return self.end(id, Ending::Cancelled);
@@ -49,8 +50,8 @@ impl State {
         self.end(id, Ending::Failed);
     }
 
-    /// Begins a job's end: takes back every lease, mints epochs that no zombie holds, and has the
-    /// target cleaned under them.
+    /// Starts ending a job: revokes all leases, issues epochs that no stale worker holds, and
+    /// schedules the target's cleanup with them.
     pub(super) fn end(&mut self, id: JobId, ending: Ending) {
         let now = self.now;
         if ending != Ending::Failed
@@ -76,7 +77,8 @@ impl State {
             let partitions = job.partitions.len() as u32;
             job.ending = Some(ending);
             let drop_bookkeeping = ending != Ending::Failed;
-            // What others go on from stays, once there is something to go on from.
+            // After a completed base backup, the source keeps its change log for incremental
+            // backups.
             let stays = ending == Ending::Completed && job.spec.chain == Some(Chain::Begins);
             if drop_bookkeeping && job.has_secured() && !stays {
                 job.add_task(TaskKind::Release);
@@ -97,7 +99,7 @@ impl State {
         self.enter(id, phase);
     }
 
-    /// A failed job goes on in the phase it failed in.
+    /// Resumes a failed job in the phase in which it failed.
     pub(super) fn resume(&mut self, id: JobId) {
         let now = self.now;
         let job = self.jobs.get_mut(&id).expect("the caller checked that the job exists");
@@ -106,7 +108,7 @@ impl State {
         if let Some(ending) = job.unfinished.take() {
             job.failure = None;
             job.ended_at = None;
-            // The phase's work is done: only its end is left.
+            // The phase's work is done, so only the cleanup is retried.
             job.phase_since = now;
             let from = std::mem::replace(&mut job.phase, phase);
             self.log(Some(id), EventKind::PhaseChanged { from, to: phase });
@@ -125,7 +127,7 @@ impl State {
         job.drop_tasks();
         let phase = match phase {
             Phase::Planning => Phase::Checking,
-            // What was mended meanwhile is compared with the source as it is by now.
+            // Catch up first, so that any repairs are verified against the current source.
             Phase::Verifying if job.can_follow_on() || !job.to_reload.is_empty() => {
                 Phase::Following
             }
@@ -140,7 +142,8 @@ impl State {
 }
 
 impl Job {
-    /// Takes back the partitions that were begun and are not committed, and mints epochs that no worker holds.
+    /// Revokes the partitions that were started but not committed, and gives them epochs that no
+    /// worker holds.
     pub(super) fn revoke_partitions(&mut self, now: Millis) -> Vec<ResolveUnit> {
         let mut units = Vec::new();
         for no in (0..self.partitions.len() as u32).map(crate::id::PartitionNo) {

@@ -1,4 +1,5 @@
-//! What happened, for people: written by `apply`, so every coordinator has the same list.
+//! The event log shown to users. Events are produced while commands are applied, so every
+//! coordinator has the same list.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,17 +11,17 @@ use crate::id::{JobId, Millis, PartitionNo, TaskNo, WorkerId};
 use crate::state::{Decision, Intent, Phase, Step};
 use crate::throttle::Kind;
 
-/// One line of the journal.
+/// One entry of the event log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Event {
-    /// Grows by one; gaps mean that older ones were dropped.
+    /// The event's sequence number. A gap means that older events were dropped.
     pub seq: u64,
     pub at: Millis,
     pub job: Option<JobId>,
     pub kind: EventKind,
 }
 
-/// What happened.
+/// The kind and details of an event.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum EventKind {
@@ -34,26 +35,26 @@ pub enum EventKind {
     IntentChanged {
         intent: Intent,
     },
-    /// By the keys of a job file.
+    /// The job's options changed. They are listed by job file key.
     OptionsChanged {
         options: Vec<String>,
     },
-    /// The job is held back, and why.
+    /// The job is being throttled.
     Throttled {
         reason: Kind,
         what: String,
-        /// Nothing is worked on, rather than less.
+        /// Whether work is paused completely rather than slowed.
         pauses: bool,
     },
-    /// Nothing holds it back any more.
+    /// Throttling of the job has ended.
     Unthrottled,
-    /// The user wants a job that follows its source to end.
+    /// The user requested completion of a CDC job.
     CompletionAsked,
-    /// The source keeps its log from here on.
+    /// The CDC start position was established; the source retains its change log from there.
     Secured {
         position: String,
     },
-    /// The target has everything up to here.
+    /// The target has all changes up to this position.
     Followed {
         position: String,
         transactions: u64,
@@ -68,12 +69,12 @@ pub enum EventKind {
         round: u32,
         step: Step,
     },
-    /// The commit point: applications write there from now on.
+    /// A cutover reached its commit point and switched the active side.
     AuthorityChanged {
         round: u32,
         authority: Side,
     },
-    /// Before its commit point; applications write where they did.
+    /// A cutover was aborted before its commit point. The active side is unchanged.
     CutoverUndone {
         round: u32,
         failure: Failure,
@@ -81,12 +82,12 @@ pub enum EventKind {
     JobFailed {
         failure: Failure,
     },
-    /// Another job copies these tables again while this one goes on with the others.
+    /// A reload job started copying these tables, while replication of the others continues.
     Reloading {
         by: String,
         tables: Vec<String>,
     },
-    /// Its copy is in the place of the old one, and followed.
+    /// The reloaded tables have replaced the old ones and are being replicated.
     Reloaded {
         by: String,
     },
@@ -120,7 +121,7 @@ pub enum EventKind {
         kind: String,
         epoch: Epoch,
     },
-    /// T is named: nothing was written yet.
+    /// A partition was assigned to a worker. Nothing has been written yet.
     Assigned {
         partition: PartitionNo,
         epoch: Epoch,
@@ -142,7 +143,7 @@ pub enum EventKind {
         epoch: Epoch,
         by: Epoch,
     },
-    /// It was too large: the rest of it is partition `new`.
+    /// A large partition was split; its remaining buckets form partition `new`.
     Cut {
         partition: PartitionNo,
         new: PartitionNo,

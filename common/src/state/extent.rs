@@ -1,4 +1,4 @@
-//! Where partitions lie: the key ranges of one or of some together.
+//! Computes the key ranges that one or more partitions cover.
 
 use crate::id::{PartitionNo, TableNo};
 use crate::limits::COVERAGE_RANGES_MAX;
@@ -9,7 +9,7 @@ use crate::state::Job;
 use crate::task::Part;
 
 impl Job {
-    /// x of a partition.
+    /// Returns the table and key ranges of a partition.
     pub fn partition_spec(&self, no: PartitionNo) -> Option<PartitionSpec> {
         let end = PartitionNo(no.0 + 1);
         let spec = self.spec_of(Part { first: no, end })?;
@@ -19,7 +19,8 @@ impl Job {
         })
     }
 
-    /// The ranges of all partitions of a table. Only adjacent buckets are merged, so a gap stays a gap.
+    /// Returns the key ranges of all partitions of a table. Only adjacent buckets are merged, so
+    /// any gap is preserved.
     pub fn coverage_spec(&self, table: TableNo) -> Option<PartitionSpec> {
         let split = &self.plan.as_ref()?.table(table).split;
         let layout = self.index.layout.iter().filter(|(no, _, _)| *no == table);
@@ -33,7 +34,7 @@ impl Job {
         })
     }
 
-    /// x of some partitions of one table together.
+    /// Returns the combined key ranges of consecutive partitions of one table.
     pub fn spec_of(&self, part: Part) -> Option<PartitionSpec> {
         let these = part.first.0 as usize..part.end.0 as usize;
         let layout = self.index.layout.get(these)?;
@@ -59,7 +60,7 @@ impl Job {
     }
 }
 
-/// Runs of neighbouring buckets: one scan each.
+/// Groups adjacent buckets into (first, last) runs, each of which is read with one scan.
 fn merge(buckets: &[u32]) -> impl Iterator<Item = (u32, u32)> {
     let mut runs: Vec<(u32, u32)> = Vec::new();
     for bucket in buckets {

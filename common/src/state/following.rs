@@ -1,6 +1,6 @@
-//! A job whose source keeps living: P0 is secured beside the creation of the tables, what was
-//! written meanwhile is replayed after copying, and a job that stays goes on until it is completed.
-//! Where the target is stands in the target; the state only shows it.
+//! The CDC steps of a job. The start position is established while the tables are created, changes
+//! made during the copy are replayed after it, and a live job then replicates until it is
+//! completed. The authoritative checkpoint is stored on the target; the state holds only a copy.
 
 use std::sync::Arc;
 
@@ -17,7 +17,8 @@ use crate::state::{Applied, EventKind, Intent, Job, Phase, Rejected, State, Task
 use crate::task::{FollowTo, TaskKind};
 
 impl State {
-    /// Ends the following of a job; remembered where it isn't there yet.
+    /// Requests completion of a live job. If the job is not replicating yet, the request is
+    /// remembered.
     pub(super) fn complete(&mut self, id: JobId, lift: bool) -> Result<Applied, Rejected> {
         if self.job_mut(id)?.phase == Phase::CutOver {
             return self.complete_cut_over(id, lift);
@@ -47,7 +48,7 @@ impl State {
             return Ok(Applied::Done);
         }
         job.complete = true;
-        // While tables are copied again the others are followed as before.
+        // During a reload, replication of the other tables continues.
         if self.reload_of(id).is_none() {
             self.end_following(id);
         }
@@ -58,8 +59,8 @@ impl State {
         Ok(Applied::Done)
     }
 
-    /// A paused job follows no more: its task waits, its position is in the target.
-    /// With `of`, only from that worker: it would never be done with one that has no end.
+    /// Revokes the leases of the job's CDC tasks, which later resume from the target's checkpoint.
+    /// With `of`, revokes only that worker's, so that it can drain.
     pub(super) fn take_back_follow(&mut self, id: JobId, of: Option<WorkerId>) {
         let now = self.now;
         let job = self.jobs.get_mut(&id).expect("the caller checked that the job exists");
@@ -80,7 +81,7 @@ impl State {
         }
     }
 
-    /// Tells people where a task of following got to.
+    /// Logs an event with the position that a CDC task reached.
     pub(super) fn log_position(&mut self, id: JobId, kind: &TaskKind) {
         let job = &self.jobs[&id];
         let event = match (kind, &job.secured, &job.followed) {
@@ -97,7 +98,8 @@ impl State {
         self.log(Some(id), event);
     }
 
-    /// What a job is stopped by: of work on one table it says what leads on, of a release what stays behind.
+    /// Adds context to a work unit's failure: a reload remedy for work on one table, or what
+    /// remains on the source after a failed cleanup.
     pub(super) fn named(&self, lease: Lease, mut failure: Failure) -> Failure {
         let Some(job) = self.jobs.get(&lease.job) else {
             return failure;
@@ -128,7 +130,8 @@ impl State {
 }
 
 impl Task {
-    /// A task that goes on for days may fail now and then; it isn't failing for that.
+    /// Returns whether a CDC task ran long enough for its failure count to be reset. Occasional
+    /// failures over days must not stop the job.
     pub(super) fn has_run_steadily(&self, now: Millis) -> bool {
         let ran_ms = now.since(self.assigned_at);
         matches!(self.kind, TaskKind::Follow { .. }) && ran_ms >= FOLLOW_STEADY_MS
@@ -136,34 +139,35 @@ impl Task {
 }
 
 impl Job {
-    /// Changes made at the source while the job runs are applied at the target.
+    /// Returns whether the job uses CDC to apply source changes to the target.
     pub fn is_followed(&self) -> bool {
         let off = FollowMode::Off;
         self.plan.as_ref().is_some_and(|plan| plan.follow != off)
     }
 
-    /// It goes on following when all is copied, until it is completed. With nothing to copy it does
-    /// so in any case: there is no other replay.
+    /// Returns whether the job enters the Following phase after the copy. A job that copies nothing
+    /// always does, since it has no other replay.
     pub(super) fn is_to_stay(&self) -> bool {
         let live = FollowMode::Live;
         let live = self.plan.as_ref().is_some_and(|plan| plan.follow == live);
         let more = !self.complete || self.spec.has_rows();
-        // What was set aside is copied again first.
+        // Suspended tables must be reloaded first.
         live && more || !self.apart.aside.is_empty()
     }
 
-    /// It follows no longer than it has to.
+    /// Returns whether replication should stop as soon as the target has caught up.
     pub(super) fn is_to_end(&self) -> bool {
         let live = FollowMode::Live;
         self.complete || self.plan.as_ref().is_some_and(|plan| plan.follow != live)
     }
 
-    /// The source was asked to keep something for us, whatever came of it.
+    /// Returns whether CDC setup was attempted on the source, successfully or not.
     pub(super) fn has_secured(&self) -> bool {
         self.tasks.iter().any(|task| task.kind == TaskKind::Secure)
     }
 
-    /// Before a job follows again that was near its end, where it may have made triggers and events.
+    /// Adds a task that drops any triggers and events already created on the target, before
+    /// replication resumes.
     pub(super) fn add_take_back(&mut self) {
         let is_begun = |task: &Task| task.kind == TaskKind::Objects && task.epoch > Epoch(0);
         let acts = |plan: &Plan| definitions::acting(plan).next().is_some();
@@ -173,15 +177,16 @@ impl Job {
         }
     }
 
-    /// Changes can be applied after the job's objects were made too: an older one doesn't take back its triggers.
+    /// Returns whether replication can resume after the job's objects were created. A job of an
+    /// older version cannot remove its triggers again.
     pub(super) fn can_follow_on(&self) -> bool {
         let is_live = |plan: &&Arc<Plan>| plan.follow == FollowMode::Live;
         let plan = self.plan.as_ref().filter(is_live);
         plan.is_some_and(|plan| plan.surveyed || !self.has_firing_triggers())
     }
 
-    /// Whether it goes on by itself: its proof has met tables that came, went or were altered since it followed last.
-    /// What couldn't be copied again is no better the next time.
+    /// Returns whether the job automatically returns to replication because its final verification
+    /// found new, dropped or altered tables. It does not if a reload has already failed.
     pub(super) fn follows_again(&self, failure: &Failure) -> bool {
         let is_look = |task: &&Task| matches!(task.kind, TaskKind::Catalogue { .. });
         let looks = self.tasks.iter().filter(is_look).count();
@@ -193,20 +198,21 @@ impl Job {
             && (1..LAST_LOOKS_MAX).contains(&looks)
     }
 
-    /// Among its objects are triggers that would fire on the changes that are applied.
+    /// Returns whether the job migrates triggers that would fire on replicated changes.
     pub(super) fn has_firing_triggers(&self) -> bool {
         let fires = |plan: &Plan| definitions::acting(plan).any(|one| one.kind == "trigger");
         self.plan.as_deref().is_some_and(fires)
     }
 
-    /// A source that keeps its log for us already isn't asked again.
+    /// Adds the task that establishes the CDC start position, unless there already is one.
     pub(super) fn add_secure(&mut self) {
         if self.is_followed() && self.secured.is_none() {
             self.add_task(TaskKind::Secure);
         }
     }
 
-    /// Rows that were brought by others have their keys.
+    /// Adds an index task for each table that needs one. Tables that another tool loaded already
+    /// have their indexes.
     pub(super) fn add_indexes(&mut self) {
         if self.spec.has_rows() {
             return;
@@ -220,8 +226,8 @@ impl Job {
         }
     }
 
-    /// What was written while copying, or since the backup that this one goes on from. False if it was
-    /// replayed, or nothing was copied.
+    /// Adds the task that replays the changes made during the copy or since the parent backup.
+    /// Returns false if it has already run or nothing was copied.
     pub(super) fn add_replay(&mut self) -> bool {
         let to = match self.spec.since() {
             Some(_) => FollowTo::Now,
@@ -233,13 +239,13 @@ impl Job {
         self.add_follow(to)
     }
 
-    /// The next task of a job that follows: on and on, then up to now, then what had to wait for
-    /// that. False if all of it is done.
+    /// Adds the next task of the Following phase: continuous replication, the final catch-up, then
+    /// indexes, foreign keys and other objects. Returns false when all are done.
     pub(super) fn add_following(&mut self) -> bool {
         if !self.is_to_end() {
             return self.add_follow(FollowTo::Open);
         }
-        // With a new copy of a table comes what was written since.
+        // After a table swap, the job must catch up again.
         let last = self
             .live_tasks()
             .filter(|task| task.kind.moves_target())
@@ -252,26 +258,26 @@ impl Job {
         }
         let last = self.live_tasks().last();
         match last.map(|task| &task.kind) {
-            // The next numbers of keys that are counted up have moved since they were first set.
+            // AUTO_INCREMENT values have advanced since they were first set.
             Some(TaskKind::Follow { .. }) => {
                 let before = self.tasks.len();
                 self.add_for_tables(|table| TaskKind::Index { table });
                 // The source may have dropped every table.
                 self.tasks.len() > before || self.add_last_objects()
             }
-            // What they refer to may have got its unique index just now.
+            // Foreign keys come after indexes, because a referenced unique index may be new.
             Some(TaskKind::Index { .. }) => self.add_last_keys() || self.add_last_objects(),
             _ => self.add_last_objects(),
         }
     }
 
-    /// Foreign keys that came while the source was followed, and those that waited or couldn't be checked while a
-    /// table was set aside. False if there are none.
+    /// Adds tasks for the foreign keys that appeared during replication or were postponed while a
+    /// table was suspended. Returns false if there are none.
     pub(super) fn add_last_keys(&mut self) -> bool {
         let joined = { self.live_tasks() }.any(|task| matches!(task.kind, TaskKind::Join(_)));
         let altered = { self.followed.as_ref() }.is_some_and(|mark| !mark.altered.is_empty());
         let came = altered && !self.is_older() && !self.spec.has_rows();
-        // They waited for a table that never joined: it is gone, or was excluded.
+        // The foreign keys were waiting for a table that has been dropped or excluded.
         let waited =
             !self.apart.aside.is_empty() && !self.spec.has_rows() && !self.spec.target.is_archive();
         let Some(plan) = self.plan.clone().filter(|_| joined || came || waited) else {
@@ -280,7 +286,8 @@ impl Job {
         let before = self.tasks.len();
         for (table, planned) in (0u32..).map(TableNo).zip(&plan.tables) {
             let has_keys = !planned.target.foreign_keys.is_empty();
-            // What the source has dropped or renamed gets none: another table may have their names.
+            // Skip tables that were dropped or renamed on the source, since another table may now
+            // use their constraint names.
             if has_keys && !self.apart.aside.contains_key(&table) {
                 self.add_task(TaskKind::ForeignKeys { table });
             }
@@ -288,7 +295,8 @@ impl Job {
         self.tasks.len() > before
     }
 
-    /// Whoever brought the rows has made the objects too.
+    /// Adds the tasks that create non-table objects, unless another tool loaded the target and so
+    /// created them.
     pub(super) fn add_last_objects(&mut self) -> bool {
         !self.spec.has_rows() && self.add_objects()
     }
@@ -310,24 +318,27 @@ impl Job {
         true
     }
 
-    /// Applications write at both ends' data after it was cut over: what was proven then isn't any more.
+    /// Marks unverified tables as changed since the copy, because applications have written to them
+    /// after the cutover.
     pub(super) fn note_written_since(&mut self) {
         for totals in &mut self.totals {
             totals.written_since |= !totals.verified;
         }
     }
 
-    /// See [`Plan::surveyed`].
+    /// Returns whether the plan is from an older Sterna version; see [`Plan::surveyed`].
     pub(super) fn is_older(&self) -> bool {
         self.plan.as_ref().is_some_and(|plan| !plan.surveyed)
     }
 
-    /// P0. What was made at the source to follow it moved the mark from before.
+    /// Records the CDC start position and new write counters, since CDC setup itself changes the
+    /// counters.
     pub(super) fn take_secured(&mut self, secured: Secured, mark: Option<SourceMark>) {
         (self.secured, self.mark) = (Some(secured), mark);
     }
 
-    /// position_monotonic: a target that says it is behind where it was has lost something.
+    /// Records a checkpoint and enforces `position_monotonic`: a target whose position moves
+    /// backward has lost data.
     pub(super) fn take_mark(&mut self, mark: Mark) -> Result<(), Failure> {
         if let Some(before) = &self.followed
             && mark.position.order < before.position.order
@@ -342,7 +353,7 @@ impl Job {
         self.apart.recall_gone(&known);
         self.followed = Some(mark);
         self.take_altered();
-        // The task may have begun before they were.
+        // The task may have started before the tables were excluded.
         self.leave_excluded();
         Ok(())
     }

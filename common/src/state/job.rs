@@ -1,5 +1,5 @@
-//! One job: its phase, its partitions, its tasks, and the indexes that keep a tick from walking
-//! every partition.
+//! The replicated state of one job: its phase, partitions, tasks and expected servers, with
+//! in-memory indexes so that a leader tick need not scan every partition.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,49 +24,52 @@ use crate::task::TaskKind;
 use crate::throttle::{Throttle, Throttled};
 use crate::verify::{DifferingRange, SchemaDifference, TableVerdict};
 
-/// Whether the source stood still while it was copied.
+/// The evidence that the copy is consistent despite possible writes to the source.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SourceProof {
-    /// Not asked yet.
+    /// Not checked yet.
     #[default]
     Open,
-    /// Its log or change counter didn't move.
+    /// The source's write counters did not change during the copy.
     Unmoved,
-    /// It moved, or keeps none; every table read again had the copied digest.
+    /// The write counters changed or are unavailable, but a second read of every table produced the
+    /// same digest.
     Reread,
-    /// Not known, and the user allowed it.
+    /// Consistency is unknown, which the user allowed with `--allow-changing-source`.
     Waived,
-    /// What was written meanwhile was replayed from its log: [`Job::followed`] says up to where.
+    /// Concurrent writes were replayed from the change log, up to the checkpoint in
+    /// [`Job::followed`].
     Replayed,
     /// The copy is of one consistent snapshot, after which the source may have been written to.
     Snapshot,
 }
 
-/// What was copied of one table.
+/// The copy and verification totals of one table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TableTotals {
     pub partitions: u32,
     pub committed: u32,
     pub bytes: u64,
     pub digest: Digest,
-    /// The target's digest was equal.
+    /// Whether the target's digest matched.
     pub verified: bool,
-    /// Parts of it that are still to be read back.
+    /// Number of verification tasks for the table that have not finished.
     #[serde(default)]
     pub unread: u32,
-    /// The sum of the target's own ranges that were read back so far: see [`crate::task::TargetCut`].
+    /// The sum of the digests read so far from ranges sampled on the target; see `TargetCut`.
     #[serde(default)]
     pub read_back: Digest,
     pub indexed: bool,
-    /// The two ends differ, and the source was written to beyond what the target stands for.
+    /// Whether source and target differ only because the source was written to after the target's
+    /// checkpoint.
     #[serde(default)]
     pub written_since: bool,
-    /// Rows that the comparison of its parts has read at the source so far.
+    /// Number of source rows that verification has read so far.
     #[serde(default)]
     pub rows_compared: u64,
 }
 
-/// One migration.
+/// The replicated state of one migration, verification or repair job.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Job {
     pub uid: JobUid,
@@ -74,23 +77,24 @@ pub struct Job {
     /// The job file's limits, while `sterna set` overrides them in `spec`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub declared_throttle: Option<Box<Throttle>>,
-    /// Grows whenever the options change: what workers know of the job is out of date then.
+    /// Incremented when the options or the plan change, which invalidates the workers' cached job
+    /// context.
     #[serde(default)]
     pub revision: u32,
     pub phase: Phase,
     pub intent: Intent,
     pub ending: Option<Ending>,
     pub failure: Option<Failure>,
-    /// The phase a Failed job stopped in, to go on there.
+    /// The phase in which a failed job stopped and will resume.
     pub failed_in: Option<Phase>,
-    /// An end whose cleaning failed. Some of the job's bookkeeping may be gone: nothing but that end
-    /// can follow.
+    /// An ending whose cleanup failed. Some metadata may already be gone, so the job can only retry
+    /// that ending.
     #[serde(default)]
     pub unfinished: Option<Ending>,
     pub submitted_at: Millis,
     pub phase_since: Millis,
     pub ended_at: Option<Millis>,
-    /// Only between inspection and planning.
+    /// The inspected catalog, kept only until planning ends.
     pub catalog: Option<Box<Catalog>>,
     #[serde(with = "shared")]
     pub plan: Option<Arc<Plan>>,
@@ -98,77 +102,79 @@ pub struct Job {
     pub source_proof: SourceProof,
     #[serde(default, skip_serializing_if = "SnapshotState::is_unused")]
     pub(crate) snapshot: SnapshotState,
-    /// P0, once the source keeps its log for us. Set by the secure task's result.
+    /// The CDC start position, once the source retains its change log for the job.
     #[serde(default)]
     pub secured: Option<Secured>,
-    /// How far the target is, as the last follow task that ended said: to show, and to prove the
-    /// result by. Where a next one goes on is read from the target.
+    /// The checkpoint reported by the last finished CDC task, for display and verification. A new
+    /// task resumes from the checkpoint on the target instead.
     #[serde(default)]
     pub followed: Option<Mark>,
-    /// The user wants a job that follows to end.
+    /// Whether the user has requested completion of a live job.
     #[serde(default)]
     pub complete: bool,
-    /// What isn't followed, as the last follow task said, and what is to be left out by the next.
+    /// The tables that are not replicated, as reported by the last CDC task. The next task skips
+    /// them.
     #[serde(default, skip_serializing_if = "Apart::is_empty")]
     pub apart: Apart,
-    /// Tables to copy again when no other copy is under way, as patterns.
+    /// Patterns of the tables to reload once no other reload is running.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) to_reload: BTreeSet<String>,
-    /// Tables of which the last new copy failed for good.
+    /// Tables whose last reload failed permanently, with the failure.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub not_reloaded: BTreeMap<String, Failure>,
-    /// New copies that failed since one was taken in.
+    /// Number of reloads that have failed since the last successful one.
     #[serde(default)]
     pub(crate) reloads_failed: u32,
-    /// Where applications write.
+    /// The active side, to which applications write.
     #[serde(default, skip_serializing_if = "Side::is_source")]
     pub authority: Side,
-    /// The last round that was begun.
+    /// The most recent cutover attempt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cutover: Option<Box<Cutover>>,
-    /// Since the authority moved: the job that feeds the other side.
+    /// After a cutover, the job that replicates to the inactive side.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stream: Option<JobId>,
-    /// What was given up at a side that didn't answer, when the job was completed.
+    /// Messages about the cleanup that was abandoned on an unreachable server at completion.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub left: Vec<String>,
-    /// It follows nothing for now: a round says when.
+    /// Whether replication is on hold until a cutover starts or resumes it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) waits: bool,
-    /// Its position is to be noted as soon as nothing is left to apply.
+    /// Whether the CDC task must write a checkpoint as soon as it is idle.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) closely: bool,
     pub totals: Vec<TableTotals>,
-    /// Of a job that compares or repairs, by table.
+    /// The result for each table of a verification or repair job.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub verdicts: Vec<TableVerdict>,
-    /// Ranges that differ, by number.
+    /// The key ranges with differences, by range number.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub differing: BTreeMap<u32, DifferingRange>,
-    /// What the source's catalogue has become since the plan and the target hasn't.
+    /// Schema changes made on the source since planning that the target lacks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changed: Vec<SchemaDifference>,
-    /// What was found while the target's tables were finished.
+    /// Notes from creating foreign keys and dropping tables, by table.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub noted: BTreeMap<TableNo, Vec<String>>,
-    /// See [`Catalog::servers`].
+    /// The server instances that the job inspected, which every connection must reach.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) servers: Option<crate::instance::Servers>,
     /// Foreign keys that only the target had, and that a reload dropped.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) dropped_foreign_keys: Vec<String>,
-    /// Tables that are gone at the target too, see [`crate::job::Dropped`].
+    /// Tables that the job has dropped on the target because they were dropped on the source.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub dropped: BTreeSet<TableNo>,
-    /// Tables whose rows at the source are as before they were read, by the server's own word.
+    /// Tables that have not changed since before the copy, according to the source's write
+    /// counters.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unmoved: BTreeSet<TableNo>,
-    /// What holds it back, as last written down.
+    /// The most recently recorded reasons for throttling the job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub throttled: Option<Throttled>,
-    /// Partitions that were handed out again after a loss or a failure, and copied again.
+    /// Number of partitions that were copied again after a failure or a lost worker.
     pub redone: u64,
-    /// Partitions that were too large, in the order in which they were cut.
+    /// The partition splits, in the order in which they were made.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) cuts: Vec<CutOff>,
     pub(crate) partitions: Vec<Partition>,
@@ -177,20 +183,20 @@ pub struct Job {
     pub(crate) index: Index,
 }
 
-/// Derived from the job; rebuilt after a snapshot is read.
+/// In-memory indexes derived from a job. They are rebuilt after a Raft snapshot is loaded.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Index {
-    /// Table, class, buckets of each partition.
+    /// The table, class and buckets of each partition.
     pub layout: Vec<(TableNo, u32, Vec<u32>)>,
-    /// The place of each table among all, the largest first: what is left at the end is small then, and
-    /// the key of the largest is made while others are copied.
+    /// The scheduling rank of each table, largest first. This leaves small work for the end, and
+    /// builds the largest table's key while others are copied.
     pub turns: Vec<u32>,
-    /// Waiting partitions and ownerless committing ones, by the earliest moment they may go, then by
-    /// their tables' turns.
+    /// Waiting partitions and committing ones without an owner, ordered by earliest start time and
+    /// then by table rank.
     pub waiting: BTreeSet<(Millis, u32, PartitionNo)>,
     pub prepared: BTreeSet<PartitionNo>,
     pub tasks: OpenTasks,
-    /// Differences that are kept, over all ranges.
+    /// Number of row differences stored across all ranges.
     pub told: usize,
     pub by_worker: BTreeMap<WorkerId, BTreeSet<PartitionNo>>,
     pub in_flight: u32,
@@ -198,19 +204,19 @@ pub(crate) struct Index {
 }
 
 impl Index {
-    /// Of work for a table; what is for none comes first.
+    /// Returns the scheduling rank of a table. Work without a table ranks first.
     fn turn(&self, table: Option<TableNo>) -> u32 {
         let turn = table.and_then(|table| self.turns.get(table.0 as usize));
         turn.copied().unwrap_or_default()
     }
 
-    /// Enters (`add`) or removes a task by its present stage.
+    /// Adds a task to the index or removes it, according to its current stage.
     pub(crate) fn put_task(&mut self, no: TaskNo, task: &Task, add: bool) {
         let turn = self.turn(task.kind.table());
         self.tasks.put(no, task, turn, add);
     }
 
-    /// Enters (`add`) or removes a partition by its present stage.
+    /// Adds a partition to the index or removes it, according to its current stage.
     pub(crate) fn put(&mut self, no: PartitionNo, partition: &Partition, add: bool) {
         let stage = &partition.stage;
         match stage {
@@ -320,7 +326,7 @@ impl Job {
         self.index.in_flight
     }
 
-    /// The table a partition belongs to.
+    /// Returns the table that a partition belongs to.
     pub fn table_of(&self, no: PartitionNo) -> Option<TableNo> {
         self.index
             .layout
@@ -328,7 +334,7 @@ impl Job {
             .map(|(table, _, _)| *table)
     }
 
-    /// Partitions `worker` holds, with their epochs.
+    /// Returns the partitions leased to `worker`, with their epochs.
     pub fn partitions_of_worker(
         &self,
         worker: WorkerId,
@@ -337,7 +343,7 @@ impl Job {
         held.map(|no| (*no, self.partitions[no.0 as usize].epoch))
     }
 
-    /// Tasks `worker` holds, with their epochs.
+    /// Returns the tasks leased to `worker`, with their epochs.
     pub fn tasks_of_worker(&self, worker: WorkerId) -> impl Iterator<Item = (TaskNo, Epoch)> + '_ {
         let held = self.index.tasks.by_worker.get(&worker);
         let held = held.into_iter().flatten();
@@ -352,18 +358,18 @@ impl Job {
         kinds.filter(|kind| kind.takes_slot())
     }
 
-    /// Tasks nobody has, by their tables' turns.
+    /// Returns the unassigned tasks, those of the largest tables first.
     pub fn waiting_tasks(&self) -> impl Iterator<Item = (TaskNo, &Task)> {
         { self.index.tasks.waiting.iter() }.map(|(_, no)| (*no, &self.tasks[no.0 as usize]))
     }
 
-    /// Tasks somebody has.
+    /// Returns the tasks that are leased to a worker.
     pub fn leased_tasks(&self) -> impl Iterator<Item = (TaskNo, &Task)> {
         { self.index.tasks.by_worker.values().flatten() }
             .map(|no| (*no, &self.tasks[no.0 as usize]))
     }
 
-    /// Changes a partition and keeps the indexes true.
+    /// Sets a partition's stage and updates the indexes.
     pub(crate) fn restage(&mut self, no: PartitionNo, stage: Stage, not_before: Millis) {
         let partition = &mut self.partitions[no.0 as usize];
         self.index.put(no, partition, false);
@@ -385,7 +391,7 @@ impl Job {
         turns
     }
 
-    /// Rebuilds what isn't stored.
+    /// Rebuilds the in-memory indexes.
     pub(crate) fn reindex(&mut self) {
         let mut index = Index {
             layout: self.layout(),

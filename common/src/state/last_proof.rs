@@ -1,4 +1,4 @@
-//! The last proof of a copy: first what the catalogues say, then the rows.
+//! The final verification of a migration: first the schemas are compared, then the rows.
 
 use crate::change::{Mark, Secured};
 use crate::code::Failure;
@@ -8,13 +8,13 @@ use crate::task::{Compared, Survey, TaskKind};
 use crate::verify::{SchemaDifference, keys, since};
 
 impl Job {
-    /// The proof of a copy begins with what the source's catalogue has become.
+    /// Starts the final verification with a check of the source's current catalog.
     pub(super) fn add_proofs(&mut self) {
         if !self.is_verifiable() {
             return;
         }
         if self.is_older() {
-            // What the log didn't name was taken for what had been copied.
+            // Older versions assumed that a table without logged changes was unchanged.
             self.unmoved = (0..self.totals.len() as u32).map(TableNo).collect();
             return self.prove_rows();
         }
@@ -22,7 +22,8 @@ impl Job {
         self.add_task(TaskKind::Catalogue { mark });
     }
 
-    /// False if that is done, or there are no tables.
+    /// Adds the row verification tasks after the schema check. Returns false if they were already
+    /// added or there are no tables.
     pub(super) fn add_proofs_of_rows(&mut self) -> bool {
         let last = self.live_tasks().last();
         if !last.is_some_and(|task| matches!(task.kind, TaskKind::Catalogue { .. })) {
@@ -33,9 +34,9 @@ impl Job {
         self.tasks.len() > before
     }
 
-    /// Reads back every table. Where the source's changes were applied, neither its log nor our copy
-    /// is believed: all rows are compared with the source's as they are now, unless its server says
-    /// that they are those that were copied.
+    /// Adds tasks that read back every table. After CDC, neither the log nor the copy is trusted:
+    /// all rows are compared with the current source, unless its write counters show that the table
+    /// is unchanged.
     fn prove_rows(&mut self) {
         for totals in &mut self.totals {
             totals.verified = false;
@@ -51,7 +52,7 @@ impl Job {
         };
         for table in (0..self.totals.len() as u32).map(TableNo) {
             if self.apart.aside.contains_key(&table) {
-                // The source has no such table any more.
+                // The table no longer exists on the source.
                 continue;
             }
             if self.is_as_copied(table) {
@@ -80,16 +81,18 @@ impl Job {
         }
     }
 
-    /// Its rows at the source are those that were copied, by the server's own word.
+    /// Returns whether the source table is unchanged since it was copied, according to the server's
+    /// write counters.
     pub fn is_as_copied(&self, table: TableNo) -> bool {
-        // Of a table that was copied again since, the first copy's digest says nothing.
+        // The digest of the first copy does not apply to a table that was reloaded.
         let other =
             |mark: &Mark| mark.touched.contains(&table) || mark.altered.contains_key(&table);
         let other = self.followed.as_ref().is_some_and(other);
         self.unmoved.contains(&table) && !other && !self.spec.has_rows()
     }
 
-    /// What can't be carried any more is told of; a table or column that one end lacks is an error.
+    /// Records the result of the schema check. A table or column missing on one side is an error;
+    /// other changes are only reported.
     pub(super) fn take_surveyed(&mut self, found: Survey) -> Result<(), Failure> {
         self.unmoved = found.unmoved;
         self.take_row_counts(&found.row_counts);
@@ -108,9 +111,10 @@ impl Job {
         }
     }
 
-    /// They fail the last proof. A cutover only warns: whoever leads it may have put them off on purpose.
+    /// Records keys that the target lacks. They fail the final verification, but only cause a
+    /// warning in a cutover, since the operator may have postponed them.
     fn take_missing_keys(&mut self, mut missing: Vec<SchemaDifference>) -> Result<(), Failure> {
-        // The report says of these tables which foreign keys couldn't be made, and why.
+        // For these tables, the report already explains which foreign keys could not be created.
         let tables = self
             .plan
             .iter()
@@ -125,15 +129,15 @@ impl Job {
         Ok(())
     }
 
-    /// What was dropped while its rows were followed stays at the target.
+    /// Records the schema changes, except for tables dropped during CDC, which the target keeps.
     pub(super) fn take_changed(&mut self, mut changed: Vec<SchemaDifference>) {
         let gone = self.gone_tables();
         changed.retain(|one| one.kind != "table" || !gone.contains(&one.object));
         self.changed = changed;
     }
 
-    /// Equal is proven. A row that differs is a difference if it wasn't written to at the source
-    /// beyond the position.
+    /// Records a comparison. A differing row is an error unless it was written on the source after
+    /// the target's checkpoint.
     pub(super) fn take_compared(
         &mut self,
         table: TableNo,

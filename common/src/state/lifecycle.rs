@@ -1,5 +1,6 @@
-//! A job's way through its phases. Each phase has tasks (or partitions): `begin` adds those that it
-//! begins with, whoever leads into it; when the last is done, `advance` takes the next step.
+//! Moves a job through its phases. Entering a phase adds its initial tasks or partitions; when the
+//! last one finishes, the job advances. Also handles job submission, pausing, and task assignment
+//! and completion.
 
 use std::sync::Arc;
 
@@ -18,7 +19,7 @@ use crate::task::{TaskKind, TaskResult};
 
 impl State {
     pub(super) fn submit_job(&mut self, uid: JobUid, spec: JobSpec) -> Result<Applied, Rejected> {
-        // The same request again, its answer was lost: the same job.
+        // A retry of a request whose response was lost returns the same job.
         if let Some((id, _)) = self.jobs().find(|(_, job)| job.uid == uid) {
             return Ok(Applied::Job(id));
         }
@@ -68,10 +69,10 @@ impl State {
         if intent != Intent::Cancel {
             let reload = self.reload_of(id).map(|(reload, _)| reload);
             let mut ways_back = self.reverse_of(id);
-            // The log holds that value for ever: asked to go on it would come to it again.
+            // The offending value stays in the change log, so a resumed job would fail on it again.
             ways_back.retain(|stream| !self.jobs[stream].is_closed_by_value());
             for other in reload.into_iter().chain(ways_back) {
-                // One that is ending goes on with that.
+                // A job that is already ending rejects the change, which is harmless.
                 let _ = self.set_intent(other, intent);
             }
         }
@@ -96,7 +97,7 @@ impl State {
         let task = job
             .task(no)
             .ok_or_else(|| Rejected::UnknownUnit(no.to_string()))?;
-        // The end of a job is work too, whatever the user's intent.
+        // Cleanup tasks run even if the job is paused or cancelled.
         let ends = matches!(task.kind, TaskKind::Resolve { .. } | TaskKind::Release);
         if job.ending.is_none() || !ends {
             check_runs(job, job.phase)?;
@@ -135,7 +136,7 @@ impl State {
         }))
     }
 
-    /// The job of a task's lease, if the lease is the current one.
+    /// Returns the job of a task lease, or rejects the lease if it is stale.
     pub(super) fn held_task(&mut self, lease: Lease) -> Result<&mut Job, Rejected> {
         let Unit::Task(no) = lease.unit else {
             return Err(Rejected::UnknownUnit(lease.unit.to_string()));
@@ -218,7 +219,7 @@ impl State {
         Ok(Applied::Done)
     }
 
-    /// Leads a job into a phase, from wherever it was, and begins the phase's work.
+    /// Moves a job to a phase and adds the phase's initial tasks.
     pub(super) fn enter(&mut self, id: JobId, to: Phase) {
         let now = self.now;
         let job = self.jobs.get_mut(&id).expect("the caller checked that the job exists");
@@ -236,7 +237,7 @@ impl State {
             if let Some(of) = of {
                 self.after_reload(of);
             }
-            // It waits for this if it ends too.
+            // A parent job that is ending waits for its reverse replication job.
             let ends = |main: &JobId| self.jobs.get(main).is_some_and(|job| job.ending.is_some());
             if let Some(main) = main.filter(ends) {
                 self.advance(main);
@@ -244,8 +245,7 @@ impl State {
         }
     }
 
-    /// Takes the next step of a job, if its present one is done. Loops, because a phase may have
-    /// nothing to do.
+    /// Advances a job if its current step is done, and continues through phases that have no work.
     pub(super) fn advance(&mut self, id: JobId) {
         loop {
             let job = self.jobs.get_mut(&id).expect("the caller checked that the job exists");
@@ -253,7 +253,7 @@ impl State {
                 return;
             }
             if let Some(ending) = job.ending {
-                // What a copy of its tables has made goes first.
+                // Reload and reverse replication jobs must finish their cleanup first.
                 let others = self.reload_of(id).is_some() || self.is_followed_by_others(id);
                 if ending != Ending::Failed && others {
                     return;
@@ -295,7 +295,8 @@ impl State {
                     _ => self.enter(id, Phase::Indexing),
                 },
                 Phase::Indexing if job.add_foreign_keys() => {}
-                // Triggers would fire on what is applied: not before the end.
+                // Triggers are created only at the end, because they would fire on replicated
+                // changes.
                 Phase::Indexing if job.is_to_stay() => self.enter(id, Phase::Following),
                 Phase::Indexing if job.add_objects() => {}
                 Phase::Following if job.add_following() => {}
@@ -318,12 +319,12 @@ impl State {
 }
 
 impl Job {
-    /// Adds what the job's phase begins with: after the phase before it, or again after a failure.
+    /// Adds the initial tasks of the job's phase, on first entry or on resume.
     pub(super) fn begin(&mut self) {
         match self.phase {
             Phase::Checking => self.add_task(TaskKind::Inspect { slots: 0 }),
             Phase::Creating => {
-                // Logs that are applied again know tasks by their numbers, and these by this order.
+                // Keep this order: replayed Raft logs identify tasks by number.
                 let again = self.tasks.iter().any(|task| task.kind == TaskKind::Create);
                 if again {
                     self.add_secure();
@@ -334,7 +335,7 @@ impl Job {
                 }
             }
             Phase::Copying => {
-                // An answer from before a stop may be out of date.
+                // A result from before the job stopped may be stale.
                 self.source_proof = SourceProof::Open;
                 self.snapshot.restart();
                 (0..self.totals.len() as u32).for_each(|table| self.add_key(TableNo(table)));
@@ -342,7 +343,8 @@ impl Job {
             Phase::Indexing => self.add_indexes(),
             Phase::Verifying if self.spec.purpose.is_migration() => self.add_proofs(),
             Phase::Verifying | Phase::Repairing => self.add_proving(),
-            // The leader plans; what is followed next depends on what was, see `advance`.
+            // These phases have no initial tasks: the leader plans, and `advance` adds the CDC
+            // tasks.
             Phase::Planning | Phase::Following | Phase::CutOver => {}
             Phase::Completed | Phase::Failed | Phase::Cancelled => {}
         }

@@ -1,9 +1,8 @@
-//! The replicated state and the only way to change it.
+//! The replicated state machine, which changes only by applying Raft log entries.
 //!
-//! `apply` is pure and total: the same state and entry give the same result on every coordinator,
-//! a refused command changes nothing, no command panics. Time comes from the log entry. `apply`
-//! has no effects to lose: what is to be done is derived from the state (`schedule`, `decide`,
-//! `directives`).
+//! Applying an entry is deterministic and total: every coordinator gets the same result, a rejected
+//! command changes nothing, and no command panics. Time comes from the entry. There are no side
+//! effects to lose, because all pending work is derived from the state.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -55,10 +54,11 @@ pub use stage::{Decided, Partition, Stage};
 pub use task::{Task, TaskStage};
 pub use worker::Worker;
 
-/// Partitions, ranges, tables and workers of a state that is copied in a fraction of a millisecond.
+/// Maximum total number of partitions, ranges, tables and workers at which the state can be cloned
+/// in well under a millisecond.
 const DRAFT_MAX: usize = 4_096;
 
-/// Everything the cluster agrees on.
+/// The cluster's replicated state: its jobs, workers and recent events.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct State {
     jobs: BTreeMap<JobId, Job>,
@@ -66,19 +66,19 @@ pub struct State {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     retired: BTreeMap<String, RetiredJob>,
     workers: BTreeMap<WorkerId, Worker>,
-    /// Index: the workers by name, of which no two have the same.
+    /// An index of the workers by their unique names.
     #[serde(skip)]
     names: BTreeMap<String, WorkerId>,
     next_job: u64,
     next_worker: u32,
-    /// Time of the last entry; never goes back, whatever the leader's clock does.
+    /// The time of the last entry. It never decreases, even if the leader's clock does.
     now: Millis,
     events: VecDeque<Event>,
     next_event: u64,
 }
 
 impl State {
-    /// Applies one entry; one answer per command, in order.
+    /// Applies one log entry and returns the result of each command, in order.
     pub fn apply_entry(&mut self, entry: Entry) -> Vec<Result<Applied, Rejected>> {
         self.now = self.now.max(entry.at);
         entry
@@ -145,10 +145,11 @@ impl State {
         }
     }
 
-    /// A copy to try commands on, without events. None = to make it would take longer than an entry of the log.
+    /// Returns a copy of the state, without events, for trying out commands. Returns `None` if
+    /// cloning would take longer than committing a log entry.
     pub fn draft(&self) -> Option<State> {
         let size = |job: &Job| {
-            // The ranges of a job that compares or repairs are tasks.
+            // A verification or repair job has one task per range instead of partitions.
             let parts = if job.spec.purpose.is_migration() {
                 job.partitions().len()
             } else {
@@ -159,7 +160,7 @@ impl State {
         let size: usize = self.jobs.values().map(size).sum();
         (size + self.workers.len() <= DRAFT_MAX).then(|| State {
             jobs: self.jobs.clone(),
-            // No command depends on them.
+            // No command depends on retired jobs.
             retired: BTreeMap::new(),
             workers: self.workers.clone(),
             names: self.names.clone(),
@@ -171,7 +172,7 @@ impl State {
         })
     }
 
-    /// Call after deserializing: indexes aren't part of a snapshot.
+    /// Rebuilds the in-memory indexes. Call this after deserializing a snapshot.
     pub fn reindex(&mut self) {
         self.jobs.values_mut().for_each(Job::reindex);
         self.names = self.names_of_workers();
@@ -190,7 +191,7 @@ impl State {
         self.jobs.iter().map(|(id, job)| (*id, job))
     }
 
-    /// Jobs that are not ended.
+    /// Returns the jobs that have not ended.
     pub fn active_jobs(&self) -> impl Iterator<Item = (JobId, &Job)> {
         self.jobs().filter(|(_, job)| !job.phase.is_ended())
     }
@@ -199,7 +200,7 @@ impl State {
         self.jobs.get(&id)
     }
 
-    /// The newest job of that name.
+    /// Returns the most recent job with this name.
     pub fn job_named(&self, name: &str) -> Option<(JobId, &Job)> {
         self.jobs
             .iter()
@@ -216,14 +217,14 @@ impl State {
         self.workers.get(&id)
     }
 
-    /// The registered life of a worker process.
+    /// Returns the id of the worker process that sent `hello`, if it is registered.
     pub fn worker_of(&self, hello: &WorkerHello) -> Option<WorkerId> {
         let id = *self.names.get(&hello.name)?;
         let worker = self.workers.get(&id)?;
         (worker.hello.incarnation == hello.incarnation).then_some(id)
     }
 
-    /// Slots of all workers that take new work.
+    /// Returns the total number of slots of all workers that are not draining.
     pub fn slots(&self) -> u32 {
         self.workers
             .values()
@@ -232,7 +233,7 @@ impl State {
             .sum()
     }
 
-    /// Events after `seq`, oldest first.
+    /// Returns the events after `seq`, oldest first.
     pub fn events_after(&self, seq: u64) -> impl Iterator<Item = &Event> {
         let first = self.events.partition_point(|event| event.seq <= seq);
         self.events.range(first..)
@@ -256,7 +257,7 @@ impl State {
     }
 }
 
-/// A unit's name in events.
+/// Formats the name of a work unit for an event.
 pub(crate) fn unit_name(partition: Option<PartitionNo>, task: Option<TaskNo>) -> String {
     match (partition, task) {
         (Some(no), _) => no.to_string(),

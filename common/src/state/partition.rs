@@ -1,5 +1,5 @@
-//! Two-phase commit of a partition: assign, prepared, decided, committed. See `crate::epoch` for
-//! the rule these functions keep.
+//! The state transitions of a partition's two-phase commit (assigned, prepared, decided,
+//! committed), and the retry of failed work units. All transitions reject a stale epoch.
 
 use crate::code::{ErrorClass, Failure};
 use crate::epoch::{Epoch, Lease, Unit};
@@ -31,7 +31,7 @@ impl State {
             .ok_or_else(|| Rejected::UnknownUnit(no.to_string()))?;
         let before = partition.epoch;
         let epoch = before.next();
-        // An older epoch can't be undecided from here on: Commit is recorded, or it is Abort.
+        // From here on every older epoch is decided: it is aborted unless a commit was recorded.
         let (decided, aborted) = match &partition.stage {
             Stage::Waiting => (None, before > Epoch(0)),
             Stage::Committing {
@@ -75,8 +75,8 @@ impl State {
         let Stage::Leased { worker, .. } = job.partitions[no.0 as usize].stage else {
             return Err(Rejected::WrongState(format!("partition {no} is already prepared")));
         };
-        // With an older epoch decided Commit, the owner has found it absent and fenced for ever
-        // (a held transaction that died): T replaces it.
+        // If an older epoch was decided as Commit, the owner has found that transaction lost (it
+        // was only held open) and has fenced it. The new transaction replaces it.
         job.restage(
             no,
             Stage::Prepared {
@@ -217,8 +217,8 @@ impl State {
             failure: failure.clone(),
         };
         self.log(Some(lease.job), kind);
-        // An owner whose lease is the newest and who is fenced all the same met an epoch that this log
-        // never gave out: somebody edited the fence. Going on for ever would hide that.
+        // If the holder of the newest lease is fenced, the fence row has an epoch that this cluster
+        // never issued, so it was modified externally. Unlimited retries would hide that.
         let mut stop = match class {
             ErrorClass::Permanent => true,
             ErrorClass::Transient | ErrorClass::Fenced => attempt >= attempts_max,
@@ -263,7 +263,7 @@ impl State {
         Ok(Applied::Done)
     }
 
-    /// The partition of a lease, if the lease is the current one.
+    /// Returns the job and partition of a lease, or rejects the lease if it is stale.
     fn held_partition(&mut self, lease: Lease) -> Result<(&mut Job, PartitionNo), Rejected> {
         let Unit::Partition(no) = lease.unit else {
             return Err(Rejected::UnknownUnit(lease.unit.to_string()));
@@ -293,7 +293,7 @@ impl State {
 }
 
 impl Job {
-    /// The owner is gone by its own word; what was decided stays decided.
+    /// Removes a partition's owner. Any commit decision is preserved.
     pub(super) fn give_up(&mut self, no: PartitionNo, not_before: Millis) {
         let stage = match self.partitions[no.0 as usize].stage.clone() {
             Stage::Committing { decided, .. }
@@ -310,7 +310,7 @@ impl Job {
     }
 }
 
-/// New work is handed out only to a job that wants it and is where the work belongs.
+/// Rejects new work unless the job is running and in `phase`.
 pub(super) fn check_runs(job: &Job, phase: Phase) -> Result<(), Rejected> {
     if job.phase != phase || job.ending.is_some() || job.intent != Intent::Run {
         return Err(Rejected::WrongState(format!(

@@ -1,35 +1,35 @@
-//! The phases of a job, in their order. What each begins with, and what follows it, is in
-//! `lifecycle.rs`.
+//! The phases of a job, in order.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// Where a job stands. Set by `apply` alone, durable in the log.
+/// The current phase of a job, as recorded in the replicated state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Phase {
-    /// Pre-checks on both ends and the catalogue. Left by the inspect task's result.
+    /// Preflight checks and catalog inspection. Ends with the result of the inspect task.
     Checking,
-    /// The leader makes the plan. Left by `AdoptPlan` or `RefusePlan`.
+    /// The leader builds the plan. Ends with `AdoptPlan` or `RefusePlan`.
     Planning,
-    /// Fence, ledger, tables; P0 at a source that is followed. From here on the target is touched.
+    /// The fence, ledger and target tables are created, and any CDC start position is established.
+    /// This is the first phase that changes the target.
     Creating,
-    /// Partitions by two-phase commit, then what the source logged meanwhile is replayed; or, where
-    /// it is not followed, the question whether it moved.
+    /// Partitions are copied with two-phase commit. Concurrent changes are then replayed or,
+    /// without CDC, the source is checked for writes.
     Copying,
-    /// Secondary indexes, then foreign keys.
+    /// Secondary indexes are built, then foreign keys.
     Indexing,
-    /// Changes of the source, as they happen. Left by `Complete` and what it takes.
+    /// Source changes are replicated continuously, until the job is completed or cut over.
     Following,
-    /// The target is read back; of a job that is there to compare, both ends are read.
+    /// The target is read back and checked. A verification job reads both source and target.
     Verifying,
     /// Ranges of the target are made equal to the source's.
     Repairing,
-    /// Applications write at the target, or did: `Job::authority` says where they do now. The other side
-    /// is fed by a stream of its own. Left by `Complete`.
+    /// A cutover has occurred, and `Job::authority` is the active side. A separate job replicates
+    /// to the other side. Ends with `Complete`.
     CutOver,
     Completed,
-    /// Stopped by an error; `SetIntent(Run)` goes on where it stopped.
+    /// Stopped by an error. `SetIntent(Run)` resumes the job where it stopped.
     Failed,
     Cancelled,
 }
@@ -50,12 +50,12 @@ impl Phase {
         Phase::Cancelled,
     ];
 
-    /// Every row was copied: so it is in each phase from here on, but where a job was stopped.
+    /// Returns whether the phase implies that every row has been copied.
     pub fn is_past_copying(self) -> bool {
         self > Phase::Copying && !matches!(self, Phase::Failed | Phase::Cancelled)
     }
 
-    /// Nothing more happens by itself.
+    /// Returns whether the job is completed, failed or cancelled.
     pub fn is_ended(self) -> bool {
         matches!(self, Phase::Completed | Phase::Failed | Phase::Cancelled)
     }
@@ -77,7 +77,7 @@ impl std::str::FromStr for Phase {
     }
 }
 
-/// How a job is ending, while its resolve task runs.
+/// The final outcome of a job whose cleanup is still running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Ending {
     Completed,

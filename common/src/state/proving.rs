@@ -1,4 +1,5 @@
-//! Jobs that compare or repair: their ranges as tasks, and what is kept of what they find.
+//! The state of verification and repair jobs: one task per key range, and the differences that the
+//! tasks find.
 
 use std::collections::BTreeSet;
 
@@ -9,11 +10,12 @@ use crate::state::{Job, Phase, State, TaskStage};
 use crate::task::TaskKind;
 use crate::verify::{DifferingRange, Examined, Repaired, TableRange, TableVerdict};
 
-/// Thousandths, of [`crate::verify::VerifyOptions::sample_permille`].
+/// The sample rate, in thousandths, that selects every range.
 const ALL_PERMILLE: u32 = 1_000;
 
 impl State {
-    /// The plan is adopted: on to the ranges, or first to the bookkeeping they are repaired under.
+    /// Starts a planned verification or repair job. A repair that writes first creates its metadata
+    /// tables.
     pub(super) fn begin_proving(&mut self, id: JobId) {
         let job = self.jobs.get_mut(&id).expect("the caller checked that the job exists");
         job.partitions.clear();
@@ -37,7 +39,7 @@ impl State {
 }
 
 impl Job {
-    /// Nothing of it is ever at the target.
+    /// Returns whether the job never writes to the target.
     pub fn only_reads(&self) -> bool {
         match &self.spec.purpose {
             Purpose::Migrate => false,
@@ -46,7 +48,7 @@ impl Job {
         }
     }
 
-    /// The ranges that are examined or repaired. The same ones on every coordinator, every time.
+    /// Returns the numbers of the ranges to verify or repair. The selection is deterministic.
     pub fn ranges(&self) -> Vec<u32> {
         match &self.spec.purpose {
             Purpose::Migrate => Vec::new(),
@@ -57,7 +59,8 @@ impl Job {
                 let drawn = |range: &u32| {
                     let hash = xxhash_rust::xxh3::xxh3_64_with_seed(&range.to_le_bytes(), seed);
                     let by_chance = hash % u64::from(ALL_PERMILLE) < u64::from(share);
-                    // Of each table one at least: a sample of nothing would be equal.
+                    // Sample at least one range per table, since an empty sample would always
+                    // match.
                     let first = tables.insert(self.table_of(PartitionNo(*range)));
                     first || by_chance
                 };
@@ -67,7 +70,7 @@ impl Job {
         }
     }
 
-    /// The table a range is of; None = a repair's table that isn't in the plan.
+    /// Returns the table of a range, or `None` if a repair names a table that is not in the plan.
     pub fn table_of_range(&self, range: u32) -> Option<TableNo> {
         let Purpose::Repair(options) = &self.spec.purpose else {
             return self.table_of(PartitionNo(range));
@@ -80,7 +83,7 @@ impl Job {
         Some(TableNo(place as u32))
     }
 
-    /// A range as both ends read it, for people and for repair plans.
+    /// Returns a range's table and key bounds, for reports and repair plans.
     pub fn range(&self, range: u32) -> Option<TableRange> {
         if let Purpose::Repair(options) = &self.spec.purpose {
             return options.ranges.get(range as usize).cloned();
@@ -95,7 +98,8 @@ impl Job {
         })
     }
 
-    /// The rate the user allows, divided among as many tasks as can run at a time.
+    /// Returns the row rate limit per verification task: the user's limit divided by the number of
+    /// concurrent tasks.
     pub fn pace(&self, slots: u32) -> Option<u64> {
         let Purpose::Verify(options) = &self.spec.purpose else {
             return None;
@@ -105,7 +109,7 @@ impl Job {
         Some((rate / u64::from(at_once)).max(1))
     }
 
-    /// Tasks for the ranges that aren't done.
+    /// Adds a task for each range that is not done.
     pub(super) fn add_proving(&mut self) {
         let done: BTreeSet<u32> = { self.tasks.iter() }
             .filter(|task| task.stage == TaskStage::Done)
@@ -128,7 +132,7 @@ impl Job {
         }
     }
 
-    /// Rows that were read again were those that were copied.
+    /// Records that one part of a table was read again and matched the copy.
     pub(super) fn take_read_back(&mut self, table: TableNo, at_source: bool) {
         let totals = &mut self.totals[table.0 as usize];
         totals.unread = totals.unread.saturating_sub(1);

@@ -1,10 +1,9 @@
-//! Copying tables again while the others go on being followed. The new copy is a job of its own, a
-//! **reload**: it goes through the phases of any job that follows, with its own place in the source's
-//! log, fence and ledger, and writes beside the tables that are there. When it has replayed to near
-//! now, a `join` task of the job it is of puts its tables in the place of the old ones.
+//! Reloads tables while replication of the others continues. A **reload** is a separate CDC job
+//! with its own position, fence and ledger, which copies into staging tables. When it has almost
+//! caught up, the parent job's `join` task swaps them with the old tables.
 //!
-//! A job has one reload at a time; what is wanted meanwhile waits for the next. One that fails takes
-//! everything it made with it, and stops neither its job nor the other tables.
+//! A job runs one reload at a time; further requests wait. A failed reload removes everything that
+//! it created and does not stop the parent job.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +25,8 @@ use crate::state::{
 use crate::task::{FollowTo, Join, TaskKind};
 
 impl State {
-    /// The user wants tables copied again; a job that failed goes on with the others meanwhile.
+    /// Handles a user's request to reload tables. A failed job resumes with its other tables
+    /// meanwhile.
     pub(super) fn reload(&mut self, id: JobId, tables: Vec<String>) -> Result<Applied, Rejected> {
         let job = self.job_mut(id)?;
         let refused = |what: String| Err(Rejected::WrongState(what));
@@ -46,7 +46,7 @@ impl State {
             return refused("the job is ending".to_owned());
         }
         let whole = job.committed() as usize == job.partitions().len();
-        // What isn't copied yet of these tables is left out then.
+        // The uncopied partitions of these tables are then skipped.
         let goes_on = whole || job.failed_in == Some(Phase::Copying);
         if job.is_cutting_over() {
             return refused("a cutover of the job is in progress".to_owned());
@@ -56,7 +56,7 @@ impl State {
             Phase::Failed if goes_on => {
                 job.set_aside(&tables, "a reload was requested");
                 job.to_reload.extend(tables);
-                // What was proven then is proven again.
+                // Any verification done so far must be repeated.
                 if job.failed_in >= Some(Phase::Following) {
                     job.failed_in = Some(Phase::Following);
                 }
@@ -69,13 +69,13 @@ impl State {
         Ok(Applied::Done)
     }
 
-    /// The job's reload that is under way.
+    /// Returns the job's running reload, if any.
     pub fn reload_of(&self, id: JobId) -> Option<(JobId, &Job)> {
         let of = |job: &Job| job.spec.reload.as_ref().map(|reload| reload.of);
         self.active_jobs().find(|(_, job)| of(job) == Some(id))
     }
 
-    /// Begins the copy that is wanted next, if none is under way.
+    /// Starts a reload of the queued tables, unless one is already running.
     pub(super) fn begin_reload(&mut self, id: JobId) {
         let busy = self.reload_of(id).is_some();
         let number = self.next_job + 1;
@@ -131,7 +131,8 @@ impl State {
         self.log(Some(id), kind);
     }
 
-    /// The next step of a job in its phase Following as far as reloads go. False: it has none.
+    /// Takes the next reload-related step of a job in the Following phase. Returns false if there
+    /// is none.
     pub(super) fn step_of_reloads(&mut self, id: JobId) -> bool {
         if self.jobs[&id].spec.reload.is_some() {
             self.approach(id);
@@ -155,8 +156,8 @@ impl State {
         }
     }
 
-    /// A reload whose keys are made replays what was written meanwhile, then what was written during
-    /// that, until little is left; then its job takes it in.
+    /// Repeats a reload's catch-up pass until few changes remain, and then has the parent job swap
+    /// the tables.
     fn approach(&mut self, id: JobId) {
         let now = self.now;
         let job = self.jobs.get_mut(&id).expect("the caller checked that the job exists");
@@ -169,7 +170,7 @@ impl State {
             [] => false,
             [.., before, last] => {
                 let (took, took_before) = (now.since(*last), last.since(*before));
-                // Where it gets no quicker, what it takes isn't what was written meanwhile.
+                // If passes stop getting faster, their time is overhead rather than backlog.
                 took <= RELOAD_NEAR_MS || took * 4 > took_before * 3
             }
             [last] => now.since(*last) <= RELOAD_NEAR_MS,
@@ -188,7 +189,7 @@ impl State {
         }
     }
 
-    /// Drops the task that follows without an end.
+    /// Drops the job's continuous CDC task.
     pub(super) fn end_following(&mut self, id: JobId) {
         let job = self.jobs.get_mut(&id).expect("the caller checked that the job exists");
         let endless: Vec<TaskNo> = { job.tasks() }
@@ -200,7 +201,7 @@ impl State {
         }
     }
 
-    /// Takes in the reload that waits for it, if one does.
+    /// Adds the table swap task if the job's reload is ready for it.
     fn add_join(&mut self, id: JobId) -> bool {
         let Some((of, reload)) = self.reload_of(id) else {
             return false;
@@ -215,7 +216,7 @@ impl State {
         let tables = reload.plan.iter().flat_map(|plan| &plan.tables);
         let found: Vec<String> = tables.map(|table| table.source.full_name()).collect();
         let job = self.jobs.get_mut(&id).expect("the caller checked that the job exists");
-        // Before the copies come in: one of them may want the place of what is gone.
+        // Do this before the swap, because a reloaded table may need the name of a dropped one.
         job.note_gone(&patterns, &found);
         let from = job.secured.clone().expect("the CDC start position is established before the copy");
         job.add_task(TaskKind::Join(Box::new(Join {
@@ -229,7 +230,7 @@ impl State {
         true
     }
 
-    /// Its tables are in their places: nothing is left for it to do.
+    /// Completes a reload job after its tables have been swapped in.
     pub(super) fn joined(&mut self, id: JobId, join: &Join) {
         let Some(reload) = self.jobs.get(&join.job) else {
             return;
@@ -239,7 +240,7 @@ impl State {
         self.end(join.job, Ending::Completed);
     }
 
-    /// A join that can't be done is the reload's failure, not that of the job it is of.
+    /// Handles a failed table swap by failing the reload rather than its parent job.
     pub(super) fn give_up_join(&mut self, id: JobId, reload: JobId, failure: Failure) {
         let job = self.jobs.get_mut(&id).expect("the caller checked that the job exists");
         let joins: Vec<TaskNo> = { job.tasks() }
@@ -253,8 +254,8 @@ impl State {
         self.advance(id);
     }
 
-    /// Remembers why a reload came to nothing. What was altered again while it was copied is copied
-    /// anew where the job goes on by itself.
+    /// Records a failed reload in its parent job. With `--drift apply`, tables that were altered
+    /// again during the reload are queued once more.
     pub(super) fn note_failed_reload(&mut self, id: JobId, failure: &Failure) {
         let reload = &self.jobs[&id];
         let Some(Reload { of, .. }) = reload.spec.reload.clone() else {
@@ -285,9 +286,9 @@ impl State {
         self.log(Some(of), EventKind::NotReloaded { by, failure });
     }
 
-    /// A table that became another one before it was copied costs none of the others: where the job is
-    /// to go on by itself, its partitions bring nothing from here on, it gets no key, and it is copied again, alone.
-    /// So is one that has to be made otherwise for a value that was accepted since.
+    /// Suspends a table whose copy failed and queues its reload, so that the other tables continue.
+    /// This applies to an altered table with `--drift apply`, and to a table that must be recreated
+    /// for a newly accepted loss. Returns whether the failure was handled.
     pub(super) fn leave_out(&mut self, lease: Lease, failure: &Failure) -> bool {
         let now = self.now;
         let Some(job) = self.jobs.get_mut(&lease.job) else {
@@ -330,13 +331,14 @@ impl State {
         true
     }
 
-    /// A reload is over, however: its job goes on to the next, or to its own end.
+    /// After a reload has ended with any outcome, starts the parent job's next reload or lets it
+    /// finish.
     pub(super) fn after_reload(&mut self, of: JobId) {
         let Some(job) = self.jobs.get(&of) else {
             return;
         };
         if job.ending.is_some() {
-            // It waited for this.
+            // The parent job was waiting for the reload to end.
             return self.advance(of);
         }
         if job.phase != Phase::Following || job.intent == Intent::Cancel {
@@ -351,7 +353,8 @@ impl State {
 }
 
 impl Job {
-    /// The plan with the objects as they are by now. Workers fetch it anew.
+    /// Updates the plan with the source's current objects and invalidates the workers' cached
+    /// copies.
     pub(super) fn take_objects(&mut self, objects: Vec<SchemaObject>) {
         if let Some(plan) = &mut self.plan {
             revision::revise(Arc::make_mut(plan), objects);
@@ -359,8 +362,8 @@ impl Job {
         }
     }
 
-    /// The plan with the tables as they are by now, and those that came. Partitions stay what they
-    /// were.
+    /// Updates the plan with the altered and new tables in the checkpoint. Partitions are
+    /// unchanged.
     pub(super) fn take_altered(&mut self) {
         let (Some(mark), Some(plan)) = (&self.followed, &mut self.plan) else {
             return;
@@ -392,19 +395,19 @@ impl Job {
     }
 }
 
-/// Another job's name in the target, the same on every coordinator.
+/// Derives the UID of a child job deterministically, so that every coordinator gets the same one.
 pub(super) fn uid_of(parent: &JobUid, number: u64) -> JobUid {
     let text = format!("{parent}/{number}");
     let hash = xxhash_rust::xxh3::xxh3_128(text.as_bytes());
     JobUid(format!("{hash:032x}"))
 }
 
-/// A pattern as people read it.
+/// Removes the escaping brackets from a pattern, for display.
 fn plain(pattern: &str) -> String {
     pattern.replace(['[', ']'], "")
 }
 
-/// `orders`, `orders+2`.
+/// Returns the suffix of a reload job's name, such as `orders`, or `orders+2` for three patterns.
 fn label(patterns: &[String]) -> String {
     let first = patterns.first().map_or(String::new(), |first| plain(first));
     match patterns.len() {

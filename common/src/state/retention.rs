@@ -11,10 +11,11 @@ use crate::job::JobSpec;
 use crate::limits::ENDED_JOBS_MAX;
 use crate::state::{Job, Phase, SourceProof, State};
 
-/// The jobs that ended last are never evicted: a client may be waiting for their result.
+/// Number of most recently ended jobs that are never evicted, because a client may be waiting for
+/// their result.
 const RECENT_JOBS_KEPT: usize = 20;
 
-/// What remains of a completed migration after its plan, tasks and partitions were evicted.
+/// The summary of a completed migration whose plan, tasks and partitions were evicted.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RetiredJob {
     pub id: JobId,
@@ -26,7 +27,7 @@ pub struct RetiredJob {
     pub bytes_copied: u64,
     pub verified: bool,
     pub source_proof: SourceProof,
-    /// None for a job that did not follow its source.
+    /// The active side at completion; `None` if the job did not use CDC.
     pub authority: Option<Side>,
 }
 

@@ -1,4 +1,4 @@
-//! What is kept of one round of a job's cutovers, and the steps that it has. Who takes them: `cutover.rs`.
+//! The stored state of a cutover attempt and the steps that it passes through.
 
 use std::collections::BTreeSet;
 
@@ -10,48 +10,52 @@ use crate::code::Failure;
 use crate::cutover::{Act, Side};
 use crate::id::{JobId, Millis, TableNo};
 
-/// Where a round stands; in order, but for the last four, which lead out. Set by `apply` alone.
+/// The current step of a cutover attempt. The steps are in order; the last four are the rollback
+/// path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Step {
-    /// Both ends are asked for what could be in the way. All that a dry run does.
+    /// Preflight checks run on both sides. A dry run ends after this step.
     Checking,
-    /// Indexes and foreign keys that came to the source since the copy are made. Nobody follows meanwhile.
+    /// Indexes and foreign keys added on the source since the copy are created. Replication pauses
+    /// meanwhile.
     Defining,
-    /// Gates and the reverse stream's log are made ready while the application works on.
+    /// The write blocks are installed and reverse replication is prepared, while applications keep
+    /// writing.
     Arming,
-    /// Until the new side is near enough. Left by [`super::Command::StopWrites`].
+    /// Waits for the new side to catch up. Ends with `Command::StopWrites`.
     Nearing,
-    /// Clients are held. From here on the time limit runs.
+    /// Client traffic is paused. The write downtime limit applies from here on.
     Holding,
-    /// The old side takes no writes any more.
+    /// Writes are blocked on the old side.
     Closing,
-    /// The new side is brought to where the old one's log ended.
+    /// The remaining changes from the old side are applied to the new side.
     Draining,
-    /// Both stand still: rows are compared.
+    /// Rows are verified while neither side accepts writes.
     Proving,
-    /// What got past the gate meanwhile is applied too (some engines have no trigger for TRUNCATE), and
-    /// then nobody can apply anything any more.
+    /// Changes that bypassed the write block are applied (some engines have no TRUNCATE trigger),
+    /// and replication is then fenced off.
     Sealing,
-    /// Counters of the new side are raised, and its log's place is noted: there the way back begins.
+    /// The new side's sequences are advanced, and its change log position is recorded as the start
+    /// of reverse replication.
     Settling,
-    /// Where whoever means to can get past what stops writers: the old side's log is asked whether anybody
-    /// did since.
+    /// Scans the old side's change log for late writes. Runs when the write block can be bypassed
+    /// (read-only mode, hook, manual).
     Looking,
-    /// Nothing is left to do. Left by [`super::Command::SwitchAuthority`], the commit point.
+    /// Waits for `Command::SwitchAuthority`, which is the commit point.
     Ready,
-    /// The new side takes writes.
+    /// Writes are enabled on the new side.
     Opening,
-    /// Clients are led there.
+    /// Client traffic is switched to the new side.
     Switching,
-    /// Held clients go on.
+    /// Paused clients are resumed.
     Releasing,
     Done,
-    /// The old side takes writes again.
+    /// Rollback: writes are enabled on the old side again.
     Undoing,
-    /// Held clients go on, at the old side.
+    /// Rollback: paused clients are resumed on the old side.
     Resuming,
-    /// What was made for the first cutover is removed.
+    /// Rollback: the objects created for a first cutover are removed.
     Disarming,
     Undone,
 }
@@ -65,12 +69,13 @@ impl Step {
         self <= Step::Ready
     }
 
-    /// Writers stand, or may stand, and the commit point isn't there.
+    /// Returns whether writes may be blocked in this step and the commit point has not been
+    /// reached.
     pub fn stops_writes(self) -> bool {
         (Step::Holding..=Step::Ready).contains(&self)
     }
 
-    /// As people read it.
+    /// Returns the step's label for progress output.
     pub fn title(self) -> &'static str {
         match self {
             Step::Checking => "checks",
@@ -97,51 +102,51 @@ impl Step {
     }
 }
 
-/// One round, the last of its job.
+/// The state of a job's most recent cutover or failback attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cutover {
-    /// From 1.
+    /// The attempt number, starting at 1.
     pub round: u32,
-    /// The new side.
+    /// The side that is to become active.
     pub to: Side,
-    /// Only the checks were asked for.
+    /// Whether only the checks were requested.
     #[serde(default)]
     pub dry_run: bool,
-    /// The user has said that writers are stopped, see [`crate::cutover::Stop::ByHand`].
+    /// Whether the user has confirmed that writers were stopped manually; see `Stop::ByHand`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stopped_by_hand: bool,
     pub step: Step,
     pub asked_at: Millis,
     pub step_since: Millis,
-    /// Since when clients are held, or writes stopped.
+    /// The start of the write downtime.
     #[serde(default)]
     pub stopped_at: Option<Millis>,
-    /// How long that took.
+    /// The duration of the write downtime, once it has ended.
     #[serde(default)]
     pub stood_ms: Option<u64>,
-    /// Steps that are over, and their milliseconds.
+    /// The finished steps with their durations in milliseconds.
     #[serde(default)]
     pub took: Vec<(Step, u64)>,
     #[serde(default)]
     pub found: Vec<Check>,
-    /// Tables of the plan that the source had dropped when it began.
+    /// Planned tables that had been dropped on the source when the attempt started.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub dropped: BTreeSet<TableNo>,
-    /// The job that feeds the new side.
+    /// The job that replicates to the new side.
     pub stream: JobId,
-    /// The job that is to feed the old side.
+    /// The job that will replicate to the old side after the commit point.
     #[serde(default)]
     pub reverse: Option<JobId>,
-    /// Where the new side's log stood when both were closed.
+    /// The new side's change log position while both sides were write-blocked.
     #[serde(default)]
     pub settled: Option<Position>,
-    /// Why it was given up.
+    /// The reason why the attempt was aborted.
     #[serde(default)]
     pub failure: Option<Failure>,
-    /// What is left to do at its end, and not before when, see `cutover/undo.rs`.
+    /// Compensating actions to run at the end of the attempt, each with its earliest start time.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub once_more: Vec<(Act, Millis)>,
-    /// Of one that only looks: the last that did more.
+    /// For a dry run, the most recent real attempt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last: Option<Box<Cutover>>,
 }

@@ -8,7 +8,8 @@ use crate::state::Job;
 use crate::task::{CountRows, TaskKind};
 
 impl Job {
-    /// A table skips the comparison only if as many rows were copied as the source counts.
+    /// Requires a full comparison of each table whose copied row count differs from the source's
+    /// `COUNT(*)`.
     pub(super) fn take_row_counts(&mut self, row_counts: &[(TableNo, u64)]) {
         for (table, rows) in row_counts {
             let totals = self.totals.get(table.0 as usize);
@@ -18,7 +19,8 @@ impl Job {
         }
     }
 
-    /// Adds a count for each table that was compared in ranges. False if there is none, or they were added before.
+    /// Adds a count task for each table that was compared in ranges. Returns false if there is none
+    /// or they were already added.
     pub(super) fn add_row_counts(&mut self) -> bool {
         let added = self
             .live_tasks()

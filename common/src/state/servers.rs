@@ -1,19 +1,21 @@
-//! Which server instances the connections of a job must reach.
+//! Tracks the server instances that a job's connections must reach.
 
 use crate::code::Code;
 use crate::instance::Servers;
 use crate::state::{Job, Phase};
 
 impl Job {
-    /// After a cutover the job moves no rows; the job that replicates in reverse has its own servers.
+    /// Returns the servers that the job's connections must reach. Returns `None` after a cutover,
+    /// when only the reverse replication job moves rows.
     pub fn expected_servers(&self) -> Option<Servers> {
         self.servers
             .clone()
             .filter(|_| self.phase != Phase::CutOver)
     }
 
-    /// Resuming after a failover of the target accepts the new server. The ledger and the CDC position are committed
-    /// with the rows, so they show what that server lacks. A source has no such record and is never replaced.
+    /// Accepts a new target server when the job is resumed after a failover. The ledger and
+    /// checkpoint are committed with the rows, so they show what that server lacks. A source has no
+    /// such record and is never replaced.
     pub(super) fn accept_new_target(&mut self) {
         let failed_over = self
             .failure

@@ -1,11 +1,12 @@
 //! The Copying phase of a job in snapshot mode.
 //!
-//! Invariant: when the phase ends, every committed partition was either read in the last snapshot or has the same
-//! digest there. Reads go only to workers that hold the snapshot (`holders`). When the last holder is gone the job
-//! takes a new snapshot and replaces the partitions that differ (`recopy`) before it copies anything else, so the
-//! target never holds conflicting rows of two snapshots.
+//! Invariant: when the phase ends, every committed partition was either read in the last snapshot
+//! or has the same digest there. Reads go only to workers that hold the snapshot. When the last
+//! holder is gone, the job takes a new snapshot and replaces the partitions that differ before it
+//! copies anything else, so the target never holds conflicting rows of two snapshots.
 //!
-//! [`State::step_snapshots`] runs after every command and derives the next step from the state alone.
+//! [`State::step_snapshots`] runs after every command and derives the next step from the state
+//! alone.
 
 mod holders;
 mod recopy;
@@ -21,7 +22,7 @@ use crate::state::{Job, Phase, SourceProof, State};
 use crate::task::{TaskKind, TaskResult};
 
 impl State {
-    /// Takes every step that is due in the jobs that copy a snapshot.
+    /// Advances every job that is copying in snapshot mode.
     pub(super) fn step_snapshots(&mut self) {
         let copying = self.jobs().filter(|(_, job)| job.is_copying_snapshot());
         for id in copying.map(|(id, _)| id).collect::<Vec<_>>() {
@@ -50,7 +51,8 @@ impl Job {
             && self.source_proof == SourceProof::Open
     }
 
-    /// False while a snapshot is being taken or outdated rows are being replaced.
+    /// Returns whether partitions may be copied, which is false while a snapshot is being taken or
+    /// outdated rows are being replaced.
     pub(crate) fn snapshot_allows_copying(&self) -> bool {
         !self.uses_snapshot() || self.snapshot.step == Step::Copying
     }
@@ -90,7 +92,8 @@ impl Job {
         Ok(())
     }
 
-    /// The snapshot is not kept open for primary keys, which take long to build and need only the target.
+    /// Returns whether the current step's tasks are done. It normally ignores primary key builds,
+    /// which are slow and do not need the snapshot.
     fn is_snapshot_step_done(&self) -> bool {
         let step = self.snapshot.step;
         let is_awaited = |no: TaskNo| match &self.tasks[no.0 as usize].kind {
@@ -133,7 +136,8 @@ impl Job {
         self.snapshot.unstable = changed.iter().filter_map(|no| self.table_of(*no)).collect();
         self.check_row_counts()?;
         self.close_snapshot();
-        // A backup is of the moment of its snapshot. Tables that the job did not create may not allow a DELETE.
+        // A backup represents the time of its snapshot. Tables that the job did not create may not
+        // allow a DELETE.
         let may_catch_up = !self.snapshot.catching_up
             && self.spec.makes_tables()
             && !self.spec.target.is_archive();
@@ -175,7 +179,8 @@ impl Job {
         Ok(())
     }
 
-    /// Records the result of a task. Returns false, and changes nothing, if the result is not of that task.
+    /// Records the result of a snapshot task. Returns false, and changes nothing, if the result
+    /// does not match the task.
     pub(super) fn take_snapshot_result(
         &mut self,
         task: &SnapshotTask,
@@ -195,7 +200,7 @@ impl Job {
             (T::Probe { .. }, TaskResult::Snapshot(R::Probed(activity))) => match activity {
                 SourceActivity::Unchanged => self.source_proof = SourceProof::Unmoved,
                 SourceActivity::Unknown => self.source_proof = SourceProof::Snapshot,
-                // A late write to a source that is otherwise idle is not left behind.
+                // Take one more snapshot, to include late writes to a source that is now idle.
                 SourceActivity::Idle => {
                     self.snapshot.catching_up = true;
                     self.snapshot.mark = None;
@@ -207,7 +212,8 @@ impl Job {
         true
     }
 
-    /// Adds to a task what the log does not store. `slots` are those of the task's worker.
+    /// Fills in the task parameters that the Raft log does not store. `slots` is the slot count of
+    /// the task's worker.
     pub(crate) fn complete_snapshot_task(&self, task: &mut SnapshotTask, slots: u32) {
         match task {
             SnapshotTask::Take(request) => request.sessions = request.sessions.min(slots),

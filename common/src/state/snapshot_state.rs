@@ -1,4 +1,4 @@
-//! What the replicated state stores of a job's snapshot. `snapshot.rs` changes it.
+//! The stored state of a job's source snapshot in snapshot mode.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use crate::id::{Millis, PartitionNo, TableNo, TaskNo, WorkerId};
 use crate::schema::SourceMark;
 use crate::snapshot::{Counted, Outdated};
 
-/// The steps of the Copying phase, in order. A step ends when its tasks are done.
+/// The steps of the Copying phase in snapshot mode, in order. A step ends when its tasks are done.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Step {
     #[default]
@@ -23,18 +23,18 @@ pub(super) enum Step {
     Probing,
 }
 
-/// What a job knows of its snapshot.
+/// The state of a job's source snapshot and of the workers that hold it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct SnapshotState {
     pub(super) step: Step,
     pub(super) taken_at: Millis,
-    /// See [`crate::snapshot::Opened::mark`].
+    /// The source's write counters at the time of the snapshot, if they were stable.
     pub(super) mark: Option<SourceMark>,
     /// The Import or Hold task of each worker.
     pub(super) members: BTreeMap<WorkerId, TaskNo>,
     /// Workers that could not import this snapshot.
     pub(super) declined: BTreeSet<WorkerId>,
-    /// See [`crate::snapshot::OpenRequest::protected`].
+    /// Tables that invalidated an earlier snapshot and are now locked against that change.
     pub(super) protected: BTreeSet<TableNo>,
     /// Snapshots lost through errors since the job was started or resumed.
     pub(super) failures: u16,
@@ -42,12 +42,12 @@ pub(crate) struct SnapshotState {
     pub(super) needs_recheck: bool,
     /// Partitions whose Recheck task found another digest.
     pub(super) changed: BTreeSet<PartitionNo>,
-    /// Rows that must leave the target before the copy continues.
+    /// Partitions whose rows must be deleted from the target before the copy continues.
     pub(super) outdated: Vec<Outdated>,
     pub(super) counted: Option<Counted>,
     /// Tables that snapshots do not cover and that were written to during the copy.
     pub(super) unstable: BTreeSet<TableNo>,
-    /// The one pass that catches up with a source that has become idle has begun.
+    /// Whether the single catch-up pass for a source that has become idle has started.
     pub(super) catching_up: bool,
 }
 
@@ -56,7 +56,8 @@ impl SnapshotState {
         *self == SnapshotState::default()
     }
 
-    /// For a job that enters the phase, which has no open tasks.
+    /// Resets the snapshot when the job enters the Copying phase, at which point it has no open
+    /// tasks.
     pub(super) fn restart(&mut self) {
         self.step = Step::Closed;
         self.members.clear();

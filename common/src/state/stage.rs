@@ -1,4 +1,4 @@
-//! A partition as the log knows it, and its way through two-phase commit. Moved by `partition.rs`.
+//! The stored state of a partition and its two-phase commit stages.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,21 +7,21 @@ use crate::epoch::Epoch;
 use crate::id::{Millis, PartitionNo, WorkerId};
 use crate::plan::Loaded;
 
-/// A partition. Where it lies (table, class, buckets) follows from the plan and isn't stored.
+/// The state of a partition. Its table and key ranges are derived from the plan and are not stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Packed", into = "Packed")]
 pub struct Partition {
-    /// The last epoch minted.
+    /// The most recently issued epoch.
     pub epoch: Epoch,
-    /// Failures in a row.
+    /// Number of consecutive failures.
     pub attempts: u16,
-    /// An ownerless partition is not given out before this moment.
+    /// The earliest time at which the partition may be assigned again.
     pub not_before: Millis,
     pub stage: Stage,
 }
 
 impl Partition {
-    /// What was loaded of it; nothing before it is committed.
+    /// Returns the digest of the partition's rows, or an empty digest until it is committed.
     pub fn digest(&self) -> Digest {
         match &self.stage {
             Stage::Committed { loaded, .. } => loaded.digest,
@@ -30,7 +30,8 @@ impl Partition {
     }
 }
 
-/// Arrays, not maps: there may be millions.
+/// The serialized form of a partition. It is a tuple rather than a map, because there may be
+/// millions.
 type Packed = (u32, u16, u64, Stage);
 
 impl From<Packed> for Partition {
@@ -55,48 +56,50 @@ impl From<Partition> for Packed {
     }
 }
 
-/// A transaction whose decision is Commit and whose end isn't recorded yet.
+/// A transaction that was decided as Commit but is not yet recorded as committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Decided {
     pub txn: Epoch,
     pub loaded: Loaded,
 }
 
-/// Two-phase commit of one partition, as the log knows it.
+/// The two-phase commit stage of a partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {
-    /// Nobody's. Set at planning, by loss, failure or release; left by `AssignPartition`.
+    /// Unassigned, after planning, a failure, a release or a lost worker. Ends with
+    /// `AssignPartition`.
     #[serde(rename = "W")]
     #[default]
     Waiting,
-    /// Assigned; the owner recovers, loads, prepares. `decided`: an older epoch whose decision is
-    /// Commit. Left by `RecordPrepared`, `RecordCommitted` or loss.
+    /// Assigned to a worker, which recovers, loads and prepares it. `decided` is an older
+    /// transaction with a Commit decision. Ends with `RecordPrepared`, `RecordCommitted` or the
+    /// loss of the worker.
     #[serde(rename = "L")]
     Leased {
         worker: WorkerId,
         decided: Option<Decided>,
     },
-    /// T of the current epoch is prepared in the target. Set by the owner's PrepareAck; left only
-    /// by `Decide`, or by `AssignPartition` after the loss of a held transaction.
+    /// The current epoch's transaction is prepared on the target. Ends with `Decide`, or with
+    /// reassignment if a transaction that was only held open is lost.
     #[serde(rename = "P")]
     Prepared {
         worker: Option<WorkerId>,
         loaded: Loaded,
     },
-    /// The decision is Commit; the owner, if there is one, finishes it. Left by `RecordCommitted`,
-    /// or by loss and `AssignPartition` to an owner that resolves it.
+    /// The decision is Commit, and the owner, if any, is committing. Ends with `RecordCommitted`,
+    /// or with reassignment to a worker that resolves the transaction.
     #[serde(rename = "D")]
     Committing {
         worker: Option<WorkerId>,
         decided: Decided,
     },
-    /// The ledger has the row. Final.
+    /// The transaction is committed and has its ledger row.
     #[serde(rename = "C")]
     Committed { txn: Epoch, loaded: Loaded },
 }
 
 impl Stage {
-    /// Who works on it now.
+    /// Returns the worker that currently holds the partition.
     pub fn worker(&self) -> Option<WorkerId> {
         match self {
             Stage::Leased { worker, .. } => Some(*worker),
@@ -106,7 +109,7 @@ impl Stage {
     }
 }
 
-/// `partition` kept the first `kept` of its buckets.
+/// A record that `partition` was split after its first `kept` buckets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CutOff {
     pub partition: PartitionNo,

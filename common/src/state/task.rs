@@ -1,4 +1,4 @@
-//! A task as the log knows it, and the open ones by who has them.
+//! The stored state of a task, and an index of a job's unfinished tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,22 +9,22 @@ use crate::epoch::Epoch;
 use crate::id::{Millis, TaskNo, WorkerId};
 use crate::task::TaskKind;
 
-/// A task and where it stands.
+/// A task with its lease and retry state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Task {
     pub kind: TaskKind,
     pub epoch: Epoch,
     pub attempts: u16,
     pub stage: TaskStage,
-    /// When it was last given out.
+    /// The time of the most recent assignment.
     #[serde(default)]
     pub assigned_at: Millis,
-    /// Why it is tried again, as long as it is.
+    /// The failure for which the task is being retried.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_failure: Option<Failure>,
 }
 
-/// Set and left by `apply` alone, durable in the log.
+/// The progress of a task, as recorded in the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TaskStage {
     Waiting {
@@ -34,21 +34,22 @@ pub enum TaskStage {
         worker: WorkerId,
     },
     Done,
-    /// Made pointless by the job's end.
+    /// No longer needed, for example because the job is ending.
     Dropped,
 }
 
-/// The open tasks, so that a tick doesn't walk those that are done: comparing a large database has
-/// as many as ranges. Derived from the tasks.
+/// An index of the unfinished tasks, so that a leader tick need not scan finished ones. A large
+/// verification has one task per range.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct OpenTasks {
-    /// Each behind its table's turn: those of the largest tables come first.
+    /// Waiting tasks, ordered by table rank so that those of the largest tables come first.
     pub waiting: BTreeSet<(u32, TaskNo)>,
     pub by_worker: BTreeMap<WorkerId, BTreeSet<TaskNo>>,
 }
 
 impl OpenTasks {
-    /// Enters (`add`) or removes a task by its present stage; `turn` is its table's.
+    /// Adds a task to the index or removes it, according to its current stage. `turn` is its
+    /// table's scheduling rank.
     pub(crate) fn put(&mut self, no: TaskNo, task: &Task, turn: u32, add: bool) {
         match task.stage {
             TaskStage::Waiting { .. } => {
@@ -65,14 +66,14 @@ impl OpenTasks {
         }
     }
 
-    /// Those that run, then those that wait.
+    /// Returns the leased tasks, followed by the waiting ones.
     pub(crate) fn iter(&self) -> impl Iterator<Item = TaskNo> + '_ {
         let leased = self.by_worker.values().flatten();
         leased.chain(self.waiting.iter().map(|(_, no)| no)).copied()
     }
 }
 
-/// Puts one into a set (`add`), or takes it out.
+/// Inserts `one` into the set if `add` is true, and otherwise removes it.
 pub(super) fn flip<T: Ord>(set: &mut BTreeSet<T>, one: T, add: bool) {
     if add {
         set.insert(one);

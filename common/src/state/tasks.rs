@@ -1,4 +1,5 @@
-//! The tasks of a job's phases: which are added, and whether a phase's are done.
+//! Creates the tasks of each phase (keys, foreign keys, objects, verification) and determines when
+//! a phase's tasks are done.
 
 use crate::change::Mark;
 use crate::digest::Digest;
@@ -29,7 +30,7 @@ impl Job {
         self.tasks.push(task);
     }
 
-    /// Not for those that are left out: what is there of them isn't one moment's.
+    /// Adds a task for each table except suspended ones, whose target rows are not consistent.
     pub(super) fn add_for_tables(&mut self, kind: impl Fn(TableNo) -> TaskKind) {
         for table in (0..self.totals.len() as u32).map(TableNo) {
             if !self.apart.aside.contains_key(&table) {
@@ -44,11 +45,11 @@ impl Job {
         }
     }
 
-    /// Reads a table again, in parts if it is large: more than one worker can, and a lost one costs
-    /// less.
+    /// Adds the tasks that read a table again. A large table is split, so that workers share it and
+    /// a lost worker costs less.
     pub(super) fn add_verify_of(&mut self, table: TableNo, at_source: bool) {
         let archived = { self.plan.iter() }.any(|plan| plan.target.archive.is_some());
-        // An archive knows its objects by the partitions that have written them.
+        // An archive indexes its files by the partition that wrote them.
         let parts = if archived && !at_source {
             self.runs_of(table)
         } else {
@@ -66,7 +67,7 @@ impl Job {
         if parts.len() < 2 {
             let expected = self.totals[table.0 as usize].digest;
             let wanted = self.parts_wanted(table);
-            // Of a table that others have made, the plan may not know the keys.
+            // The plan may not know the keys of a table that the job did not create.
             let can_be_cut = wanted > 1 && !at_source && !archived && self.spec.makes_tables();
             let cut = can_be_cut.then(|| Box::new(TargetCut::Wanted(wanted)));
             return self.add_task(verify(expected, None, cut));
@@ -79,7 +80,8 @@ impl Job {
         }
     }
 
-    /// A task for each range between the target's own bounds, in place of the one for the whole table.
+    /// Replaces a whole-table verification with one task per range between key bounds sampled on
+    /// the target.
     pub(super) fn add_verify_between(&mut self, table: TableNo, found: &KeySample) {
         let totals = &mut self.totals[table.0 as usize];
         totals.unread = found.bounds.len() as u32 + 1;
@@ -98,22 +100,22 @@ impl Job {
         }
     }
 
-    /// In how many parts a table of this size is read again.
+    /// Returns the number of verification tasks that the table's size calls for.
     fn parts_wanted(&self, table: TableNo) -> u32 {
         let each = (self.spec.partition_bytes / 4).max(1);
         let wanted = self.totals[table.0 as usize].bytes.div_ceil(each);
         wanted.min(u64::from(VERIFY_PARTS_MAX)) as u32
     }
 
-    /// Some partitions each, as many as the table's size asks for; none if a partition's rows are
-    /// not a range of the end that is read.
+    /// Groups a table's partitions into runs for verification. Returns none if the partitions are
+    /// not key ranges on the side being read.
     pub(super) fn parts_of(&self, table: TableNo, at_source: bool) -> Vec<Part> {
         let Some(plan) = &self.plan else {
             return Vec::new();
         };
         let altered = |mark: &Mark| mark.altered.contains_key(&table);
         if self.followed.as_ref().is_some_and(altered) {
-            // The cuts are those of the table that it was.
+            // The key bounds predate the table's alteration.
             return Vec::new();
         }
         if !at_source && !crate::verify::plan::reads_alike(plan, plan.table(table)) {
@@ -122,7 +124,8 @@ impl Job {
         self.runs_of(table)
     }
 
-    /// Runs of a table's partitions, as many as its size asks for; none if one is enough.
+    /// Divides a table's partitions into consecutive runs according to its size. Returns none if
+    /// one task is enough.
     fn runs_of(&self, table: TableNo) -> Vec<Part> {
         let (first, end) = self.planned_of(table);
         let partitions = end - first;
@@ -143,14 +146,15 @@ impl Job {
         all
     }
 
-    /// Rows that were at the target before (append) are in no digest of ours.
+    /// Returns whether the job verifies its result. It cannot in append mode, because existing
+    /// target rows are in no digest.
     pub(crate) fn is_verifiable(&self) -> bool {
         let ours = self.spec.target_mode != TargetMode::Append || self.spec.has_rows();
         self.spec.verify == VerifyMode::Full && ours
     }
 
-    /// The primary key of a table that is whole, at a target that is filled faster without it. An archive has
-    /// all keys in its schema.
+    /// Adds the task that builds a fully copied table's primary key, on targets that load faster
+    /// without it. An archive only records keys in its schema.
     pub(super) fn add_key(&mut self, table: TableNo) {
         let totals = &self.totals[table.0 as usize];
         let Some(plan) = &self.plan else { return };
@@ -164,8 +168,8 @@ impl Job {
         }
     }
 
-    /// Whether a table of an archive is as it is to stay: its indexes are in the schema, nothing was written to
-    /// it that its files lack, and it has no counter that has moved since.
+    /// Returns whether an archived table needs no index task, because it has no changes to merge
+    /// and no auto-increment value to update.
     pub(super) fn is_archived_whole(&self, table: TableNo) -> bool {
         let archived = { self.plan.as_ref() }.filter(|plan| plan.target.archive.is_some());
         archived.is_some_and(|plan| {
@@ -176,7 +180,8 @@ impl Job {
         })
     }
 
-    /// Foreign keys need every table's unique keys. False if there are none to add, or they were.
+    /// Adds the foreign key tasks, which require all unique keys. Returns false if there are none
+    /// or they were already added.
     pub(super) fn add_foreign_keys(&mut self) -> bool {
         if self
             .live_tasks()
@@ -185,7 +190,8 @@ impl Job {
             return false;
         }
         let plan = self.plan.clone().expect("indexing follows planning");
-        // Of a reload they are checked when its rows are at the same position as the others'.
+        // A reload's foreign keys are validated once its rows are at the same position as the other
+        // tables.
         let later = self.spec.reload.is_some() && plan.target.engine.facts().keys.are_checked;
         let archived = plan.target.archive.is_some();
         if archived || self.spec.has_rows() || later || !self.apart.aside.is_empty() {
@@ -201,8 +207,8 @@ impl Job {
         any
     }
 
-    /// Views and triggers come last: they see the tables as they will stay. False if there are none
-    /// to add, or they were.
+    /// Adds the tasks for views, triggers and large objects, which come after the tables are final.
+    /// Returns false if there are none or they were already added.
     pub(super) fn add_objects(&mut self) -> bool {
         let plan = self.plan.as_ref().expect("indexing follows planning");
         let none = !self.spec.grants
@@ -235,7 +241,7 @@ impl Job {
             .any(|task| matches!(task.kind, TaskKind::Settle { .. }))
     }
 
-    /// What was found of a range stays found.
+    /// Drops all tasks except finished range tasks, whose results stay valid.
     pub(super) fn drop_tasks(&mut self) {
         for task in &mut self.tasks {
             if task.stage != TaskStage::Done || task.kind.range().is_none() {
@@ -245,7 +251,7 @@ impl Job {
         self.index.tasks = OpenTasks::default();
     }
 
-    /// Changes where a task stands and keeps the index true.
+    /// Sets a task's stage and updates the index.
     pub(super) fn restage_task(&mut self, no: TaskNo, stage: TaskStage) {
         let task = &mut self.tasks[no.0 as usize];
         self.index.put_task(no, task, false);
@@ -253,7 +259,7 @@ impl Job {
         self.index.put_task(no, task, true);
     }
 
-    /// Every task is done, and while copying every partition is committed.
+    /// Returns whether all tasks are done and, in the Copying phase, all partitions are committed.
     pub(super) fn step_is_done(&self) -> bool {
         let copying = self.phase == Phase::Copying && self.ending.is_none();
         let committed = self.index.committed as usize == self.partitions.len();

@@ -1,5 +1,5 @@
-//! What holds a job back, as far as it lasts: in the journal for people, and in the state for the next
-//! leader, who goes on with "since when".
+//! Records the reasons for sustained throttling, as events for users and in the state so that a new
+//! leader knows when each began.
 
 use crate::id::JobId;
 use crate::state::{Applied, Event, EventKind, Rejected, State};
@@ -40,7 +40,7 @@ impl State {
         Ok(Applied::Done)
     }
 
-    /// Events, the newest first.
+    /// Returns the events, newest first.
     pub(crate) fn newest_events(&self) -> impl Iterator<Item = &Event> {
         self.events.iter().rev()
     }

@@ -1,11 +1,11 @@
-//! Workers: registered, draining, lost.
+//! Worker membership: registration, draining, and releasing the leases of lost workers.
 
 use serde::{Deserialize, Serialize};
 
 use crate::id::{JobId, Millis, PartitionNo, TaskNo, WorkerId};
 use crate::state::{Applied, EventKind, Rejected, Stage, State, TaskStage, WorkerHello};
 
-/// One life of one worker process.
+/// A registered worker process. A restarted process registers as a new worker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Worker {
     pub hello: WorkerHello,
@@ -89,8 +89,9 @@ impl State {
         Ok(Applied::Done)
     }
 
-    /// Takes every lease of `worker` away. What is prepared for good (or decided) stays so,
-    /// without an owner; a held transaction died with its session and is copied again.
+    /// Revokes the job's leases held by `worker` and returns their number. Durably prepared and
+    /// decided transactions remain, without an owner. A transaction that was only held open is
+    /// lost, and its partition is copied again.
     fn free_leases(&mut self, id: JobId, worker: WorkerId) -> u32 {
         let now = self.now;
         let job = self.jobs.get_mut(&id).expect("the job id was just listed");
@@ -111,8 +112,8 @@ impl State {
                         now,
                     );
                 }
-                // What was begun goes first: its transaction may hold locks in the target until a
-                // next owner ends it, and nobody should wait for a lost worker's share twice.
+                // Reassign started partitions first: their transactions may hold locks on the
+                // target until a new owner resolves them.
                 _ => job.give_up(*no, Millis(0)),
             }
         }

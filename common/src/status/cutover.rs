@@ -1,5 +1,5 @@
-//! What people and scripts see of a cutover: who has the authority, where the last round stands, and the
-//! way back.
+//! Cutover status of a job: the active side, the progress of the latest cutover attempt, and
+//! reverse replication.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,60 +12,60 @@ use crate::status::follow_status;
 use crate::task::TaskKind;
 use crate::view::ClusterView;
 
-/// Part of a [`crate::status::JobStatus`], once a cutover was asked for.
+/// The cutover section of a [`JobStatus`]. Present once a cutover has been requested.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct CutoverStatus {
-    /// Where applications write.
+    /// The active side, to which applications write.
     pub authority: Side,
-    /// From 1; the last one that was begun.
+    /// Number of the latest cutover attempt, starting at 1.
     pub round: u32,
     pub to: Side,
     pub dry_run: bool,
     pub step: Step,
     pub step_since_ms: Millis,
-    /// Steps that are over.
+    /// Durations of the finished steps.
     pub took: Vec<StepTook>,
-    /// Everything that could be in the way, with its figure.
+    /// Results of the pre-cutover checks, with their measured values.
     pub checks: Vec<Check>,
-    /// About how long writes would stand; None = not known now.
+    /// Estimated write downtime. `None` if it cannot be estimated at present.
     pub estimated_stop_ms: Option<u64>,
-    /// How long they did.
+    /// Measured write downtime.
     pub stopped_ms: Option<u64>,
     pub failure: Option<Failure>,
-    /// Why the present step is tried again.
+    /// The error because of which the current step is being retried.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tried_again: Option<Failure>,
-    /// What its user has to do now, since nobody else can.
+    /// Instructions for a manual action that the cutover is waiting for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by_hand: Option<String>,
     pub reverse: Option<ReverseStatus>,
-    /// Of a round that only looked: the last that did more.
+    /// For a dry run, the status of the latest real cutover attempt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last: Option<Box<CutoverStatus>>,
 }
 
-/// A step that is over.
+/// Duration of a finished cutover step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StepTook {
     pub step: Step,
     pub ms: u64,
 }
 
-/// The stream that feeds the side without the authority: the way back.
+/// Status of reverse replication, which keeps the inactive side up to date for a failback.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ReverseStatus {
-    /// The job that it is.
+    /// Name of the reverse replication job.
     pub job: String,
     pub phase: Phase,
-    /// The side that it feeds.
+    /// The side to which changes are applied.
     pub feeds: Side,
     pub lag_ms: Option<u64>,
-    /// Since when the way back is closed, and why.
+    /// Time at which reverse replication failed or was cancelled, which makes failback unavailable.
     pub closed_since_ms: Option<Millis>,
     pub failure: Option<Failure>,
 }
 
-/// None where none was ever asked for.
+/// Returns the job's cutover status, or `None` if no cutover was ever requested.
 pub fn cutover_status(
     state: &State,
     id: JobId,
@@ -111,12 +111,14 @@ fn round(
     }
 }
 
-/// With what its user can do about it.
+/// Returns the error of the cutover step that is being retried. Adds a remedy if the new active
+/// side may be permanently unavailable.
 fn tried_again(job: &Job, cutover: &Cutover) -> Option<Failure> {
     if !job.is_cutting_over() && !job.complete {
         return None;
     }
-    // Whoever follows may have failed long ago.
+    // Of the running tasks, consider only cutover steps: the CDC task's last failure may be long
+    // past.
     let steps = job.leased_tasks();
     let steps = steps.filter(|(_, task)| matches!(task.kind, TaskKind::Cutover(_)));
     let mut tasks = job.waiting_tasks().chain(steps);
@@ -151,7 +153,7 @@ fn reverse(
         return None;
     }
     let (stream, of) = state.stream_of(id)?;
-    // What it has begun there is still being ended.
+    // A failed job enters the Failed phase only after its open transactions are resolved.
     let fails = of.ending == Some(Ending::Failed);
     let closed = fails || matches!(of.phase, Phase::Failed | Phase::Cancelled);
     let mut failure = of.failure.clone();

@@ -1,12 +1,12 @@
-//! What happened, as JSON for people and scripts.
+//! Converts cluster events to the JSON objects that `sterna events` prints.
 
 use serde_json::Value;
 
 use crate::id::WorkerId;
 use crate::state::{Event, EventKind, State};
 
-/// One event as a flat JSON object: `{"seq", "at_ms", "job", "event": "prepared", ...}` with the
-/// fields of its kind beside these; a worker's number and its name.
+/// Returns an event as a flat JSON object: `seq`, `at_ms`, `job`, `event`, and the fields of the
+/// event's kind. Events that have a worker ID also get `worker_name`.
 pub fn event_line(state: &State, event: &Event) -> serde_json::Value {
     let job = event.job.map(|id| match state.job(id) {
         Some(job) => job.spec.name.clone(),
@@ -36,7 +36,8 @@ pub fn event_line(state: &State, event: &Event) -> serde_json::Value {
     Value::Object(line)
 }
 
-/// What people call a worker; one that is gone is known by the word of its loss, which came later.
+/// Returns a worker's name. For a worker that is no longer registered, the name comes from its
+/// `WorkerLost` event at or after `seq`.
 fn name_of(state: &State, seq: u64, id: WorkerId) -> Option<String> {
     if let Some(worker) = state.worker(id) {
         return Some(worker.hello.name.clone());

@@ -1,4 +1,5 @@
-//! What people and scripts see of a job whose source keeps living.
+//! CDC status of a job: stage, position, lag, throughput, and notes about tables that are not being
+//! replicated.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,60 +16,60 @@ use crate::state::{Intent, Job, Phase, Task, TaskStage};
 use crate::task::{FollowTo, TaskKind};
 use crate::view::{ChangeRates, ClusterView, FollowSeen};
 
-/// Where following stands.
+/// The stage that a job's CDC has reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FollowStage {
-    /// The source isn't asked to keep its log yet, or is being asked.
+    /// The start position in the source's change log has not been established yet.
     Securing,
-    /// It keeps its log; rows are copied.
+    /// The source retains its change log from the start position while the initial copy runs.
     Secured,
-    /// What was written while copying is being replayed.
+    /// Changes made during the initial copy are being replayed.
     Replaying,
-    /// Changes are applied as they come.
+    /// Changes are applied continuously.
     Following,
-    /// What the log held when the job was completed is being applied.
+    /// Changes logged before `sterna complete` was run are being applied.
     Finishing,
-    /// The target stands for a position and is not moved any more, or not now.
+    /// No changes are being applied; the target stays at its last position.
     Standing,
 }
 
-/// Part of a [`crate::status::JobStatus`]. Figures of a running task are of this moment and None
-/// where no task runs.
+/// The CDC section of a [`JobStatus`]. Live measurements are `None` while no CDC task is running.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct FollowStatus {
     pub mode: FollowMode,
     pub stage: FollowStage,
-    /// P0.
+    /// The CDC start position, established before the initial copy.
     pub secured_position: Option<String>,
-    /// What the target stands for, as last heard.
+    /// The last reported source position (LSN, GTID) up to which changes are applied.
     pub position: Option<String>,
-    /// Age of the oldest change that isn't applied.
+    /// Replication lag: the age of the oldest unapplied change.
     pub lag_ms: Option<u64>,
-    /// Of the source's log, before us.
+    /// Bytes of the source's change log that remain to be processed.
     pub lag_bytes: Option<u64>,
-    /// What the source may still write before it removes what is needed; None = no bound, or not
-    /// known.
+    /// Bytes of change log that the source can still write before it purges entries that the job
+    /// needs. `None` if unlimited or unknown.
     pub headroom_bytes: Option<u64>,
     pub headroom_ms: Option<u64>,
-    /// Since the running task began.
+    /// Changes read since the running CDC task started.
     pub read: ChangeCounts,
     pub applied: ChangeCounts,
     pub read_per_second: ChangeRates,
     pub applied_per_second: ChangeRates,
-    /// The target shows whole source transactions.
+    /// True if the target is transactionally consistent: it reflects only whole source
+    /// transactions.
     pub caught_up: bool,
-    /// Since when it is in sync as well.
+    /// Time since which the target has been both consistent and in sync.
     pub caught_up_since_ms: Option<Millis>,
-    /// It is where the source is, but for moments.
+    /// True if the target is at most moments behind the source.
     #[serde(default)]
     pub in_sync: bool,
-    /// `sterna complete` was asked for.
+    /// True once `sterna complete` has been requested.
     pub completing: bool,
     pub warning: Option<String>,
 }
 
-/// None for a job that doesn't follow.
+/// Returns the job's CDC status, or `None` if the job does not use CDC.
 pub fn follow_status(id: JobId, job: &Job, view: Option<&ClusterView>) -> Option<FollowStatus> {
     let mode = job.plan.as_ref()?.follow;
     if mode == FollowMode::Off {
@@ -82,11 +83,13 @@ pub fn follow_status(id: JobId, job: &Job, view: Option<&ClusterView>) -> Option
     let (read_per_second, applied_per_second) = seen.map(FollowSeen::rates).unwrap_or_default();
     let recorded = job.followed.as_ref().map(|mark| mark.position.to_string());
     let said = progress.map(|p| p.position.clone());
-    // A task that fails and is given out again has no word for a while; time goes on.
+    // A task that failed and is being reassigned reports nothing for a while, but the lag keeps
+    // growing.
     let waits = job.intent == Intent::Run && open_task(job).is_some();
     let unsaid = || view.filter(|_| waits)?.lag_since(id);
     let stage = stage(job);
-    // A replay over the copy may have nothing left to read, and the target still lacks its keys.
+    // The replay after the initial copy may have no changes left to read while the target still
+    // lacks its keys.
     let in_sync =
         stage != FollowStage::Replaying && progress.is_some_and(FollowProgress::is_in_sync);
     Some(FollowStatus {
@@ -110,7 +113,7 @@ pub fn follow_status(id: JobId, job: &Job, view: Option<&ClusterView>) -> Option
     })
 }
 
-/// The follow task of a job that isn't done.
+/// Returns the job's unfinished CDC task.
 fn open_task(job: &Job) -> Option<(crate::id::TaskNo, &Task)> {
     job.tasks().find(|(_, task)| {
         let open = !matches!(task.stage, TaskStage::Done | TaskStage::Dropped);
@@ -128,7 +131,7 @@ fn running(id: JobId, job: &Job) -> Option<Lease> {
     })
 }
 
-/// What its worker says of a follow task.
+/// Returns the progress that a worker last reported for the CDC task with this lease.
 pub fn progress_of(view: &ClusterView, lease: Lease) -> Option<&FollowProgress> {
     let of_workers = view.workers.values().flat_map(|worker| &worker.progress);
     let said: Option<&Progress> = of_workers
@@ -153,7 +156,8 @@ fn stage(job: &Job) -> FollowStage {
     }
 }
 
-/// Tables that aren't followed as the others are, and why.
+/// Returns a note, with the reason, for each table that is not replicated normally: suspended,
+/// dropped, new, or failed to reload.
 pub(super) fn apart(job: &Job) -> Vec<String> {
     let Some(plan) = &job.plan else {
         return Vec::new();
@@ -218,7 +222,7 @@ pub(super) fn apart(job: &Job) -> Vec<String> {
     notes
 }
 
-/// Of a table that came to the source.
+/// Returns the note for a table that was created on the source after the job was planned.
 fn newcomer(job: &Job, table: &str) -> String {
     let state = match job.not_reloaded.get(table) {
         Some(failure) => format!("could not be copied: {}", failure.what),
@@ -233,7 +237,8 @@ fn newcomer(job: &Job, table: &str) -> String {
     format!("{table} was created on the source after the job was planned and {state}; {way}")
 }
 
-/// Foreign keys to a table that stands still at the target: newer rows may break them.
+/// Returns advice to drop the foreign keys that reference `parent`, a table that is no longer
+/// replicated, because new child rows may violate them. Empty if there are none.
 fn referring(plan: &Plan, parent: &TableSchema) -> String {
     let mut keys = Vec::new();
     for table in plan.tables.iter().map(|table| &table.target) {
@@ -252,7 +257,7 @@ fn referring(plan: &Plan, parent: &TableSchema) -> String {
     )
 }
 
-/// What holds following up, if anything is known.
+/// Returns the error or warning that is delaying replication, if any.
 pub(super) fn limited_by(job: &Job, follow: Option<&FollowStatus>) -> Option<String> {
     let follow = follow.filter(|_| !job.phase.is_ended())?;
     if let Some((_, task)) = open_task(job)

@@ -1,4 +1,4 @@
-//! What holds a job up, in words.
+//! Describes the bottleneck of a job and the locks or retries that the job is waiting for.
 
 use std::collections::BTreeSet;
 
@@ -9,10 +9,11 @@ use crate::status::FollowStatus;
 use crate::task::TaskKind;
 use crate::view::ClusterView;
 
-/// What limits a job while no worker has joined.
+/// The bottleneck reported while no worker has joined the cluster.
 pub const NO_WORKER: &str = "no worker is available: start one with `sterna worker`";
 
-/// Whom units of the job wait for, as their workers say; else what failed and is tried again.
+/// Describes the blockers that workers report for the job's work units or, if there are none, a
+/// pending retry.
 pub fn waits_for(id: JobId, job: &Job, view: Option<&ClusterView>) -> Option<String> {
     if job.phase.is_ended() {
         return None;
@@ -26,7 +27,7 @@ pub fn waits_for(id: JobId, job: &Job, view: Option<&ClusterView>) -> Option<Str
     if !named.is_empty() {
         return Some(Vec::from_iter(named).join("; "));
     }
-    // What follows says so itself.
+    // Retries of the CDC task are reported as the job's bottleneck instead.
     let again = job.tasks().find_map(|(_, task)| match &task.stage {
         TaskStage::Waiting { .. } if !matches!(task.kind, TaskKind::Follow { .. }) => {
             task.last_failure.as_ref()
@@ -36,7 +37,7 @@ pub fn waits_for(id: JobId, job: &Job, view: Option<&ClusterView>) -> Option<Str
     Some(format!("a retry after {again}"))
 }
 
-/// What takes most of the time, or keeps it from going on at all.
+/// Describes why the job cannot run, or else the activity on which workers spend the most time.
 pub fn limited_by(
     job: &Job,
     follow: Option<&FollowStatus>,
@@ -53,7 +54,7 @@ pub fn limited_by(
         return Some("paused".to_owned());
     }
     let total = busy.source_ms + busy.target_ms + busy.decision_ms;
-    // Whoever is in sync waits for the source to have something to say.
+    // A job that is in sync is only waiting for new changes, which is not a bottleneck.
     let idle = follow.is_some_and(|follow| follow.in_sync);
     if !matches!(job.phase, Phase::Copying | Phase::Following) || total == 0 || idle {
         return None;

@@ -1,4 +1,5 @@
-//! What is proven of a copy, table by table, and by what.
+//! Reports how each table of a migration was verified, and collects the notes shown with a job's
+//! status.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,20 +9,22 @@ use crate::state::{Job, SourceProof, TableTotals};
 use crate::value::Held;
 use crate::verify::since;
 
-/// What a table's rows at the target were found equal to.
+/// The data against which a target table was verified.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TableProof {
-    /// Nothing is proven, or not yet.
+    /// The table has not been verified.
     #[default]
     None,
-    /// The source's rows, which were read again.
+    /// The target matches a second read of the source table.
     Compared,
-    /// The rows that were copied; the source's server says that they are those it has.
+    /// The target matches the copied rows, and write detection shows that the source table has not
+    /// changed since.
     Unchanged,
-    /// The rows that were copied; whether the source still has them was not to be asked.
+    /// The target matches the copied rows. The source table may have changed since.
     AsCopied,
-    /// The rows of a consistent snapshot, after which the source may have been written to.
+    /// The target matches a consistent snapshot of the source, which may have been written to
+    /// afterwards.
     Snapshot,
 }
 
@@ -39,7 +42,7 @@ pub(super) fn of(job: &Job, table: TableNo, totals: &TableTotals) -> TableProof 
     }
 }
 
-/// Columns of which a comparison sees only whether they are NULL.
+/// Returns the columns for which verification checks only whether values are NULL.
 pub(super) fn uncompared_columns(table: &TablePlan) -> Vec<String> {
     let held = table.held().into_iter();
     let skipped = held.filter(|(_, held)| matches!(held, Held::Otherwise));
@@ -47,7 +50,7 @@ pub(super) fn uncompared_columns(table: &TablePlan) -> Vec<String> {
     columns.map(|column| column.name.clone()).collect()
 }
 
-/// What the plan says, and what came of it since.
+/// Returns the plan's notes, followed by the notes that arose while the job ran.
 pub(super) fn notes(job: &Job) -> Vec<String> {
     let planned = job.plan.as_ref().map(|plan| plan.notes.clone());
     let mut notes = planned.unwrap_or_default();

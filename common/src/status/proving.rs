@@ -1,4 +1,4 @@
-//! What a job that compares or repairs says.
+//! Results of `verify` and `repair` jobs, and the exit status of completed jobs.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,25 +7,26 @@ use crate::job::{Purpose, VerifyMode};
 use crate::state::Job;
 use crate::verify::{Counts, Difference, SchemaDifference, TableRange, TableVerdict};
 
-/// What a job that compares or repairs has found so far; whole once the job is Completed.
+/// Differences that a `verify` or `repair` job has found so far. Final once the job has completed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct VerifyStatus {
-    /// By table, as [`crate::status::JobStatus::tables`].
+    /// Result for each table, in the order of [`JobStatus::tables`].
     pub tables: Vec<TableVerdict>,
     pub schema: Vec<SchemaDifference>,
-    /// Ranges with differences, with what is needed to repair them.
+    /// Key ranges that contain differences, with the information needed to repair them.
     pub differing: Vec<DifferingStatus>,
-    /// Rows that differ and aren't told in `differing`: the lists are bounded, the counts aren't.
+    /// Number of differing rows that are counted but not listed in `differing`, because the lists
+    /// are limited in length.
     pub untold: u64,
-    /// The job left ranges out (`--sample`).
+    /// True if only a sample of the key ranges was compared (`--sample`).
     pub sampled: bool,
     pub dry_run: bool,
-    /// Only the keys and the columns that match these patterns were compared; empty = no such selection.
+    /// If not empty, only the keys and the columns that match these patterns were compared.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub selected_columns: Vec<String>,
 }
 
-/// One range that differs.
+/// A key range in which source and target differ.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct DifferingStatus {
     #[serde(flatten)]
@@ -73,10 +74,11 @@ fn counts(job: &Job) -> Counts {
     all
 }
 
-/// What a Completed job ends with: the worst of what it found.
+/// Returns the exit status of a completed job, determined by its most severe verification result.
 pub(super) fn exit_code(job: &Job) -> u8 {
     if job.spec.purpose.is_migration() {
-        // Appended rows cannot be told from those that the target had. A cutover has its own verification.
+        // Appended rows cannot be distinguished from the target's existing rows. A cutover has its
+        // own verification.
         let skipped = job.spec.verify == VerifyMode::Full
             && !job.is_verifiable()
             && job.stream.is_none()

@@ -1,4 +1,5 @@
-//! How a job is held to its limits, for people and scripts.
+//! Throttling status of a job: its settings, its current speed, and the reasons for which it is
+//! throttled.
 
 use std::collections::BTreeMap;
 
@@ -10,23 +11,25 @@ use crate::state::{Intent, Job, State};
 use crate::throttle::{Ahead, Gate, Reason, ahead};
 use crate::view::ClusterView;
 
-/// Part of a [`crate::status::JobStatus`].
+/// The throttling section of a [`JobStatus`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ThrottleStatus {
-    /// What holds the job back now, the strongest first.
+    /// Current reasons for throttling, most severe first.
     pub reasons: Vec<Reason>,
-    /// Of its full speed, as far as load and checks allow it; a rate is in `settings`.
+    /// Percentage of full speed that load limits and checks allow. Does not reflect rate limits,
+    /// which are in `settings`.
     pub speed_percent: u32,
-    /// The same for following, which is held back last.
+    /// Percentage of full speed allowed for CDC, which is throttled only as a last resort.
     pub follow_percent: u32,
-    /// What `max_rate` and the windows allow within the next week.
+    /// Rate limits and pauses that `max_rate` and the time windows impose during the next week.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ahead: Vec<Ahead>,
-    /// By the keys of a job file.
+    /// Throttling settings, by job-file key.
     pub settings: BTreeMap<String, String>,
 }
 
-/// None where no limit is set and nothing holds the job back.
+/// Returns the job's throttling status, or `None` if the job has ended, or has default settings and
+/// is not being throttled.
 pub fn throttle_status(
     state: &State,
     id: JobId,
@@ -62,7 +65,8 @@ pub fn throttle_status(
     })
 }
 
-/// In one sentence: `source: Threads_running 61 of 60, since 12 s (at 35 % of its speed)`.
+/// Describes in one sentence why the job is throttled, for how long, and to what percentage of full
+/// speed.
 pub fn held_back(
     state: &State,
     job: &Job,

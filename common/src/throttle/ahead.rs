@@ -1,4 +1,5 @@
-//! Rates and pauses, now and as they come with the clock, so that the estimate of an end counts with them.
+//! Forecasts the rate limits and pauses of the next week, so that the estimated completion time
+//! accounts for them.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,7 +7,7 @@ use super::week::Week;
 use super::{Rate, Throttle};
 use crate::id::Millis;
 
-/// What `max_rate` and the windows allow from a moment on.
+/// The rate limit or pause that `max_rate` and the time windows impose from `from_ms` on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ahead {
     pub from_ms: Millis,
@@ -16,7 +17,8 @@ pub struct Ahead {
     pub paused: bool,
 }
 
-/// From now on for a week; empty where neither is set.
+/// Returns the limits in effect from `now` for one week. Empty if neither `max_rate` nor a time
+/// window is set.
 pub fn ahead(settings: &Throttle, now: Millis) -> Vec<Ahead> {
     if settings.windows.is_empty() && settings.max_rate.is_free() {
         return Vec::new();
@@ -38,7 +40,8 @@ pub fn ahead(settings: &Throttle, now: Millis) -> Vec<Ahead> {
     ahead
 }
 
-/// How long `rows` of `row_bytes` each take at `rate` a second with what is ahead, in milliseconds; None = no end in sight.
+/// Estimates the milliseconds needed to copy `rows` rows of `row_bytes` each at `rate` rows per
+/// second, subject to the scheduled limits. Returns `None` if the copy would never finish.
 pub fn time_left(
     ahead: &[Ahead],
     now: Millis,
@@ -87,18 +90,18 @@ mod tests {
             span(11_000, None, true),
             span(61_000, Some(50), false),
         ];
-        // 10 s at 100, a pause of 50 s, and the rest at 50.
+        // 10 s at 100 rows/s, a pause of 50 s, then 50 rows/s.
         assert_eq!(time_left(&ahead, now, (900, 10.0), 100.0), Some(9_000));
         assert_eq!(time_left(&ahead, now, (1_100, 10.0), 100.0), Some(62_000));
         assert_eq!(time_left(&ahead, now, (1_100, 10.0), 0.0), None);
         assert_eq!(time_left(&ahead[..2], now, (1_100, 10.0), 100.0), None);
-        // A rate that was just set holds for all that is left, however fast it was before.
+        // A new rate limit applies to all remaining rows, regardless of the earlier speed.
         let mut settings = Throttle::default();
         assert!(super::ahead(&settings, now).is_empty());
         settings.max_rate.rows = Some(50);
         let limited = super::ahead(&settings, now);
         assert_eq!(time_left(&limited, now, (900, 10.0), 100.0), Some(18_000));
-        // Of rows and bytes, what allows less.
+        // The stricter of the row limit and the byte limit applies.
         for (bytes, ms) in [(5_000, 18_000), (100, 90_000)] {
             settings.max_rate.bytes = Some(bytes);
             let limited = super::ahead(&settings, now);

@@ -1,4 +1,5 @@
-//! Amounts as people write them: `50k/s`, `200MB/s`, `2.5s`, `60`.
+//! Parses and formats the rates, durations and metric values in throttling settings: `50k/s`,
+//! `200MB/s`, `2.5s`, `60`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,17 +8,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::size::parse_bytes;
 
-/// A figure of a server, or its limit, in thousandths.
+/// The value of a server metric, or a limit on it, as a fixed-point number in thousandths.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Level(pub u64);
 
 impl Level {
-    /// How many thousandths of `most` it is.
+    /// Returns the ratio of this value to the limit `most`, in thousandths.
     pub fn of(self, most: Level) -> u64 {
         match (self.0, most.0) {
             (0, _) => 0,
-            // Nothing is allowed, and there is something.
+            // Any positive value exceeds a limit of zero; count it as twice the limit.
             (_, 0) => 2_000,
             (now, most) => (u128::from(now) * 1_000 / u128::from(most)).min(1_000_000) as u64,
         }
@@ -28,7 +29,7 @@ impl FromStr for Level {
     type Err = String;
     fn from_str(text: &str) -> Result<Level, String> {
         let text = text.trim();
-        // A figure below nothing is none.
+        // Negative values count as zero.
         let below = text.strip_prefix('-').and_then(thousandths);
         let level = thousandths(text).or(below.map(|_| 0)).or(of_float(text));
         level
@@ -61,7 +62,7 @@ impl fmt::Display for Level {
     }
 }
 
-/// A decimal number in thousandths; digits beyond are cut off.
+/// Parses a decimal number into thousandths, truncating further digits.
 fn thousandths(text: &str) -> Option<u64> {
     let (whole, rest) = text.split_once('.').unwrap_or((text, "0"));
     let digits = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
@@ -73,21 +74,22 @@ fn thousandths(text: &str) -> Option<u64> {
     whole.checked_mul(1_000)?.checked_add(rest.parse().ok()?)
 }
 
-/// As servers print very small and very large floats: `1.5e-05`.
+/// Parses scientific notation such as `1.5e-05` into thousandths. Servers print very small and very
+/// large floats this way.
 fn of_float(text: &str) -> Option<u64> {
     let number: f64 = text.parse().ok()?;
     let is_one = text.contains(['e', 'E']) && number.is_finite();
     is_one.then_some((number * 1_000.0) as u64)
 }
 
-/// A number and its unit.
+/// Splits `text` into the leading number and its unit.
 fn split(text: &str) -> (&str, &str) {
     let at = text.find(|c: char| !c.is_ascii_digit() && c != '.');
     let (number, unit) = text.split_at(at.unwrap_or(text.len()));
     (number, unit.trim())
 }
 
-/// `50k/s`, `1.5M/s`, `800/s`.
+/// Parses a rate in rows per second, such as `50k/s`, `1.5M/s` or `800/s`.
 pub fn parse_rows_rate(text: &str) -> Result<u64, String> {
     let wrong = || format!("{text:?} is not a valid row rate; use a value such as \"50k/s\"");
     let (number, unit) = split(text.trim());
@@ -102,7 +104,7 @@ pub fn parse_rows_rate(text: &str) -> Result<u64, String> {
     above_nothing(rate)
 }
 
-/// `200MB/s`, `16MiB/s`.
+/// Parses a rate in bytes per second, such as `200MB/s` or `16MiB/s`.
 pub fn parse_bytes_rate(text: &str) -> Result<u64, String> {
     let wrong = || format!("{text:?} is not a valid byte rate; use a value such as \"200MB/s\"");
     let size = text.trim().strip_suffix("/s").ok_or_else(wrong)?;
@@ -117,7 +119,7 @@ fn above_nothing(rate: u64) -> Result<u64, String> {
     }
 }
 
-/// `2.5s`, `500ms`, `10m`, `1h`; in milliseconds.
+/// Parses a duration such as `2.5s`, `500ms`, `10m` or `1h` into milliseconds.
 pub fn parse_time(text: &str) -> Result<u64, String> {
     let wrong = || format!("{text:?} is not a valid duration; use a value such as \"5s\" or \"500ms\"");
     let (number, unit) = split(text.trim());
@@ -132,7 +134,7 @@ pub fn parse_time(text: &str) -> Result<u64, String> {
     Ok(number.checked_mul(factor).ok_or_else(wrong)? / 1_000)
 }
 
-/// `50k`, `1500`.
+/// Formats a count, with a `k` or `M` suffix if that is exact: `50k`, `1500`.
 pub fn short(number: u64) -> String {
     match number {
         n if n >= 1_000_000 && n % 1_000_000 == 0 => format!("{}M", n / 1_000_000),
@@ -161,7 +163,7 @@ pub fn bytes_rate(bytes: u64) -> String {
     }
 }
 
-/// Milliseconds as [`parse_time`] reads them.
+/// Formats milliseconds in the syntax that [`parse_time`] accepts.
 pub fn time(ms: u64) -> String {
     match ms {
         ms if ms >= 3_600_000 && ms % 3_600_000 == 0 => format!("{}h", ms / 3_600_000),

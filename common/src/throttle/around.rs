@@ -1,4 +1,7 @@
-//! What decisions about limits are made from.
+//! The inputs from which the leader makes its throttling decisions.
+//!
+//! They include the statement rates of workers in other processes. The monitoring worker cannot
+//! distinguish those statements from application traffic, so the leader subtracts them.
 
 use std::collections::BTreeMap;
 
@@ -6,21 +9,22 @@ use super::word::Obeyed;
 use crate::id::{Millis, WorkerId};
 use crate::state::State;
 
-/// The newest word of each worker, and when it came.
+/// The latest throttle report of each worker, with its arrival time.
 pub type Said = BTreeMap<WorkerId, (Millis, Obeyed)>;
 
-/// Statements a second of each worker, by server.
+/// Statements per second that each worker sends to each database server.
 pub type Statements = BTreeMap<WorkerId, BTreeMap<String, u64>>;
 
-/// What a decision is made from.
+/// Cluster state and worker reports on which one throttling decision is based.
 pub struct Around<'a> {
     pub now: Millis,
     pub term: u64,
     pub state: &'a State,
     pub said: &'a Said,
     pub statements: &'a Statements,
-    /// This leader has decided nothing yet.
+    /// True for the first decision of this leader's term.
     pub is_first: bool,
-    /// Workers may hold parts of rates that this leader hasn't heard of.
+    /// True if workers may still hold rate shares from an earlier leader that they have not
+    /// reported yet.
     pub unknown: bool,
 }

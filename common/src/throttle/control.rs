@@ -1,5 +1,7 @@
-//! One job, with the new copies of its tables, held to its limits: from what is set, what was answered and
-//! who works on it to what each worker may do.
+//! The throttle controller of one job and its reloads.
+//!
+//! Combines the job's settings, the load measurements and the current work assignment into a rate
+//! limit and a duty cycle (the fraction of time spent working) for each worker.
 
 use std::collections::BTreeMap;
 
@@ -18,55 +20,59 @@ use crate::id::{JobId, Millis, WorkerId};
 use crate::schema::TableRef;
 use crate::state::{Intent, Job, Phase};
 
-/// Work and following keep at least so many thousandths of their time.
+/// Minimum duty cycles, in thousandths, to which load limits can reduce bulk work and CDC.
 const WORK_FLOOR: u32 = 20;
 const FOLLOW_FLOOR: u32 = 100;
-/// Where somebody who must be asked doesn't answer.
+/// Duty cycle, in thousandths, while a configured metric or check is unavailable.
 const SLOW: u32 = 100;
-/// Following is held back only when holding back all else has not helped for this long.
+/// CDC is throttled only after throttling all other work has failed to relieve the load for this
+/// long.
 const FOLLOW_LAST_MS: u64 = 10_000;
-/// A stream that gets less isn't worth its connection: there are fewer of them then.
+/// Minimum rate that justifies a connection. A low rate limit reduces the number of parallel
+/// streams instead of slowing each below this rate.
 const STREAM_BYTES: u64 = 256 << 10;
-/// Small reads that nobody times any more say nothing.
+/// Automatic throttling is reset if no latency probe has been reported for this long.
 const PROBED_MS: u64 = 10_000;
-/// Until all workers have told a new leader twice what they send; one of them may be gone.
+/// Maximum time that a new leader waits for two statement counts from every worker. The wait is
+/// bounded because a worker may have died.
 const COUNTED_MS: u64 = 2_500;
-/// A worker that was silent for this long asks nobody.
+/// A worker that has not reported for this long is no longer used to monitor the load.
 const HEARD_MS: u64 = 2_000;
 
-/// See the module.
+/// Throttling state of one job and its reloads.
 #[derive(Clone, Debug)]
 pub struct Control {
     figures: Figures,
     work: Valve,
     follow: Valve,
     governor: Governor,
-    /// When the first small reads were heard of.
+    /// Time at which the first latency probe was received.
     first_look: Option<Millis>,
     probed: Option<Millis>,
     shares: Shares,
     rate: Rate,
-    /// When units last waited for it.
+    /// Time at which a worker last reported waiting for the rate limit.
     full: Option<Millis>,
-    /// Units that obey as work does.
+    /// Number of running work units that are throttled as bulk work.
     working: u32,
     gate: Gate,
-    /// Of one unit's time, in thousandths, so that all together keep to `gate.open`.
+    /// Duty cycle of one work unit, in thousandths, chosen so that all units together keep to the
+    /// job's duty cycle.
     each: u32,
-    /// Since when nothing but holding back following is left.
+    /// Time since which the load has stayed too high although bulk work cannot be reduced further.
     last_resort: Option<Millis>,
     observer: Option<WorkerId>,
     reasons: BTreeMap<Kind, Reason>,
     decided: Option<Millis>,
-    /// Milliseconds by reason, under this leader.
+    /// Milliseconds spent throttled during this leader's term, by reason.
     pub spent: BTreeMap<Kind, u64>,
     shape: Option<Shape>,
 }
 
-/// What is taken from the plan once.
+/// Table statistics that the controller reads once from the job's plan.
 #[derive(Clone, Debug)]
 struct Shape {
-    /// The largest table, for small reads.
+    /// The largest source table, which latency probes read.
     table: Option<TableRef>,
     row_bytes: u64,
 }
@@ -103,7 +109,7 @@ impl Control {
         self.reasons.values()
     }
 
-    /// `family`: the job itself first.
+    /// Recomputes the job's limits. `family` lists the job first, followed by its reloads.
     pub fn decide(&mut self, around: &Around<'_>, family: &[(JobId, &Job)]) {
         let Some((id, job)) = family.first() else {
             return;
@@ -122,7 +128,8 @@ impl Control {
         self.hear(around, *id);
         let pressure = self.figures.press(now, settings);
         if !settings.has_levels() {
-            // Opened step by step it would be slow for a while, and nothing could say why.
+            // No load limit is set. Reset at once: a gradual recovery would keep the job slow with
+            // no reason to report.
             (self.work, self.follow) = (Valve::new(WORK_FLOOR), Valve::new(FOLLOW_FLOOR));
         }
         self.working = family.iter().map(|(_, job)| working(job)).sum();
@@ -135,7 +142,8 @@ impl Control {
         }
     }
 
-    /// From where an earlier leader was: until somebody answers this one, what held the job back still does.
+    /// Restores the throttle reasons that the previous leader recorded. They stay in effect until
+    /// new measurements arrive.
     fn go_on(&mut self, now: Millis, settings: &Throttle, known: &Throttled) {
         self.figures.go_on(now, settings, known);
         let slows = |reason: &Reason| matches!(reason.reason, Kind::MaxLoad | Kind::ReplicaLag);
@@ -144,7 +152,8 @@ impl Control {
         }
     }
 
-    /// One worker asks for all: whoever has, as long as it is heard; else one that works on the job.
+    /// Selects the one worker that monitors the load for the job. Keeps the current worker as long
+    /// as it reports; otherwise prefers one that works on the job.
     fn choose_observer(&mut self, around: &Around<'_>, job: &Job) {
         let heard = |worker: &WorkerId| {
             let said = around.said.get(worker);
@@ -169,7 +178,7 @@ impl Control {
         }
     }
 
-    /// Takes in what the observer was answered.
+    /// Records the measurements that the monitoring worker reported.
     fn hear(&mut self, around: &Around<'_>, id: JobId) {
         let Some(observer) = self.observer else {
             return;
@@ -220,7 +229,8 @@ impl Control {
             .is_some_and(|since| now.since(since) >= FOLLOW_LAST_MS)
     }
 
-    /// How far the gate is open, and why no further. `known`: what an earlier leader wrote down.
+    /// Computes the job's duty cycles and rate limit, and records the reasons for them. `known`
+    /// holds the reasons that the previous leader recorded.
     fn open(
         &mut self,
         now: Millis,
@@ -300,7 +310,7 @@ impl Control {
         }
     }
 
-    /// Whether work waits for its rate.
+    /// Returns true if a worker recently had to wait for the rate limit.
     fn is_full(&self, now: Millis) -> bool {
         !self.rate.is_free() && self.full.is_some_and(|at| now.since(at) < HEARD_MS)
     }
@@ -331,7 +341,7 @@ impl Control {
         self.shares.deal(around.now, &weights, around.unknown);
     }
 
-    /// How much may go on at once, and what each may do then.
+    /// Computes the number of parallel streams, and the duty cycle and byte rate of each.
     fn bound(&mut self, slots: u32) {
         let open = self.gate.open;
         let by_load = match open {
@@ -352,7 +362,7 @@ impl Control {
         self.gate.pace = bytes.map(|bytes| (bytes / streams).max(1));
     }
 
-    /// What a worker may do for `job`; None = all.
+    /// Returns the limits that `worker` must apply to `job`, or `None` if it may run at full speed.
     pub fn pace(&self, job: JobId, worker: WorkerId) -> Option<Pace> {
         let part = self.shares.of((job, worker));
         if part.is_none() && self.gate.is_free() {
@@ -373,11 +383,13 @@ impl Control {
         })
     }
 
-    /// What this worker is to ask on behalf of all.
+    /// Returns the metrics and checks that `worker` must poll, if it is the job's monitoring
+    /// worker.
     pub fn watch(&self, id: JobId, job: &Job, worker: WorkerId) -> Option<Watch> {
         let settings = &job.spec.throttle;
         let subjects = settings.subjects();
-        // Before there is a plan the job itself asks more than others do.
+        // Do not probe before planning: the job's own catalog queries would outnumber those of
+        // other sessions.
         let begun = job.phase >= Phase::Planning;
         let probe = settings.governor && begun && !is_file(&job.spec.source.url);
         let idle = job.intent != Intent::Run || (!probe && subjects.is_empty());
@@ -421,14 +433,14 @@ impl Shape {
     }
 }
 
-/// Units of a job that obey as work does.
+/// Counts the job's running work units that are throttled as bulk work.
 fn working(job: &Job) -> u32 {
     let leased = job.leased_tasks();
     let tasks = leased.filter(|(_, task)| obeys(&task.kind) == Obeys::AsWork);
     job.in_flight() + tasks.count() as u32
 }
 
-/// Whether a worker has a unit of the job that a rate is for.
+/// Returns true if `worker` runs a work unit of `job` that is subject to throttling.
 fn works_on(job: &Job, worker: WorkerId) -> bool {
     let obeying = |no| {
         let task = job.task(no);

@@ -1,11 +1,13 @@
-//! What workers in other processes than the one that looks at a source send to its server: that one takes
-//! it for others' work.
+//! Counts the statements that workers in other processes send to the source server.
+//!
+//! The monitoring worker cannot distinguish them from application traffic, so the leader subtracts
+//! them.
 
 use super::around::Around;
 use crate::id::WorkerId;
 
-/// Statements a second that a server, by all its names, has from workers in other processes than that one;
-/// None = there are none.
+/// Returns the statements per second that workers outside `process` send to a server under any of
+/// its `names`. Returns `None` if no such worker has a known rate.
 pub fn elsewhere<'a>(
     around: &Around<'_>,
     process: u64,
@@ -20,7 +22,8 @@ pub fn elsewhere<'a>(
     sent.reduce(u64::saturating_add)
 }
 
-/// Whether it isn't known of all of them: a new leader must hear each twice.
+/// Returns true if the statement rate of any worker outside `process` is still unknown. A new
+/// leader needs two reports from each worker.
 pub fn are_uncounted(around: &Around<'_>, process: u64) -> bool {
     let is_here = |worker: &WorkerId| {
         let said = around.said.get(worker);

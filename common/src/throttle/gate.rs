@@ -1,17 +1,18 @@
-//! What a job may do now, for those who hand out its work.
+//! The throttling limits that the scheduler applies when it assigns a job's work, and the task
+//! kinds to which each limit applies.
 
 use crate::task::TaskKind;
 
-/// See the module. The default is everything.
+/// Current limits on scheduling a job's work. The default imposes no limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Gate {
-    /// How much of its time work may take, in thousandths; 0 = none is begun.
+    /// Fraction of the time that bulk work may run, in thousandths. At 0, no bulk work is started.
     pub open: u32,
-    /// The same for following.
+    /// Fraction of the time that CDC may run, in thousandths.
     pub follow: u32,
-    /// Partitions and tasks at a time.
+    /// Maximum number of concurrent partitions and tasks.
     pub streams: u32,
-    /// Bytes a second that a rate leaves to each of them.
+    /// Bytes per second that the rate limit allows each concurrent partition or task.
     pub pace: Option<u64>,
 }
 
@@ -40,14 +41,15 @@ impl Gate {
     }
 }
 
-/// By which limits a unit goes.
+/// The class that determines which throttling limits apply to a work unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Obeys {
-    /// Copying, comparing, repairing, making indexes, and what comes after them.
+    /// Bulk work: copying, verifying, repairing, and creating indexes, constraints and schema
+    /// objects.
     AsWork,
-    /// It is held back last: a target that falls behind is a harm of its own.
+    /// CDC, which is throttled last because replication lag is harmful in itself.
     AsFollowing,
-    /// Short, or needed to let go of something.
+    /// Never throttled, because the task is short or releases resources.
     Never,
 }
 

@@ -1,50 +1,57 @@
-//! Steps back when small reads at the source take longer because of the job, or others get less done there,
-//! without any number set: as a congestion control does, by the delay it causes.
+//! Automatic throttling: slows a job when it increases read latency or reduces the throughput of
+//! other sessions on the source. Like delay-based congestion control, it needs no configured limit.
 //!
-//! Where nobody else works there is nobody to be felt by, and a job has the server for itself. Else it
-//! first listens, almost still, for what a read takes without it; then goes faster step by step, and back
-//! as soon as reads take notably longer than that, or others get less done. Near the speed at which that was
-//! seen last it goes faster in small steps only: harm is seen after some looks, and is done until then. Now and
-//! then it listens again: others' load changes.
+//! On an otherwise idle source the job runs at full speed. On a busy source the job first almost
+//! pauses to measure a baseline. It then speeds up in steps, and backs off as soon as latency or
+//! throughput is notably worse than the baseline. Near the speed of the last backoff the steps are
+//! smaller, because an impact takes several probes to detect. The baseline is measured again
+//! periodically, since the application load changes.
 
 use super::Probe;
 use super::harm::{Comparison, Felt, Harm, Heard};
 use super::valve::OPEN;
 use crate::id::Millis;
 
-/// Statements a second of others from which on they count, and below which they no longer do.
+/// Statements per second from other sessions at which the source counts as busy, and below which it
+/// counts as idle again.
 const BUSY: u64 = 20;
 const QUIET: u64 = 10;
-/// The same at the first look, which is a short one.
+/// Statements per second at which the source counts as busy in the first probe, which covers only a
+/// short interval.
 const BUSY_AT_ONCE: u64 = 80;
-/// Others must be seen, or have gone, for this long: two counts of the server at least.
+/// A change between busy and idle must persist for this long, which spans at least two samples of
+/// the server's statement counter.
 const SURE_MS: u64 = 2_200;
-/// The same where the job has other workers: their statements are counted over other seconds than the
-/// server's, so that for one or two they pass for others'.
+/// Replaces [`SURE_MS`] if workers run in other processes. Their statements are sampled over
+/// different intervals than the server's counter, so for a second or two they look like application
+/// traffic.
 const SURE_AMONG_MS: u64 = 3_000;
-/// Until the first look at the source has told whether anybody is there.
+/// Duty cycle, in thousandths, until the first probe shows whether the source is busy.
 const UNKNOWN: u32 = OPEN / 10;
-/// While it listens: what is left must not be heard itself.
+/// Duty cycle, in thousandths, while the baseline is measured. It must be too low to affect the
+/// measurement.
 const LISTENING: u32 = 1;
-/// Where it begins, and what it never goes below but to listen: with source and target on two cores others still
-/// lose some hundredths to it.
+/// Initial and minimum duty cycles on a busy source, in thousandths. Only baseline measurement goes
+/// lower. With source and target on two cores, other sessions still lose a few percent.
 const BEGINNING: u32 = 20;
 const FLOOR: u32 = 5;
-/// By which part of its speed it goes faster from look to look, and near where others felt it last.
+/// After each probe, the duty cycle grows by itself divided by this value. The second divisor
+/// applies near the speed of the last backoff.
 const STEP: u32 = 20;
 const SMALL_STEP: u32 = 60;
-/// In thousandths of a thousandth, so that small steps count.
+/// Factor from thousandths to millionths. Duty cycles are stored in millionths so that small steps
+/// are not rounded away.
 const FINE: u32 = 1_000;
-/// Until what was begun before has ended.
+/// Time allowed for running statements to finish before baseline samples are taken.
 const SETTLE_MS: u64 = 400;
 const LISTEN_MS: u64 = 1_600;
 const WORK_MS: u64 = 20_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// Nobody has looked yet.
+    /// No probe has been received yet.
     Unknown,
-    /// Nobody else is there.
+    /// The source has no significant activity from other sessions.
     Alone,
     Listening {
         since: Millis,
@@ -52,26 +59,28 @@ enum State {
     },
     Working {
         since: Millis,
-        /// The furthest it was open since.
+        /// Highest duty cycle since the baseline was measured, in millionths.
         most: u32,
-        /// Whether others felt it since.
+        /// True if the job has slowed other sessions since the baseline was measured.
         felt: bool,
     },
 }
 
-/// See the module.
+/// State machine that adapts a job's duty cycle to the job's measured impact on the source.
 #[derive(Clone, Copy, Debug)]
 pub struct Governor {
     state: State,
-    /// See [`FINE`].
+    /// Current duty cycle, in millionths.
     open: u32,
-    /// The same, where others felt it last; 0 = nowhere yet.
+    /// Duty cycle at which the job last slowed other sessions, in millionths, or 0 if none is
+    /// known.
     felt_at: u32,
     compared: Comparison,
-    /// Somebody looks, and will tell soon.
+    /// True if a worker is probing the source, so that a result will arrive soon.
     expected: bool,
     seen: u64,
-    /// Since when what `state` says of others isn't true.
+    /// Time since which probes have contradicted the current classification of the source as busy
+    /// or idle.
     otherwise: Option<Millis>,
 }
 
@@ -90,7 +99,7 @@ impl Default for Governor {
 }
 
 impl Governor {
-    /// In thousandths.
+    /// Returns the fraction of the time that the job may work, in thousandths.
     pub fn open(&self) -> u32 {
         match self.state {
             State::Unknown if self.expected => UNKNOWN,
@@ -100,12 +109,13 @@ impl Governor {
         }
     }
 
-    /// Whether it holds the job back notably, beyond the moments in which it listens.
+    /// Returns true if the job is throttled below 95% of full speed, not counting baseline
+    /// measurements.
     pub fn holds(&self) -> bool {
         self.is_among_others() && self.open < OPEN * FINE / 100 * 95
     }
 
-    /// Whether it has yet to learn if anybody else is there.
+    /// Returns true until the first probe has shown whether the source is busy.
     pub fn is_new(&self) -> bool {
         self.state == State::Unknown
     }
@@ -114,7 +124,7 @@ impl Governor {
         !matches!(self.state, State::Unknown | State::Alone)
     }
 
-    /// What it knows, for people.
+    /// Describes the current measurements for status output.
     pub fn told(&self) -> String {
         let told = |felt: Felt| {
             let (ms, rest) = (felt.read_us / 1_000, felt.read_us % 1_000 / 10);
@@ -133,19 +143,20 @@ impl Governor {
         }
     }
 
-    /// Another worker asks now: from where it is, reads take another time.
+    /// Discards the baseline. Called when another worker takes over probing, because its network
+    /// latency differs.
     pub fn forget(&mut self) {
         self.seen = 0;
         self.compared = Comparison::default();
     }
 
-    /// Whether somebody times reads at the source.
+    /// Sets whether a worker is probing the source's read latency.
     pub fn expect(&mut self, expected: bool) {
         self.expected = expected;
     }
 
-    /// `ours`: statements a second of other workers, which the asking one takes for others'; None = there
-    /// are none.
+    /// Updates the duty cycle from a probe. `ours` is the statement rate of workers in other
+    /// processes, if any, which the probe counted as application traffic.
     pub fn feel(&mut self, now: Millis, probe: &Probe, ours: Option<u64>) {
         if probe.no == self.seen {
             return;
@@ -217,7 +228,8 @@ impl Governor {
                 }
                 .clamp(FLOOR * FINE, OPEN * FINE);
                 *most = self.open.max(*most);
-                // Whoever does no more at half the speed has less to do by himself.
+                // If halving the job's speed does not restore throughput, the application's own
+                // demand has dropped.
                 let has_less = harm == Harm::Less && self.open * 2 <= *most;
                 let is_over = now.since(*since) >= WORK_MS;
                 if has_less || is_over && !*felt {
@@ -235,8 +247,8 @@ impl Governor {
 mod tests {
     use super::*;
 
-    /// What a read takes where the job adds `felt` at full speed, and others lose so many thousandths of
-    /// what they do.
+    /// Simulates a job that, at full speed, adds the given read latency and costs other sessions
+    /// `lost` thousandths of their throughput. Returns the duty cycle after each probe.
     fn run(others: u64, read_us: u64, (felt, lost): (u64, u64), seconds: u64) -> Vec<u32> {
         let mut governor = Governor::default();
         governor.expect(true);
@@ -254,7 +266,8 @@ mod tests {
         open
     }
 
-    /// How far it is open after each of so many looks, by what a read takes at each and what others do.
+    /// Returns the duty cycle after each probe, given a function from probe number to read latency
+    /// and statement rate.
     fn opened(looks: u64, seen: impl Fn(u64) -> (u64, u64)) -> Vec<u32> {
         let mut governor = Governor::default();
         governor.expect(true);
@@ -299,7 +312,7 @@ mod tests {
 
     #[test]
     fn others_who_get_less_done_feel_it_too() {
-        // Reads take a little longer, as a server's threads change places.
+        // Latency rises slightly because of context switches on the server.
         let open = run(2_000, 1_000, (700, 900), 120);
         assert!(mean(&open[80..]) < 160, "{}", mean(&open[80..]));
     }
@@ -326,7 +339,8 @@ mod tests {
 
     #[test]
     fn others_who_were_just_beginning_are_heard_anew() {
-        // They would have got half as much more done since, without the job.
+        // Without the job, application throughput would rise by half after the baseline is
+        // measured.
         let mut open = vec![BEGINNING];
         let mut governor = Governor::default();
         governor.expect(true);
@@ -350,7 +364,7 @@ mod tests {
         assert!(mean(&open[640..]) > 850, "{}", mean(&open[640..]));
     }
 
-    /// A figure that is up to `percent` more or less, by chance.
+    /// Returns `figure` with a random deviation of up to `percent` percent.
     fn about(chance: &mut u64, figure: u64, percent: u64) -> u64 {
         *chance ^= *chance << 13;
         *chance ^= *chance >> 7;
@@ -359,8 +373,8 @@ mod tests {
         figure - most + *chance % (2 * most + 1)
     }
 
-    /// As [`run`] for 400 s, where reads and others' load change by chance: how far it is open on average
-    /// once it has listened twice.
+    /// Simulates 400 s with random variation in latency and application load. Returns the mean duty
+    /// cycle after the first two baseline periods.
     fn run_in_noise(percent: u64, (felt, lost): (u64, u64), mut chance: u64) -> u32 {
         let mut governor = Governor::default();
         governor.expect(true);
@@ -389,7 +403,7 @@ mod tests {
             let runs = |harm| (1..=5).map(move |seed| run_in_noise(percent, harm, seed * 7_919));
             let mut free: Vec<u32> = runs((0, 0)).collect();
             free.sort_unstable();
-            // What it heard while it listened may mislead it for a time.
+            // A noisy baseline can mislead a single run for a while, so check the median.
             assert!(free[2] > least, "{percent} %: {free:?}");
             let felt: Vec<u32> = runs((1_000, 500)).collect();
             assert!(felt.iter().all(|open| *open < 250), "{percent} %: {felt:?}");
@@ -432,7 +446,7 @@ mod tests {
                 read_us: 100,
                 others: if no == 1 { 0 } else { 300 },
             };
-            // The server's count is there first.
+            // The server's counter shows the statements before the workers report them.
             let ours = if no < 9 { 0 } else { 295 };
             governor.feel(Millis(no * 250), &probe, Some(ours));
             assert_eq!(governor.open(), OPEN);

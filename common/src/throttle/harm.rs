@@ -1,52 +1,55 @@
-//! Whether others at the source feel a job: what small reads take and how much others get done, compared
-//! with what both were while the job stood almost still.
+//! Detects whether a job slows other sessions on the source, by comparing read latency and their
+//! throughput with a baseline measured while the job was almost paused.
 //!
-//! Both change by chance as well, at some sources by a third from one moment to the next. So what speaks
-//! against the job is summed up from look to look, and counts once it is more than the differences between
-//! looks that were made without it: a doubling within a second, a tenth after some.
+//! Both values vary randomly, on some sources by a third between probes. Deviations are therefore
+//! accumulated across probes and count only when they exceed the baseline's noise. A doubling is
+//! detected within a second, and a 10% change after several seconds.
 
-/// A read may take this much longer: a share of what it takes without the job, and a moment.
+/// Tolerated increase in read latency: this percentage of the baseline, plus a fixed slack.
 const LONGER_PERCENT: u64 = 8;
 const MOMENT_US: u64 = 20;
-/// Where few others work the moment is longer, as long as all of them together wait no more than so long in each
-/// second: nobody feels a quarter of a millisecond a hundred times.
+/// Total delay per second that all other sessions together may incur. This raises the latency slack
+/// under light load: 0.25 ms on each of 100 statements is not noticeable.
 const TOGETHER_US: u64 = 20_000;
 const MOMENT_MAX_US: u64 = 500;
-/// Others who wait for each answer do less when it is late, also where a small read takes no longer: sysbench on
-/// both cores of a machine lost 39 % to a copy that small reads didn't feel.
+/// Tolerated drop in the throughput of other sessions. Synchronous clients can lose throughput at
+/// unchanged probe latency: sysbench on a two-core machine lost 39% to a copy that the probes did
+/// not detect.
 const LESS_PERCENT: u64 = 2;
-/// Others must do so much less for so many looks more.
+/// A throughput drop counts once its accumulated excess passes this multiple of the tolerance.
 const LASTING: u64 = 3;
-/// By how much others' work changes by itself, until a second time of listening tells: a part of it.
+/// Until a second baseline is measured, throughput noise is assumed to be the throughput divided by
+/// this value.
 const CHANGES: u64 = 50;
-/// Looks that are kept of one time of listening, and how many there must be.
+/// Maximum and minimum number of latency samples in one baseline measurement.
 const LOOKS: usize = 8;
 const LOOKS_NEEDED: usize = 3;
-/// Times of listening from which on one more makes what is known no surer.
+/// Number of baseline measurements beyond which another one adds no confidence.
 const LISTENED_ENOUGH: u64 = 4;
 
-/// What others feel.
+/// The measured impact of a job on other sessions on the source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Harm {
     None,
-    /// None, and others do more than they did without the job: what is known of that is from another time.
+    /// No impact, and throughput exceeds the baseline, so the baseline is out of date.
     Outdated,
-    /// Others do less, though reads take no longer. They may have less to do.
+    /// Throughput dropped but read latency did not rise. The application's demand may simply have
+    /// fallen.
     Less,
     Some,
     Much,
 }
 
-/// What is seen at the source.
+/// Read latency and application throughput measured on the source.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Felt {
-    /// What a read takes, in microseconds.
+    /// Latency of a probe read, in microseconds.
     pub read_us: u64,
-    /// Statements a second of others.
+    /// Statements per second from other sessions.
     pub others: u64,
 }
 
-/// What is seen while the job stands almost still.
+/// Samples collected during one baseline measurement, while the job is almost paused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Heard {
     reads_us: [u64; LOOKS],
@@ -62,7 +65,8 @@ impl Heard {
         }
     }
 
-    /// The newest count is what holds: earlier ones began while the job was at work.
+    /// Records the statement rate of other sessions. Only the latest rate is kept, because earlier
+    /// intervals began while the job was still running.
     pub fn count(&mut self, others: u64) {
         self.others = others;
     }
@@ -71,7 +75,8 @@ impl Heard {
         self.looks >= LOOKS_NEEDED
     }
 
-    /// What a read takes, and how far reads are from that: the quickest and the slowest say nothing.
+    /// Returns the mean read latency and half its range, ignoring the fastest and the slowest
+    /// sample.
     fn sum_up(mut self) -> (u64, u64) {
         let reads = &mut self.reads_us[..self.looks];
         reads.sort_unstable();
@@ -86,33 +91,35 @@ impl Heard {
     }
 }
 
-/// See the module.
+/// Compares probes with the baseline and accumulates their deviations.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Comparison {
     without: Felt,
-    /// The same now.
+    /// Moving average of the measurements taken while the job runs.
     with: Felt,
-    /// How far looks without the job are from each other.
+    /// Random variation between baseline samples.
     noise: Felt,
-    /// Times of listening that `without` is from.
+    /// Number of measurements that the baseline is averaged from.
     listened: u64,
-    /// By how much more than is allowed reads took longer, and others did less, in all looks since the job
-    /// last stepped back.
+    /// Latency increase and throughput drop beyond their tolerances, accumulated since the last
+    /// backoff.
     longer_us: u64,
     less: u64,
-    /// By how much more others did than without the job.
+    /// Accumulated amount by which the throughput of other sessions exceeded the baseline.
     more: u64,
-    /// The last two reads: of three the middle one counts, since one that waited for a lock says nothing.
+    /// The two previous read latencies. The median of three is used, so that a single lock wait is
+    /// ignored.
     last_us: [u64; 2],
 }
 
 impl Comparison {
-    /// With the job and without it; None = nobody has listened.
+    /// Returns the current measurements and the baseline, or `None` if there is no baseline yet.
     pub fn felt(&self) -> Option<[Felt; 2]> {
         (self.listened > 0).then_some([self.with, self.without])
     }
 
-    /// Takes in what was heard: it adds to what was known, unless others' load has changed since.
+    /// Averages new samples into the baseline, or replaces the baseline if the application load has
+    /// changed.
     pub fn learn(&mut self, heard: Heard) {
         let (read_us, apart_us) = heard.sum_up();
         let (others, before) = (heard.others, self.without);
@@ -142,7 +149,7 @@ impl Comparison {
                 others: known(are_same, before.others, others),
             };
         }
-        // Whoever comes seldom comes by chance more or less often, whatever was seen of it.
+        // Low statement rates vary randomly (Poisson noise), even if the samples happened to agree.
         let chance = self.without.others.isqrt() * 3 / 2;
         self.noise.others = self.noise.others.max(chance);
         self.with = self.without;
@@ -150,7 +157,7 @@ impl Comparison {
         self.last_us = [self.without.read_us; 2];
     }
 
-    /// Takes in a look while the job works.
+    /// Records a probe taken while the job runs, and returns the job's impact.
     pub fn feel(&mut self, read_us: u64, others: u64) -> Harm {
         let (without, noise) = (self.without, self.noise);
         self.with = Felt {
@@ -165,12 +172,12 @@ impl Comparison {
         let mut reads = [first, second, read_us];
         reads.sort_unstable();
         let [_, read_us, _] = reads;
-        // What is known of the time without the job isn't exact either.
+        // Allow for the uncertainty of the baseline itself.
         let unsure = self.listened.max(1) * 2;
         let moment_us = moment_us(without.others);
         let longer_us = without.read_us * LONGER_PERCENT / 100 + moment_us + noise.read_us / unsure;
         let less = without.others * LESS_PERCENT / 100 + noise.others / unsure;
-        // No look says more than that reads take twice as long.
+        // Cap each sample at about twice the baseline latency.
         let most_us = without.read_us * 2 + moment_us * 2;
         let sum_us = self.longer_us + read_us.min(most_us);
         self.longer_us = sum_us.saturating_sub(without.read_us + longer_us);
@@ -191,12 +198,12 @@ impl Comparison {
     }
 }
 
-/// By how much more a read may take where others send so many statements a second.
+/// Returns the fixed part of the latency tolerance for the given statement rate of other sessions.
 fn moment_us(others: u64) -> u64 {
     (TOGETHER_US / others.max(1)).clamp(MOMENT_US, MOMENT_MAX_US)
 }
 
-/// What is new counts for a third.
+/// Returns an exponential moving average in which the new value has a weight of one third.
 fn mean(before: u64, now: u64) -> u64 {
     match before {
         0 => now,

@@ -1,20 +1,7 @@
-//! Limits that keep a job from being felt by those who work with its databases. Here: what the user
-//! sets. What follows from it is decided by the leader for the whole job, from figures that one worker
-//! reports; every worker gets its part as a budget.
+//! Throttling: limits that keep a job from slowing other users of its databases.
 //!
-//! | file | what |
-//! |---|---|
-//! | `amount`, `week` | amounts and windows of the week, as people write them |
-//! | `word` | what leader and workers say to each other |
-//! | `valve`, `governor` | how far work is let through, by the load that is measured and by the time of small reads |
-//! | `harm` | what others feel of a job, told from noise |
-//! | `share` | a rate dealt out to workers, so that their sum never exceeds it |
-//! | `pressure` | figures beside their limits, in words |
-//! | `around`, `control`, `gate` | one job with the new copies of its tables: what is decided by, and what it may do now |
-//! | `elsewhere` | statements of a job's own workers, which aren't others' work |
-//! | `throttles` | all jobs, as a leader sees them |
-//! | `problems` | what is wrong with the settings of a job |
-//! | `ahead` | rates and pauses from now on, for the estimate of the end |
+//! This module defines the user's settings. One worker per job measures the load, the leader
+//! computes limits for the whole job, and every worker receives its share of them.
 
 mod ahead;
 mod amount;
@@ -51,12 +38,12 @@ pub use self::word::{Answer, Held, Obeyed, Orders, Pace, Probe, Seen, Subject, W
 use crate::endpoint::Endpoint;
 use crate::schema::Engine;
 
-/// Checks of one job: each is asked every second.
+/// Maximum number of metrics and checks per job. Each is polled once per second.
 const CHECKS_MAX: usize = 32;
-/// Before a critical load pauses a job it is looked at again after this long.
+/// Default time for which a load must stay critical before the job is paused.
 const RECHECK_MS: u64 = 2_500;
 
-/// Which database a figure is of.
+/// The database, source or target, on which a metric is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum End {
@@ -77,7 +64,8 @@ impl fmt::Display for End {
     }
 }
 
-/// Rows and bytes of cells a second, at either end; None = no limit.
+/// A limit on rows and on bytes of column data per second, for source and target alike. `None`
+/// means unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rate {
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -91,7 +79,7 @@ impl Rate {
         *self == Rate::default()
     }
 
-    /// The stricter of both.
+    /// Combines two rate limits, taking the lower row limit and the lower byte limit.
     pub fn and(self, other: Rate) -> Rate {
         let stricter = |one: Option<u64>, two: Option<u64>| one.into_iter().chain(two).min();
         Rate {
@@ -100,7 +88,7 @@ impl Rate {
         }
     }
 
-    /// So many millionths of it.
+    /// Returns `share` millionths of this rate limit.
     pub fn part(self, share: u32) -> Rate {
         let part = |whole: u64| (u128::from(whole) * u128::from(share) / u128::from(WHOLE)) as u64;
         Rate {
@@ -128,7 +116,7 @@ impl fmt::Display for Rate {
     }
 }
 
-/// Figures of the two servers and how high they may be, by the names their users know, or by a query.
+/// Limits on load metrics of the source and target servers, keyed by metric name or SQL query.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Loads {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -149,7 +137,7 @@ impl Loads {
         }
     }
 
-    /// End, name and limit of each.
+    /// Returns the side, name and limit of every metric.
     pub fn all(&self) -> impl Iterator<Item = (End, &str, Level)> {
         let of =
             |end: End| { self.of(end).iter() }.map(move |(name, most)| (end, name.as_str(), *most));
@@ -157,13 +145,13 @@ impl Loads {
     }
 }
 
-/// A copy of one of the databases that mustn't fall behind.
+/// A replica of the source or target whose replication lag throttles the job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Replica {
-    /// It is asked itself.
+    /// A replica whose lag is queried by connecting to it directly.
     At(Endpoint),
-    /// The server at that end lists it under this name, be it a physical or a logical one.
+    /// A physical or logical replica whose lag the source or target server reports under this name.
     Listed { end: End, name: String },
 }
 
@@ -176,16 +164,16 @@ impl fmt::Display for Replica {
     }
 }
 
-/// `[throttle]` and `[windows]` of a job. May be changed while the job runs.
+/// The `[throttle]` and `[windows]` settings of a job. They can be changed while the job runs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Throttle {
     #[serde(skip_serializing_if = "Rate::is_free")]
     pub max_rate: Rate,
-    /// Above these the job slows down.
+    /// Load limits above which the job slows down.
     #[serde(skip_serializing_if = "Loads::is_empty")]
     pub max_load: Loads,
-    /// At these it pauses.
+    /// Load limits at which the job pauses.
     #[serde(skip_serializing_if = "Loads::is_empty")]
     pub critical_load: Loads,
     pub recheck_ms: u64,
@@ -193,13 +181,13 @@ pub struct Throttle {
     pub max_replica_lag_ms: Option<u64>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub replicas: Vec<Replica>,
-    /// An address that answers 2xx as long as the job may run.
+    /// URL of an HTTP check. The job pauses while the response status is not 2xx.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub http: Option<String>,
-    /// A command that ends with 0 as long as the job may run.
+    /// Command to run as a check. The job pauses while its exit status is not 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub command: Option<String>,
-    /// Watch small reads at the source and step back when they take longer.
+    /// Enables automatic throttling, which slows the job when read latency on the source rises.
     pub governor: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub windows: Vec<Window>,
@@ -227,7 +215,7 @@ impl Throttle {
         *self == Throttle::default()
     }
 
-    /// Everything that somebody has to be asked for.
+    /// Returns all metrics and checks that these settings require a worker to poll.
     pub fn subjects(&self) -> Vec<Subject> {
         let loads = self.max_load.all().chain(self.critical_load.all());
         let loads = loads.map(|(end, name, _)| Subject::Load {
@@ -245,12 +233,14 @@ impl Throttle {
         all
     }
 
-    /// Whether a figure may slow the job down, rather than stop it.
+    /// Returns true if a load or replica lag limit is set. These limits slow the job gradually
+    /// instead of pausing it.
     fn has_levels(&self) -> bool {
         !self.max_load.is_empty() || !self.replicas.is_empty()
     }
 
-    /// Source and target have changed places: the limits of a server stay its own.
+    /// Swaps the source and target limits, so that each server keeps its limits when replication is
+    /// reversed.
     pub fn exchange(&mut self) {
         for loads in [&mut self.max_load, &mut self.critical_load] {
             std::mem::swap(&mut loads.source, &mut loads.target);

@@ -1,5 +1,5 @@
-//! Why a job is held back, in words with figures; and what the log keeps of it, so that a new leader
-//! knows since when.
+//! Reasons for which a job is throttled. Lasting reasons are recorded in the Raft log, so that a
+//! new leader knows when they began.
 
 use std::fmt;
 
@@ -10,7 +10,7 @@ use crate::id::Millis;
 
 macro_rules! kinds {
     ($( $name:ident = $text:literal, $doc:literal; )*) => {
-        /// What holds a job back.
+        /// The kind of limit that throttles a job.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
         #[serde(rename_all = "snake_case")]
         pub enum Kind { $( #[doc = $doc] $name, )* }
@@ -18,7 +18,7 @@ macro_rules! kinds {
         impl Kind {
             pub const ALL: &'static [Kind] = &[$(Kind::$name),*];
 
-            /// A label of metrics.
+            /// Returns the value of the `reason` label in metrics.
             pub fn as_str(self) -> &'static str {
                 match self { $(Kind::$name => $text),* }
             }
@@ -26,7 +26,7 @@ macro_rules! kinds {
     };
 }
 
-// In the order in which they are told.
+// Listed in display order, most severe first.
 kinds! {
     Window = "window", "A weekly time window pauses the job.";
     Check = "check", "The HTTP check or the command check requests a pause.";
@@ -39,7 +39,7 @@ kinds! {
 }
 
 impl Kind {
-    /// Comes and goes as others work.
+    /// Returns true for reasons that come and go frequently as the load varies.
     pub fn is_soft(self) -> bool {
         matches!(self, Kind::MaxLoad | Kind::Governor | Kind::MaxRate)
     }
@@ -51,14 +51,14 @@ impl fmt::Display for Kind {
     }
 }
 
-/// One thing that holds a job back now.
+/// One reason for which a job is currently throttled.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reason {
     pub reason: Kind,
-    /// With figures: `source: Threads_running 61 of 60`.
+    /// Description with the measured value, such as `source: Threads_running is 61 (limit 60)`.
     pub what: String,
     pub since_ms: Millis,
-    /// Nothing is worked on, rather than less.
+    /// True if the job is paused rather than slowed.
     #[serde(default)]
     pub pauses: bool,
     /// The measurements that `what` describes. A new leader uses them until it receives new ones.
@@ -67,7 +67,7 @@ pub struct Reason {
 }
 
 impl Reason {
-    /// For a line that people read.
+    /// Formats the reason and its duration for status output.
     pub fn told(&self, now: Millis) -> String {
         let time = now.since(self.since_ms) / 1_000;
         let time = match time {
@@ -79,11 +79,12 @@ impl Reason {
     }
 }
 
-/// What the log knows of it: who reads the events learns why a job was slow.
+/// Throttle reasons as recorded in the Raft log, so that the event history shows why a job was
+/// slow.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Throttled {
     pub reasons: Vec<Reason>,
-    /// When this was written down.
+    /// Time at which the reasons were recorded.
     pub noted_at: Millis,
 }
 

@@ -1,5 +1,5 @@
-//! What was answered beside the limits that the user has set: how strained the most strained of them is,
-//! whether the job must wait, and that in words.
+//! Compares load metrics, replica lag and external checks with the configured limits, to decide
+//! whether a job must slow down or pause, and describes why.
 
 use std::collections::BTreeMap;
 
@@ -9,53 +9,56 @@ use super::{Level, Throttle, time};
 use crate::id::Millis;
 use crate::legacy;
 
-/// Whoever is asked every second and hasn't answered for this long can't be counted on.
+/// A metric or check, polled every second, counts as unavailable after this long without a result.
 const SILENT_MS: u64 = 5_000;
-/// Each is asked once a second, and its last answer told more often: what comes sooner is no second look.
+/// Minimum interval between independent readings. Metrics are polled once per second but reported
+/// more often, so a report that arrives sooner may repeat the same reading.
 const LOOK_MS: u64 = 1_250;
-/// What was said last keeps a job waiting for this long after it was said, then it goes on, slowly.
+/// The last reading of an unavailable metric or check stays in effect for this long. After that, a
+/// paused job resumes at reduced speed.
 const HELD_MS: u64 = 60_000;
 
-/// The last word on one subject.
+/// The latest reading of one metric or check.
 #[derive(Clone, Debug)]
 struct Figure {
-    /// None = nothing was answered yet.
+    /// The latest successful result, or `None` if there has been none.
     said: Option<Answer>,
-    /// When that was, or when it was first asked.
+    /// Time of the latest result, or the time at which polling began if there is none.
     at: Millis,
-    /// Why there is no newer one.
+    /// The error of the latest poll, if that poll failed.
     why: Option<String>,
-    /// Since when it is critical.
+    /// Time since which the value has been at or above its critical limit.
     critical: Option<Millis>,
 }
 
-/// Everything that is known of a job's checks.
+/// The latest readings of all metrics and checks of a job.
 #[derive(Clone, Debug, Default)]
 pub struct Figures(BTreeMap<Subject, Figure>);
 
-/// What follows from it now.
+/// The result of comparing a job's load readings with its limits.
 #[derive(Clone, Debug, Default)]
 pub struct Pressure {
-    /// Thousandths of its limit, of the figure that is nearest to or furthest above it.
+    /// The highest ratio of any metric to its limit, in thousandths.
     pub strain: u64,
-    /// That figure.
+    /// Kind and description of the metric with the highest ratio to its limit.
     pub highest: Option<(Kind, String)>,
-    /// What the job has to wait for.
+    /// Conditions that require the job to pause.
     pub waits: Vec<(Kind, String)>,
-    /// What can't be known, so that it should go slowly.
+    /// Description of an unavailable metric or check, because of which the job must run slowly.
     pub unknown: Option<String>,
     /// The measurements behind `highest` and `waits`.
     pub measurements: BTreeMap<Kind, Vec<(Subject, Answer)>>,
 }
 
 impl Figures {
-    /// Takes in what an earlier leader was answered, as far as that held the job back: it was written down.
+    /// Restores readings from the throttle reasons that the previous leader recorded in the Raft
+    /// log.
     pub fn go_on(&mut self, now: Millis, settings: &Throttle, known: &Throttled) {
         for subject in settings.subjects() {
             let found = { known.reasons.iter() }.find_map(|reason| {
                 let said = recorded_answer(reason, &subject)?;
                 let critical = reason.reason == Kind::CriticalLoad;
-                // It was looked at again then.
+                // The previous leader already rechecked the critical load.
                 Some((said, critical.then_some(Millis(0))))
             });
             if let Some((said, critical)) = found {
@@ -89,7 +92,8 @@ impl Figures {
         }
     }
 
-    /// How the settings see it. What isn't asked for any more is forgotten.
+    /// Compares the readings with the limits in `settings`, and discards readings that are no
+    /// longer configured.
     pub fn press(&mut self, now: Millis, settings: &Throttle) -> Pressure {
         let subjects = settings.subjects();
         self.0.retain(|subject, _| subjects.contains(subject));
@@ -161,14 +165,15 @@ impl Pressure {
                     return;
                 };
                 let since = *figure.critical.get_or_insert(figure.at);
-                // Looked at again: one spike is none.
+                // Pause only if a later reading confirms the load, so that a single spike is
+                // ignored.
                 if figure.at.since(since) >= settings.recheck_ms.max(LOOK_MS) {
                     let what = format!("{subject} is {level} (critical limit {critical})");
                     self.pause(Kind::CriticalLoad, what, measurement());
                 }
             }
             (Answer::Level(lag), Subject::Lag { .. }) => {
-                // Seconds in thousandths are milliseconds.
+                // The lag is in thousandths of a second, that is, in milliseconds.
                 let most = settings.max_replica_lag_ms.unwrap_or(u64::MAX);
                 let what = format!("{subject} is {lag} s behind (limit {})", time(most));
                 self.strain(Kind::ReplicaLag, lag.of(Level(most)), what, measurement());
@@ -276,7 +281,7 @@ mod tests {
             waits.push(!figures.press(now, &settings()).waits.is_empty());
         }
         assert_eq!(waits, [false, false, false, false, false, true, false]);
-        // The same answer, told again and again, is one look.
+        // Repeated reports of the same reading do not count as a recheck.
         let (mut figures, mut settings) = (Figures::default(), settings());
         settings.recheck_ms = 100;
         let waits = [1_000, 1_250, 2_000, 2_250].map(|ms| {

@@ -1,4 +1,4 @@
-//! What is wrong with a job's limits, all at once.
+//! Validates a job's throttling settings and reports all problems together.
 
 use super::{CHECKS_MAX, End, Replica, Throttle, is_file};
 use crate::endpoint::Endpoint;
@@ -6,7 +6,7 @@ use crate::job::{JobSpec, Problem};
 use crate::schema::Engine;
 
 impl Replica {
-    /// Why it can't be asked.
+    /// Returns the reason why this replica's lag cannot be measured, if there is one.
     fn problem(&self, spec: &JobSpec) -> Option<String> {
         match self {
             Replica::At(endpoint) => is_file(&endpoint.url)
@@ -25,7 +25,7 @@ impl Replica {
 }
 
 impl Throttle {
-    /// What is wrong with it in this job.
+    /// Returns all errors in these throttling settings for the job `spec`.
     pub fn problems(&self, spec: &JobSpec) -> Vec<Problem> {
         let mut problems = Vec::new();
         let mut add = |path: String, message: &str| {
@@ -87,7 +87,7 @@ impl Throttle {
     }
 }
 
-/// One end of a job.
+/// Returns the job's source or target endpoint.
 fn at(spec: &JobSpec, end: End) -> &Endpoint {
     match end {
         End::Source => &spec.source,
@@ -128,7 +128,7 @@ mod tests {
             [critical, "throttle.max_replica_lag"]
         );
         assert_eq!(paths(&throttle, "sqlite:a").len(), 4);
-        // A server that doesn't tell how far its replicas are, and a file.
+        // A server that does not report replica lag, and a replica that is a file.
         let (end, name) = (End::Source, "r1".to_owned());
         throttle.critical_load = Loads::default();
         throttle.replicas = vec![Replica::Listed { end, name }];

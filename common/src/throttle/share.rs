@@ -1,35 +1,39 @@
-//! A rate dealt out to workers. Their sum is never more than the whole, whoever joins, leaves or dies:
-//! a part is given on only when the worker that had it has said that it acts by less, or can't act by
-//! it any more. A new leader knows what it knows from what workers hold.
+//! Divides a job's rate limit among its workers.
+//!
+//! Invariant: the shares never add up to more than the limit, even when workers join, leave or
+//! crash. A share is reassigned only after its holder has acknowledged a smaller one or the share
+//! has expired. A new leader rebuilds the allocation from worker reports.
 
 use std::collections::BTreeMap;
 
 use super::word::Held;
 use crate::id::{JobId, Millis, WorkerId};
 
-/// The whole, in parts.
+/// The entire rate limit, expressed as a share in millionths.
 pub const WHOLE: u32 = 1_000_000;
-/// A worker acts by its part for this long after it sent a report that its leader has heard, then it
-/// waits: longer than an election takes.
+/// Time for which a worker may use its rate share after sending a report that the leader
+/// acknowledged. After that the worker waits. This is longer than a leader election takes.
 pub const KEEP_MS: u64 = 5_000;
-/// The same with clocks that differ by a tenth.
+/// Time after which the leader reclaims a silent worker's share: its validity plus 10% for clock
+/// drift.
 const GONE_MS: u64 = KEEP_MS + KEEP_MS / 10;
 
-/// A job's work at a worker.
+/// The job and worker to which a rate share is granted.
 pub type Place = (JobId, WorkerId);
 
-/// What a place was given.
+/// The rate share granted to one worker for one job.
 #[derive(Clone, Copy, Debug)]
 struct Out {
     given: u32,
-    /// Of the order that said so.
+    /// Sequence number of the directive that granted the share.
     no: u64,
-    /// The most it may act by: the largest part since what it is known to hold.
+    /// The largest share that the worker may still be using: the maximum since its last
+    /// acknowledgement.
     most: u32,
     heard: Millis,
 }
 
-/// All parts of one rate.
+/// The allocation of one rate limit to workers.
 #[derive(Clone, Debug, Default)]
 pub struct Shares {
     out: BTreeMap<Place, Out>,
@@ -37,7 +41,7 @@ pub struct Shares {
 }
 
 impl Shares {
-    /// Takes in what a place holds; None = nothing. `term` is this leader's.
+    /// Records the share that a worker reports using, if any. `term` is the current leader's term.
     pub fn hear(&mut self, place: Place, at: Millis, held: Option<&Held>, term: u64) {
         let Some(held) = held else {
             if let Some(out) = self.out.get_mut(&place) {
@@ -45,7 +49,7 @@ impl Shares {
             }
             return;
         };
-        // What an earlier leader has said is told anew, as far as there is room for it.
+        // A share from an earlier leader is granted again, as far as the limit allows.
         let out = self.out.entry(place).or_insert(Out {
             given: 0,
             no: 0,
@@ -60,7 +64,8 @@ impl Shares {
         };
     }
 
-    /// Deals the whole out by weight. `unknown`: workers may hold parts that this leader hasn't heard of.
+    /// Divides the rate limit in proportion to `weights`. If `unknown` is true, workers may hold
+    /// unreported shares, so no share is increased.
     pub fn deal(&mut self, now: Millis, weights: &BTreeMap<Place, u32>, unknown: bool) {
         let gone = |out: &Out| now.since(out.heard) >= GONE_MS;
         self.out
@@ -93,7 +98,7 @@ impl Shares {
                 WHOLE.saturating_sub(others)
             };
             let given = want(place).min(room);
-            // Crumbs would only be more messages.
+            // Skip tiny increases, which would only cause more messages.
             let is_more =
                 given > out.given && (given == want(place) || given - out.given > WHOLE / 100);
             if is_more || out.no == 0 {
@@ -105,12 +110,12 @@ impl Shares {
         }
     }
 
-    /// Number and part of the newest order to a place.
+    /// Returns the sequence number and size of the latest share granted to a worker.
     pub fn of(&self, place: Place) -> Option<(u64, u32)> {
         self.out.get(&place).map(|out| (out.no, out.given))
     }
 
-    /// Nobody holds anything: the limit is gone.
+    /// Removes all shares. Called when the job has no rate limit.
     pub fn clear(&mut self) {
         self.out.clear();
     }

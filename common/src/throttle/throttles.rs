@@ -1,5 +1,7 @@
-//! The limits of all jobs, as the leader of one term sees them: nothing of it is logged but the reasons
-//! that last, and a next leader finds out the rest from what workers hold and what they are answered.
+//! The leader's throttling state for all jobs during one term.
+//!
+//! Only lasting throttle reasons are written to the Raft log. A new leader rebuilds the rest from
+//! the rate shares and measurements that workers report.
 
 use std::collections::BTreeMap;
 
@@ -12,20 +14,22 @@ use super::word::{Obeyed, Orders};
 use crate::id::{JobId, Millis, WorkerId};
 use crate::state::{Command, EventKind, Job, State};
 
-/// A reason is written down when it has lasted for so long, and another not sooner than this after one.
+/// Minimum duration of a throttle reason before it is written to the Raft log, and minimum interval
+/// between such records.
 const LASTS_MS: u64 = 3_000;
 const NOTE_EVERY_MS: u64 = 30_000;
-/// What comes and goes with others' work is written down less often: the journal is for more than that.
+/// Minimum interval between records of reasons that fluctuate with the load, so that they do not
+/// crowd out other events.
 const NOTE_SOFT_MS: u64 = 600_000;
 
-/// How many statements a worker had sent at a moment, by server.
+/// A sample of a worker's cumulative statement counts, by server.
 #[derive(Clone, Debug)]
 struct Counted {
     at: Millis,
     counts: BTreeMap<String, u64>,
 }
 
-/// See the module.
+/// The throttle controllers of all active jobs, and the worker reports that feed them.
 #[derive(Clone, Debug, Default)]
 pub struct Throttles {
     began: Option<Millis>,
@@ -35,7 +39,8 @@ pub struct Throttles {
     controls: BTreeMap<JobId, Control>,
 }
 
-/// The job whose limits hold for `id`: a new copy of tables goes by those of the job it is of.
+/// Returns the job whose limits apply to `id`: the parent job for a reload, otherwise the job
+/// itself.
 fn root(state: &State, id: JobId, job: &Job) -> JobId {
     let of = job.spec.reload.as_ref().map(|reload| reload.of);
     let of = of.filter(|of| state.job(*of).is_some_and(|job| !job.phase.is_ended()));
@@ -43,13 +48,13 @@ fn root(state: &State, id: JobId, job: &Job) -> JobId {
 }
 
 impl Throttles {
-    /// Takes in what a worker says beside its report.
+    /// Records a worker's throttle report and updates its statement rates.
     pub fn hear(&mut self, now: Millis, worker: WorkerId, obeyed: Obeyed) {
         let known = self.counted.get(&worker);
         let passed = known.map_or(u64::MAX, |known| now.since(known.at));
         if passed >= 1_000 {
             let counts = obeyed.servers.clone();
-            // The first word is no rate yet, and none isn't 0.
+            // A rate needs two samples. Until then it is unknown, not zero.
             if let Some(known) = known {
                 let a_second = |(name, count): (&String, &u64)| {
                     let before = known.counts.get(name).unwrap_or(count);
@@ -64,14 +69,15 @@ impl Throttles {
         self.said.insert(worker, (now, obeyed));
     }
 
-    /// Decides, if nothing was decided yet: before a new leader hands out work.
+    /// Computes the initial limits, unless that is already done. A new leader calls this before it
+    /// assigns work.
     pub fn begin(&mut self, state: &State, term: u64, now: Millis) {
         if self.began.is_none() {
             self.decide(state, term, now);
         }
     }
 
-    /// Decides anew for every job.
+    /// Recomputes the limits of every active job.
     pub fn decide(&mut self, state: &State, term: u64, now: Millis) {
         let is_first = self.began.is_none();
         self.began.get_or_insert(now);
@@ -83,7 +89,7 @@ impl Throttles {
         let unknown = self.has_unknown(state, now);
         let mut families: BTreeMap<JobId, Vec<(JobId, &Job)>> = BTreeMap::new();
         for (id, job) in state.active_jobs() {
-            // A job has a lower number than the copies of its tables.
+            // A job has a lower ID than its reloads, so it comes first.
             families
                 .entry(root(state, id, job))
                 .or_default()
@@ -105,7 +111,8 @@ impl Throttles {
         }
     }
 
-    /// Whether a worker may act by an earlier leader's word that this one hasn't heard of.
+    /// Returns true if a worker may still use a rate share from an earlier leader that it has not
+    /// reported to this leader.
     fn has_unknown(&self, state: &State, now: Millis) -> bool {
         let began = self.began.unwrap_or(now);
         if now.since(began) > KEEP_MS + KEEP_MS / 10 {
@@ -113,13 +120,13 @@ impl Throttles {
         }
         let unheard = |worker: &WorkerId| !self.said.contains_key(worker);
         let silent = state.workers().any(|(worker, record)| {
-            // Who came since then has heard nobody else.
+            // A worker that joined during this term has no share from an earlier leader.
             record.joined_at < began && unheard(&worker)
         });
         silent || lost_lately(state, began)
     }
 
-    /// What a worker is told of limits.
+    /// Returns the throttle directives for a worker.
     pub fn orders(&self, state: &State, worker: WorkerId) -> Orders {
         let mut orders = Orders::default();
         for (id, job) in state.active_jobs() {
@@ -136,7 +143,8 @@ impl Throttles {
         orders
     }
 
-    /// What holds a job back; None = nothing does.
+    /// Returns the controller that throttles a job, or `None` if the job has ended or a cutover is
+    /// waiting for it.
     fn control(&self, state: &State, id: JobId) -> Option<&Control> {
         let job = state.job(id).filter(|job| !job.phase.is_ended())?;
         if state.is_waited_for(id) {
@@ -151,19 +159,20 @@ impl Throttles {
             .unwrap_or_default()
     }
 
-    /// What holds a job back now, the strongest first.
+    /// Returns the current reasons for throttling a job, most severe first.
     pub fn reasons(&self, state: &State, id: JobId) -> Vec<Reason> {
         let control = self.control(state, id);
         control.map_or_else(Vec::new, |control| control.reasons().cloned().collect())
     }
 
-    /// Milliseconds for which a job was held back, by reason, under this leader.
+    /// Returns the milliseconds for which a job was throttled during this leader's term, by reason.
     pub fn spent(&self, id: JobId) -> impl Iterator<Item = (Kind, u64)> + '_ {
         let spent = self.controls.get(&id).map(|control| &control.spent);
         spent.into_iter().flatten().map(|(kind, ms)| (*kind, *ms))
     }
 
-    /// Reasons that last, or that are over, and aren't written down as that.
+    /// Returns commands that record in the Raft log the throttle reasons that have persisted or
+    /// ended since the last record.
     pub fn notes(&self, state: &State, now: Millis) -> Vec<Command> {
         let note = |(id, control): (&JobId, &Control)| {
             let job = state.job(*id)?;
@@ -196,7 +205,8 @@ impl Throttles {
     }
 }
 
-/// Whether a worker was given up shortly before `began` that may go on for a while.
+/// Returns true if a worker that was declared lost shortly before this term began may still be
+/// using its rate share.
 fn lost_lately(state: &State, began: Millis) -> bool {
     let lately = |at: Millis| at <= began && began.since(at) <= KEEP_MS;
     let mut events = state

@@ -1,26 +1,29 @@
-//! How far work is let through, by how strained what it works on is: less at once when a limit is
-//! passed, the more the further; more again step by step.
+//! Adjusts a duty cycle, the fraction of time that work may run, to keep a load metric at its
+//! limit.
+//!
+//! Above the limit, the duty cycle drops at once in proportion to the excess. Below the limit, it
+//! recovers gradually.
 
 use crate::id::Millis;
 
-/// Between two steps: what the last one did must show in the figures first.
+/// Minimum interval between adjustments, so that the metrics can reflect the previous one.
 const STEP_MS: u64 = 500;
-/// All of it.
+/// The duty cycle of unthrottled work, in thousandths.
 pub const OPEN: u32 = 1_000;
-/// Below this share of a limit there is room for more.
+/// The duty cycle grows while the load is below this fraction of its limit, in thousandths.
 const ROOM: u64 = 900;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Valve {
-    /// In thousandths of a thousandth, so that small steps count.
+    /// Current duty cycle, stored in millionths so that small steps are not rounded away.
     open: u32,
     floor: u32,
     stepped: Option<Millis>,
 }
 
 impl Valve {
-    /// It never closes further than to `floor` thousandths: a load that stays when hardly any work is
-    /// left isn't that work's.
+    /// Starts at full speed. The duty cycle never falls below `floor` thousandths, because a load
+    /// that persists at that level is not caused by the job.
     pub fn new(floor: u32) -> Valve {
         Valve {
             open: OPEN * 1_000,
@@ -29,12 +32,12 @@ impl Valve {
         }
     }
 
-    /// In thousandths.
+    /// Returns the duty cycle in thousandths.
     pub fn open(&self) -> u32 {
         self.open / 1_000
     }
 
-    /// To so many thousandths, unless it is less open.
+    /// Lowers the duty cycle to the given number of thousandths, unless it is already lower.
     pub fn narrow(&mut self, open: u32) {
         self.open = self.open.min(open * 1_000);
     }
@@ -43,7 +46,7 @@ impl Valve {
         self.open <= self.floor
     }
 
-    /// `strain`: the highest figure in thousandths of its limit.
+    /// Adjusts the duty cycle, given the highest ratio of any metric to its limit in thousandths.
     pub fn feel(&mut self, now: Millis, strain: u64) {
         if self.stepped.is_some_and(|at| now.since(at) < STEP_MS) {
             return;
@@ -51,7 +54,7 @@ impl Valve {
         self.stepped = Some(now);
         let open = u64::from(self.open);
         let next = match strain {
-            // By as much as it is too much, but never by more than half.
+            // Reduce in proportion to the excess, but by at most half.
             1_001.. => open * (1_000_000 / strain).clamp(500, 950) / 1_000,
             ROOM..=1_000 => open,
             _ => open * 11 / 10 + 5_000,
@@ -64,7 +67,8 @@ impl Valve {
 mod tests {
     use super::*;
 
-    /// A server whose load is its own and what is let through.
+    /// Simulates a server with a base load plus a load proportional to the duty cycle. Returns the
+    /// final duty cycle and load.
     fn settle(own: u64, by_us: u64, steps: u64) -> (u32, u64) {
         let mut valve = Valve::new(20);
         let mut strain = 0;

@@ -1,5 +1,7 @@
-//! Windows of the week, by the clocks of a time zone: what counts is the time that people there read,
-//! so an hour that is skipped is in no window, and one that comes twice is in it twice.
+//! Weekly time windows in which a job is rate-limited or paused.
+//!
+//! Windows use the wall-clock time of their time zone. At a daylight saving change, a skipped hour
+//! belongs to no window, and a repeated hour belongs to its window twice.
 
 use std::fmt;
 use std::str::FromStr;
@@ -24,7 +26,7 @@ const DAYS: [&str; 7] = [
 const MINUTES_A_DAY: u16 = 24 * 60;
 const WEEK_MS: u64 = 7 * 24 * 3_600_000;
 
-/// Days of the week, a bit each from Monday on.
+/// A set of weekdays, stored as a bit mask with Monday in bit 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Days(u8);
@@ -39,7 +41,7 @@ impl Days {
 
 impl FromStr for Days {
     type Err = String;
-    /// `mon-fri`, `sat,sun`, `fri-mon`.
+    /// Parses lists and ranges of weekdays, such as `mon-fri`, `sat,sun` or `fri-mon`.
     fn from_str(text: &str) -> Result<Days, String> {
         let day = |word: &str| {
             let word = word.trim().to_ascii_lowercase();
@@ -82,7 +84,7 @@ impl fmt::Display for Days {
     }
 }
 
-/// A time of day, in minutes.
+/// A time of day, in minutes since midnight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Clock(u16);
@@ -101,7 +103,7 @@ impl FromStr for Clock {
             part.parse::<u16>().ok().filter(|_| digits)
         };
         let (hour, minute) = text.trim().split_once(':').ok_or_else(wrong)?;
-        // TOML's own times have seconds.
+        // TOML time literals include seconds.
         let minute = minute.strip_suffix(":00").unwrap_or(minute);
         let (hour, minute) = (two(hour).ok_or_else(wrong)?, two(minute).ok_or_else(wrong)?);
         let clock = hour * 60 + minute;
@@ -136,15 +138,15 @@ macro_rules! as_text {
 }
 as_text!(Days Clock);
 
-/// A time of the week in which a job may do less, or nothing.
+/// A weekly recurring period during which a job is rate-limited or paused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Window {
-    /// On which it begins.
+    /// Weekdays on which the window starts.
     pub days: Days,
     pub from: Clock,
-    /// Not after `from`: on the next day.
+    /// End time. If it is not later than `from`, the window ends on the next day.
     pub to: Clock,
-    /// A name of the IANA's, as in Europe/Paris.
+    /// IANA time zone name, such as `Europe/Paris`.
     pub tz: String,
     #[serde(default, skip_serializing_if = "Rate::is_free")]
     pub max_rate: Rate,
@@ -158,7 +160,7 @@ impl fmt::Display for Window {
     }
 }
 
-/// The rules of a time zone; they come with the program.
+/// Looks up a time zone in the database bundled with the binary.
 fn zone(name: &str) -> Option<TimeZone> {
     TimeZoneDatabase::bundled().get(name).ok()
 }
@@ -167,20 +169,21 @@ pub fn is_zone(name: &str) -> bool {
     zone(name).is_some()
 }
 
-/// What the windows say of a moment.
+/// The limits that time windows impose at one instant.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Allowed<'a> {
     pub rate: Rate,
-    /// The window that says so.
+    /// The window that imposes the rate limit.
     pub by: Option<&'a Window>,
     pub paused: Option<&'a Window>,
 }
 
-/// Windows with the clocks they go by.
+/// A job's time windows with their resolved time zones.
 pub struct Week<'a>(Vec<(&'a Window, TimeZone)>);
 
 impl<'a> Week<'a> {
-    /// One whose time zone isn't known was refused with the job.
+    /// Resolves the windows' time zones. Skips unknown zones, which job validation has already
+    /// rejected.
     pub fn of(windows: &'a [Window]) -> Week<'a> {
         let zoned = windows
             .iter()
@@ -204,8 +207,8 @@ impl<'a> Week<'a> {
         allowed
     }
 
-    /// Moments within the next week at which a window may open or close, in order: also those of a time
-    /// that comes twice, and those at which clocks are changed.
+    /// Returns, in order, the instants in the next week at which a window may start or end.
+    /// Includes daylight saving transitions and both occurrences of a repeated time.
     pub fn edges(&self, now: Millis) -> Vec<Millis> {
         let mut edges = Vec::new();
         for (window, zone) in &self.0 {
@@ -241,7 +244,8 @@ fn read(zone: &TimeZone, now: Millis) -> DateTime {
     zone.to_datetime(timestamp(now))
 }
 
-/// When clocks there show that time: as a rule once.
+/// Returns the instants that a local date and time can denote in a time zone. They differ only at a
+/// daylight saving change.
 fn moments(zone: &TimeZone, date: Date, clock: Clock) -> impl Iterator<Item = Millis> {
     let date = match clock {
         Clock::END => date.tomorrow().unwrap_or(date),
@@ -280,7 +284,7 @@ mod tests {
         }
     }
 
-    /// Seconds since 1970, as `date -u +%s` says them.
+    /// Returns true if the window pauses the job at the given Unix time in seconds.
     fn is_paused(window: &Window, seconds: u64) -> bool {
         let windows = [window.clone()];
         Week::of(&windows)
@@ -327,19 +331,20 @@ mod tests {
     #[test]
     fn clocks_that_change_are_read_as_people_read_them() {
         let early = window("sun", "02:00", "03:00", "Europe/Paris");
-        // Sunday 2026-03-29, 01:00 UTC: from 02:00 to 03:00 at once.
+        // Sunday 2026-03-29, 01:00 UTC: local time jumps from 02:00 to 03:00.
         let spring = 1_774_746_000;
         for minute in -90..90_i64 {
             let at = (spring + minute * 60) as u64;
             assert!(!is_paused(&early, at), "{minute}");
         }
-        // Sunday 2026-10-25, 01:00 UTC: 03:00 becomes 02:00, and the hour comes again.
+        // Sunday 2026-10-25, 01:00 UTC: local time goes back from 03:00 to 02:00.
         let autumn = 1_792_890_000;
         let open = (-90..90_i64).filter(|minute| is_paused(&early, (autumn + minute * 60) as u64));
         assert_eq!(open.collect::<Vec<_>>(), (-60..60).collect::<Vec<_>>());
     }
 
-    /// Minutes from a change of clocks at which a window of that day opens or closes.
+    /// Returns the times at which the window starts or ends, in minutes relative to the daylight
+    /// saving change.
     fn turns(window: &Window, change: u64) -> Vec<i64> {
         let windows = [window.clone()];
         let week = Week::of(&windows);
@@ -352,10 +357,10 @@ mod tests {
 
     #[test]
     fn a_window_turns_where_clocks_are_changed() {
-        // 02:30 isn't there: it opens as clocks go from 02:00 to 03:00.
+        // 02:30 does not exist, so the window starts when clocks jump from 02:00 to 03:00.
         let early = window("sun", "02:30", "04:00", "Europe/Paris");
         assert_eq!(turns(&early, 1_774_746_000), [0, 60]);
-        // From 02:00 to 02:30 it is twice, an hour apart.
+        // The period from 02:00 to 02:30 occurs twice, an hour apart.
         let late = window("sun", "01:30", "02:30", "Europe/Paris");
         assert_eq!(turns(&late, 1_792_890_000), [-90, -30, 0, 30]);
     }

@@ -1,5 +1,6 @@
-//! What the leader tells workers of limits, beside their directives, and what they say of them, beside
-//! their reports. Whole each time: nothing depends on a single message.
+//! Throttling messages that accompany the leader's directives and the workers' reports.
+//!
+//! Every message carries the complete current state, so losing one is harmless.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,44 +12,44 @@ use crate::endpoint::Endpoint;
 use crate::id::JobId;
 use crate::schema::TableRef;
 
-/// Everything a worker is told.
+/// Limits and monitoring assignments that the leader sends to a worker.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Orders {
-    /// Jobs that may not go at full speed here.
+    /// Limits for the jobs that are throttled on this worker.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub paces: Vec<Pace>,
-    /// Jobs whose databases this worker asks on behalf of all.
+    /// Jobs whose databases this worker monitors on behalf of all workers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub watches: Vec<Watch>,
 }
 
-/// What one worker may do for one job.
+/// The rate limit and duty cycles that one worker must apply to one job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pace {
     pub job: JobId,
-    /// Grows within a leader's term whenever `share` is another one.
+    /// Sequence number. Within a leader's term, it increases whenever `share` changes.
     pub no: u64,
-    /// Of the whole job's rate, in millionths: `rate` is that part.
+    /// This worker's share of the job's rate limit, in millionths. `rate` is the resulting limit.
     pub share: u32,
-    /// None = no limit. Holds for a while only, see [`super::KEEP_MS`].
+    /// This worker's rate limit. It expires after [`KEEP_MS`] unless the leader renews it.
     #[serde(default)]
     pub rate: Rate,
-    /// How much of its time a unit may work, in thousandths; 0 = wait.
+    /// Fraction of the time that a bulk work unit may run, in thousandths. 0 pauses the unit.
     pub open: u16,
-    /// The same for units that follow the source.
+    /// Fraction of the time that a CDC work unit may run, in thousandths.
     pub follow: u16,
 }
 
-/// What to ask, and whom.
+/// The metrics, replicas and external checks that a worker must poll for one job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Watch {
     pub job: JobId,
     pub source: Endpoint,
     pub target: Endpoint,
-    /// Time small reads at the source.
+    /// True if the worker must measure the latency of small reads on the source.
     #[serde(default)]
     pub probe: bool,
-    /// What they read, once it is known.
+    /// The table that latency probes read. `None` until the job is planned.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub table: Option<TableRef>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -61,16 +62,16 @@ pub struct Watch {
     pub command: Option<String>,
 }
 
-/// What is asked.
+/// A metric or external check that is polled for throttling.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Subject {
-    /// A figure of a server, or what a query gives.
+    /// A load metric of a server, or the result of a user-defined query.
     Load {
         end: End,
         name: String,
     },
-    /// How far a replica is behind, in seconds.
+    /// The replication lag of a replica, in seconds.
     Lag {
         replica: String,
     },
@@ -89,48 +90,51 @@ impl fmt::Display for Subject {
     }
 }
 
-/// What came of it.
+/// The result of polling one metric or external check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Answer {
     Level(Level),
     Yes,
-    /// With what was said.
+    /// The check requests a pause. Contains the check's response.
     No(String),
-    /// Nobody answered, or not to the question; why.
+    /// The poll failed or returned an unusable result. Contains the reason.
     None(String),
 }
 
-/// Everything a worker says.
+/// Throttle state and load measurements that a worker sends to the leader with each report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Obeyed {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub held: Vec<Held>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub seen: Vec<Seen>,
-    /// Statements this process has sent to each server that it has spoken to lately.
+    /// Cumulative number of statements that this process has sent to each recently used server.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub servers: BTreeMap<String, u64>,
-    /// Tells it from other processes: workers of `sterna clone` are in one, and say the same number.
+    /// Identifier of the worker's process. The workers of `sterna clone` share one process and
+    /// report the same value.
     #[serde(default)]
     pub process: u64,
 }
 
-/// What a worker acts by.
+/// The rate share that a worker is currently using for one job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Held {
     pub job: JobId,
-    /// Term of the leader that said so, and [`Pace::no`].
+    /// Term of the leader that granted the share. Together with [`Pace::no`], it identifies the
+    /// grant.
     pub term: u64,
     pub no: u64,
-    /// 0 where it was said too long ago to be acted by.
+    /// Share of the job's rate limit in millionths, or 0 if the grant has expired.
     pub share: u32,
-    /// Its units waited for the rate within the last second.
+    /// True if the job's work units on this worker waited for the rate limit within the last
+    /// second.
     #[serde(default)]
     pub full: bool,
 }
 
-/// The newest answers of a job's databases.
+/// The latest load measurements and check results for one job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seen {
     pub job: JobId,
@@ -138,21 +142,24 @@ pub struct Seen {
     pub answers: Vec<(Subject, Answer)>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub probe: Option<Probe>,
-    /// The source's server, as [`Obeyed::servers`] calls it, while small reads are timed there.
+    /// Key of the source server in [`Obeyed::servers`]. Set while the source's read latency is
+    /// being probed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timed: Option<String>,
-    /// That server's other name, where the job's target is reached by it.
+    /// A second key of the source server, if the target is on the same server under a different
+    /// address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub also: Option<String>,
 }
 
-/// Small reads at the source over the last moments.
+/// Read latency and application throughput measured on the source over one short interval.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Probe {
-    /// Another one for each: by a clock, which may be set back.
+    /// Identifier of this probe. It comes from a clock that can go back, so compare it only for
+    /// equality.
     pub no: u64,
-    /// What one took on average, in microseconds.
+    /// Mean latency of the probe reads, in microseconds.
     pub read_us: u64,
-    /// Statements a second that the server had from others than this worker.
+    /// Statements per second that the server received from clients other than this worker.
     pub others: u64,
 }

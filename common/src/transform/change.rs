@@ -1,4 +1,4 @@
-//! What a rule does to one value: trim, null_if, mask, in this order.
+//! Applies a column rule to one value: trim, then null_if, then mask.
 
 use std::borrow::Cow;
 
@@ -9,10 +9,10 @@ use crate::rules::{ColumnRule, HASH_CHARS, Mask, Trim};
 use crate::schema::{CanonicalType, CellForm};
 use crate::value::DigestColumn;
 
-/// The changes to the values of one column.
+/// The compiled trim, null_if and mask steps of one column.
 pub struct Change {
     trim: Option<Trim>,
-    /// SQLite's dynamic cells have their class before the text.
+    /// Whether cells are dynamically typed SQLite values, which start with a storage class byte.
     dynamic: bool,
     null_if: Vec<Vec<u8>>,
     mask: Option<Hide>,
@@ -27,7 +27,7 @@ enum Hide {
 }
 
 impl std::fmt::Debug for Change {
-    /// Without the salt.
+    /// Omits the mask, which contains the salt.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("ValueRule")
             .field("trim", &self.trim)
@@ -36,7 +36,8 @@ impl std::fmt::Debug for Change {
 }
 
 impl Change {
-    /// None = values stay as they are; Err = the salt is missing or empty.
+    /// Compiles a column rule. Returns `None` if it changes no values, and an error if a required
+    /// salt is missing or empty.
     pub fn new(
         rule: &ColumnRule,
         canonical: &CanonicalType,
@@ -74,7 +75,7 @@ impl Change {
         self.mask.is_some()
     }
 
-    /// The value after the rule; None = NULL.
+    /// Applies the rule to a value. `None` means NULL.
     pub fn of<'a>(&self, cell: &'a [u8]) -> Option<Cow<'a, [u8]>> {
         let class = if self.dynamic {
             cell.first().copied()
@@ -85,7 +86,8 @@ impl Change {
         if let Some(trim) = self.trim {
             cell = match class {
                 None => trimmed(cell, trim),
-                // The class stays before what is left; only the right end can go without a copy.
+                // The storage class byte must stay in front of the trimmed text, which requires a
+                // copy.
                 Some(b't') => return self.rest(dynamic_trimmed(cell, trim), class),
                 Some(_) => cell,
             };
@@ -127,7 +129,7 @@ fn dynamic_trimmed(cell: &[u8], trim: Trim) -> Cow<'_, [u8]> {
     Cow::Owned(kept)
 }
 
-/// White space as Unicode knows it; bytes that are no text stay.
+/// Trims Unicode white space. A cell that is not valid UTF-8 is returned unchanged.
 fn trimmed(cell: &[u8], trim: Trim) -> &[u8] {
     let Ok(text) = std::str::from_utf8(cell) else {
         return cell;

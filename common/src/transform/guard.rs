@@ -1,5 +1,6 @@
-//! Values that the target's type can't hold, found before they are written. An accepted loss is
-//! carried out here as [`Loss::accepted`] says; the bytes of a cell are all that is looked at.
+//! Value checks, which detect values that the target type cannot store before they are written. For
+//! an accepted loss, the value is converted as [`Loss::accepted`] describes. Each check looks at a
+//! single cell.
 
 use std::borrow::Cow;
 
@@ -7,23 +8,24 @@ use crate::canonical::{date_parts, digits, expanded, int_range, is_zero_date, pa
 use crate::fidelity::Loss;
 use crate::schema::{CanonicalType, Column};
 
-/// What MySQL's YEAR holds beside 0.
+/// The nonzero values of MySQL's YEAR type.
 const YEARS: std::ops::RangeInclusive<i128> = 1_901..=2_155;
 
-/// What a guarded cell may become.
+/// The result of checking one value against the target type.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Fit<'a> {
-    /// The target can hold it.
+    /// The target can store the value as it is.
     Fits,
-    /// It can hold the same value, in these words.
+    /// The target can store the same value in this notation.
     Is(Cow<'a, [u8]>),
-    /// It can't: what becomes of it if that is accepted; None = NULL.
+    /// The target cannot store the value. If the loss is accepted, this replaces it; `None` means
+    /// NULL.
     Becomes(Option<Cow<'a, [u8]>>),
-    /// It can't, and nothing can be done about it.
+    /// The target cannot store the value, even if the loss is accepted.
     Never,
 }
 
-/// Looks for one loss in one column.
+/// A check of one column's values for one kind of loss.
 #[derive(Debug)]
 pub struct Guard {
     pub loss: Loss,
@@ -33,7 +35,7 @@ pub struct Guard {
 }
 
 impl Guard {
-    /// None = the loss isn't one that is looked for here.
+    /// Creates the check for a loss, or returns `None` if that loss is detected elsewhere.
     pub fn new(loss: Loss, accepted: bool, row: &Column, target: &Column) -> Option<Guard> {
         let (loss, accepted) = match loss {
             Loss::ZeroDate
@@ -45,11 +47,12 @@ impl Guard {
             | Loss::TextLength
             | Loss::NotAMember
             | Loss::InvalidText => (loss, accepted),
-            // Only an accepted one gets here.
+            // A lossy cast passes planning only if it was accepted.
             Loss::TypeCast if row.canonical.rounds_to(&target.canonical) => {
                 (Loss::NumberRange, true)
             }
-            // The first is the reader's, the second the target's, the third its unique keys'.
+            // These are handled by the source reader, the target server and its unique keys,
+            // respectively.
             Loss::StorageClass | Loss::TypeCast | Loss::RowIdentity => return None,
         };
         Some(Guard {
@@ -110,7 +113,7 @@ fn is_negative_zero(cell: &[u8]) -> bool {
 }
 
 fn number<'a>(cell: &'a [u8], row: &CanonicalType, target: &CanonicalType) -> Fit<'a> {
-    // Another guard's business.
+    // NaN and infinity have their own check.
     if is_not_a_number(cell) {
         return Fit::Fits;
     }
@@ -158,8 +161,8 @@ fn number<'a>(cell: &'a [u8], row: &CanonicalType, target: &CanonicalType) -> Fi
             let double = std::str::from_utf8(number).ok()?.parse::<f64>().ok()?;
             double.is_finite().then(|| double.to_string())
         }),
-        // A float is spelled by the digits that single it out, or by those of the equal double;
-        // the same digits of a double may be another number.
+        // A float may be written with its shortest digits or with those of the equal double. For a
+        // double source, the same digits can denote a different number.
         CanonicalType::Float32 => {
             let spelled = float(cell, |number| {
                 let single = std::str::from_utf8(number).ok()?.parse::<f32>().ok()?;
@@ -175,7 +178,7 @@ fn number<'a>(cell: &'a [u8], row: &CanonicalType, target: &CanonicalType) -> Fi
     }
 }
 
-/// A time with at most so many digits after the point; others are cut off.
+/// Checks that a time has at most `most` fractional digits, and truncates it otherwise.
 fn in_fraction(cell: &[u8], most: u8) -> Fit<'_> {
     let Some(point) = cell.iter().position(|byte| *byte == b'.') else {
         return Fit::Fits;
@@ -190,7 +193,7 @@ fn in_fraction(cell: &[u8], most: u8) -> Fit<'_> {
     Fit::Becomes(Some(Cow::Owned([&cell[..before], &cell[end..]].concat())))
 }
 
-/// `00:00:00` to `24:00:00`.
+/// Returns whether the time is between `00:00:00` and `24:00:00`.
 fn is_time_of_day(cell: &[u8]) -> bool {
     let hours = cell.split(|byte| *byte == b':').next().unwrap_or_default();
     match whole(hours) {
@@ -200,7 +203,7 @@ fn is_time_of_day(cell: &[u8]) -> bool {
     }
 }
 
-/// A double as a float.
+/// Checks whether a double is exactly representable in single precision.
 fn single(cell: &[u8]) -> Fit<'_> {
     let double = std::str::from_utf8(cell)
         .ok()
@@ -213,7 +216,7 @@ fn single(cell: &[u8]) -> Fit<'_> {
         return Fit::Fits;
     }
     if single.is_finite() {
-        // With the digits of a double, as which it is read again.
+        // Print it as a double, because it will be read back as one.
         Fit::Becomes(Some(Cow::Owned(f64::from(single).to_string().into_bytes())))
     } else {
         Fit::Never
@@ -226,7 +229,8 @@ fn whole(number: &[u8]) -> Option<i128> {
     text.parse().ok()
 }
 
-/// A number without a fraction as a whole one: not every engine takes `7.00` for one.
+/// Rewrites an integral number in integer notation, since not every engine accepts `7.00` as an
+/// integer.
 fn as_whole(cell: &[u8]) -> Fit<'_> {
     let point = |text: &[u8]| text.iter().position(|byte| *byte == b'.');
     match (point(cell), parts(cell)) {
@@ -240,7 +244,8 @@ fn as_whole(cell: &[u8]) -> Fit<'_> {
     }
 }
 
-/// A number of at most `scale` digits after the point, for which `fits` holds too.
+/// Checks that a number has at most `scale` fractional digits and satisfies `fits`. Rounds it if it
+/// has more.
 fn in_digits(cell: &[u8], scale: usize, fits: impl Fn(&[u8]) -> bool) -> Fit<'_> {
     let plain = match parts(cell) {
         Some(_) => Cow::Borrowed(cell),
@@ -263,7 +268,7 @@ fn in_digits(cell: &[u8], scale: usize, fits: impl Fn(&[u8]) -> bool) -> Fit<'_>
     }
 }
 
-/// Half away from zero, as all three engines round decimals.
+/// Rounds half away from zero, as all supported engines do for decimals.
 fn round(before: &[u8], after: &[u8], scale: usize, negative: bool) -> Vec<u8> {
     let mut all: Vec<u8> = [b"0", before, &after[..scale]].concat();
     if after[scale] >= b'5' {
@@ -291,7 +296,7 @@ fn round(before: &[u8], after: &[u8], scale: usize, negative: bool) -> Vec<u8> {
     text
 }
 
-/// A decimal number as a binary one: the same digits must come back.
+/// Checks that a decimal number survives a round trip through binary floating point.
 fn float(cell: &[u8], nearest: impl Fn(&[u8]) -> Option<String>) -> Fit<'_> {
     let Some(back) = nearest(cell) else {
         return Fit::Never;

@@ -1,8 +1,8 @@
-//! Rows on their way from the source's columns to the ones that are written: the job's rules, and
-//! the values the target can't hold. What is written is what is digested.
+//! Transforms rows between reading and writing: applies the job's rules and checks each value
+//! against its target type. Digests are computed on the output.
 //!
-//! One row in, one row or none out; where rows come from and go to isn't known here. No message
-//! holds a value of a masked column.
+//! Each input row yields at most one output row. Error messages never include the value of a masked
+//! column.
 
 mod change;
 mod guard;
@@ -29,46 +29,47 @@ use crate::plan::TablePlan;
 use crate::schema::{CanonicalType, CellForm, Column};
 use crate::value::RowBatch;
 
-/// The changes to one table's rows, ready to be made.
+/// The compiled rules and value checks for the rows of one table.
 #[derive(Debug)]
 pub struct Transform {
-    /// The source's table, for messages.
+    /// The name of the source table, for messages.
     table: String,
-    /// Columns of the source that are read.
+    /// Number of source columns in each input row.
     columns: usize,
     filter: Option<Expression>,
     outputs: Vec<Output>,
     key: Vec<KeyColumn>,
-    /// Nothing but guards: a batch in which every value fits goes on as it is, uncopied.
+    /// Whether there are only value checks, so that a batch in which every value fits is passed on
+    /// without copying.
     only_looks: bool,
     freed: Freed,
     left_out: u64,
 }
 
-/// One column that is written.
+/// The transformation of one output column.
 #[derive(Debug)]
 struct Output {
-    /// The source's name, or the computed column's: what `--accept` takes.
+    /// The name of the source or computed column, as used in `--accept`.
     name: String,
     from: From,
     uuid: Option<uuid::Spelling>,
     guards: Vec<Guard>,
-    /// The target takes no NULL.
+    /// Whether the target column is NOT NULL.
     required: bool,
-    /// It is a part of the target's primary key.
+    /// Whether the column is part of the target's primary key.
     in_key: bool,
-    /// Its values aren't shown.
+    /// Whether the column's values must not appear in messages.
     hidden: bool,
 }
 
 #[derive(Debug)]
 enum From {
-    /// The source's column at this place, and what is done to it.
+    /// The source column at this index, with its optional rule.
     Source(usize, Option<Change>),
     Computed(Expression, CanonicalType),
 }
 
-/// A column by which a row is named in messages.
+/// A primary key column that identifies a row in messages.
 #[derive(Debug)]
 struct KeyColumn {
     name: String,
@@ -76,13 +77,13 @@ struct KeyColumn {
 }
 
 impl Transform {
-    /// None = rows travel as they are read. `salts` holds the salt of each masked column (by the
-    /// source's name), read where the rows are.
+    /// Compiles a table's transformation, or returns `None` if rows pass through unchanged. `salts`
+    /// maps each hash-masked source column to its salt, as read by the worker.
     pub fn compile(
         table: &TablePlan,
         salts: &BTreeMap<String, Vec<u8>>,
     ) -> Result<Option<Transform>, Failure> {
-        // The engine's own text, for the same engine: no guard knows it, and no rule is there.
+        // Tables in native form have no rules and need no value checks.
         if table.form == CellForm::Native {
             return Ok(None);
         }
@@ -124,17 +125,17 @@ impl Transform {
         }))
     }
 
-    /// What messages advise; [`Freed::Anew`] unless it is said.
+    /// Sets the remedy that errors suggest for a NOT NULL column. The default is [`Freed::Anew`].
     pub fn freed(self, freed: Freed) -> Transform {
         Transform { freed, ..self }
     }
 
-    /// Rows the filter has left out so far.
+    /// Returns the number of rows that the filter has removed so far.
     pub fn left_out(&self) -> u64 {
         self.left_out
     }
 
-    /// The batch as it goes on; may have fewer rows, and none at all.
+    /// Transforms a batch. The result may have fewer rows, or none.
     pub fn apply(&mut self, batch: RowBatch) -> Result<RowBatch, Failure> {
         if batch.columns() != self.columns {
             let what = format!(
@@ -165,18 +166,19 @@ impl Transform {
         Ok(out)
     }
 
-    /// Some rows may be left out.
+    /// Returns whether there is a row filter.
     pub fn filters(&self) -> bool {
         self.filter.is_some()
     }
 
-    /// What comes of a row, or whether it goes on at all, depends on more than one cell by itself.
+    /// Returns whether the transformation needs complete rows, because it has a filter or a
+    /// computed column.
     pub fn looks_at_rows(&self) -> bool {
         let computed = |output: &Output| matches!(output.from, From::Computed(..));
         self.filter.is_some() || self.outputs.iter().any(computed)
     }
 
-    /// One row as it goes on; None = it is left out.
+    /// Transforms one row, or returns `None` if the filter removes it.
     pub fn one(&mut self, row: &Row) -> Result<Option<Row>, Failure> {
         let row: Vec<Option<&[u8]>> = row.iter().map(Option::as_deref).collect();
         if !self.keeps(&row)? {
@@ -189,7 +191,8 @@ impl Transform {
         Ok(Some(out.cells().map(|cell| cell.map(Box::from)).collect()))
     }
 
-    /// The columns at `places` of a row of which no other cell is known; the others are NULL.
+    /// Transforms only the output columns at `places`, for a row of which just the key is known.
+    /// All other cells are NULL.
     pub fn key(&self, row: &Row, places: &[usize]) -> Result<Row, Failure> {
         let row: Vec<Option<&[u8]>> = row.iter().map(Option::as_deref).collect();
         let mut out = RowBatch::new(self.outputs.len());
@@ -203,8 +206,7 @@ impl Transform {
         Ok(out.cells().map(|cell| cell.map(Box::from)).collect())
     }
 
-    /// The place at which the source's column `place` goes on as it is or changed by itself alone;
-    /// None = it doesn't.
+    /// Returns the output index of the source column at `place`, or `None` if it is dropped.
     pub fn place_of(&self, place: u32) -> Option<u32> {
         let of =
             |output: &Output| matches!(output.from, From::Source(at, _) if at == place as usize);
@@ -232,7 +234,7 @@ impl Transform {
         Err(Failure::new(Code::RuleFailed, what))
     }
 
-    /// One cell of the row that goes on.
+    /// Computes one output cell and appends it to `out`.
     fn write(
         &self,
         output: &Output,
@@ -284,7 +286,7 @@ impl Transform {
         }
     }
 
-    /// The cell as the target can hold it.
+    /// Runs the column's value checks and returns the value to write; `None` means NULL.
     fn guarded<'a>(
         &self,
         output: &Output,
@@ -335,7 +337,7 @@ fn output(
     let guards = losses.into_iter().flatten();
     let guards = guards.filter_map(|loss| Guard::new(loss.loss, loss.accepted, row, target));
     let mut guards: Vec<Guard> = guards.collect();
-    // What becomes text first is measured afterwards.
+    // Repair invalid text first, since that can change its length.
     guards.sort_by_key(|guard| guard.loss != Loss::InvalidText);
     let required = !target.nullable;
     let in_key = table.target.primary_key.contains(&target.name);
@@ -382,7 +384,8 @@ fn output(
     })
 }
 
-/// The primary key, without columns that are masked or left out.
+/// Returns the primary key columns that may appear in messages: those that are neither masked nor
+/// dropped.
 fn key_columns(table: &TablePlan, outputs: &[Output]) -> Vec<KeyColumn> {
     let shown = |name: &str| outputs.iter().any(|o| !o.hidden && o.name == name);
     let columns = table.source.copied_columns().enumerate();

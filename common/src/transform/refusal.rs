@@ -1,4 +1,4 @@
-//! What is said of a value that doesn't fit, and what leads on from there.
+//! Builds the errors and remedies for values that do not fit their target column.
 
 use super::guard::Guard;
 use super::{Output, Transform};
@@ -7,17 +7,18 @@ use crate::naming;
 use crate::pattern;
 use crate::remedy::{Action, Remedy};
 
-/// Characters of a value in a message.
+/// Maximum number of characters of a value shown in a message.
 const VALUE_CHARS_SHOWN: usize = 60;
 
-/// How a column that takes no NULL comes to take it, once a loss is accepted that leaves NULL.
+/// The way to make a NOT NULL target column nullable after the user accepts a loss that produces
+/// NULL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Freed {
-    /// The job copies its table again, alone.
+    /// The job reloads only that table.
     Alone,
-    /// The job has to begin anew.
+    /// The job must start over.
     Anew,
-    /// The table is somebody else's.
+    /// There is none, because the job did not create the table.
     Never,
 }
 
@@ -67,7 +68,8 @@ failure.remedy(accept.then(Action::Recreate).effect(effect))
         }
     }
 
-    /// The loss was accepted after the table was made.
+    /// Builds the error for a value that becomes NULL in a column that was created as NOT NULL
+    /// before the loss was accepted.
     pub(super) fn accepted_late(
         &self,
         output: &Output,
@@ -104,7 +106,8 @@ failure.remedy(accept.then(Action::Recreate).effect(effect))
         }
     }
 
-    /// ` in the row where id = 5`, or nothing.
+    /// Returns a suffix that identifies the row, such as ` (row id = "5")`, or an empty string if
+    /// it has no visible key.
     pub(super) fn named(&self, row: &[Option<&[u8]>]) -> String {
         let parts = self.key.iter().map(|key| {
             let value = match row.get(key.place).copied().flatten() {
@@ -122,7 +125,7 @@ failure.remedy(accept.then(Action::Recreate).effect(effect))
     }
 }
 
-/// A value for a message: quoted, and not too long.
+/// Quotes and truncates a value for a message.
 fn shortened(cell: &[u8]) -> String {
     let head = &cell[..cell.len().min(VALUE_CHARS_SHOWN * 4)];
     let text = String::from_utf8_lossy(head);

@@ -1,4 +1,4 @@
-//! Transforms: what rules do to rows.
+//! Tests of applying rules to rows.
 
 mod guards;
 
@@ -32,7 +32,7 @@ fn schema(columns: &[(&str, CanonicalType)]) -> TableSchema {
     }
 }
 
-/// A table whose rule has already given it the columns `rows`.
+/// Returns a table plan whose rule produces the columns of `rows`.
 fn plan(source: TableSchema, rows: TableSchema, rule: TableRule) -> TablePlan {
     TablePlan {
         binary: false,
@@ -46,7 +46,7 @@ fn plan(source: TableSchema, rows: TableSchema, rule: TableRule) -> TablePlan {
     }
 }
 
-/// `|` parts cells, `~` is NULL.
+/// Builds a batch in which `|` separates cells and `~` is NULL.
 fn batch(columns: usize, rows: &[&str]) -> RowBatch {
     let mut batch = RowBatch::new(columns);
     for row in rows {
@@ -293,7 +293,7 @@ fn computed_values_are_written_in_their_type() {
 }
 
 proptest! {
-    /// A rule that keeps everything keeps everything.
+    /// A filter that is always true leaves the batch unchanged.
     #[test]
     fn the_identity_is_the_identity(cells in proptest::collection::vec(
         proptest::option::of(proptest::collection::vec(any::<u8>(), 0..20)), 0..60)) {
@@ -313,7 +313,7 @@ proptest! {
         prop_assert_eq!(&back[..], &cells[..whole]);
     }
 
-    /// Whatever is written as an expression, it is an error or it works: never a panic.
+    /// Any expression text either works or returns an error; it never panics.
     #[test]
     fn no_text_breaks_the_reader_of_expressions(text in "[a-z0-9 ()\\[\\]{}.,:?!<>=&|+*/%'\"\\\\-]{0,40}") {
         let source = schema(&[("a", TEXT), ("b", INT)]);

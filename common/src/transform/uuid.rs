@@ -1,5 +1,5 @@
-//! Identifiers that are a UUID at one end and a text at the other, as frameworks keep them where an engine
-//! has no such type: with hyphens, or without where the column has no room for them.
+//! Converts UUIDs between a native UUID column and a text column, as frameworks use on engines
+//! without that type. Hyphens are omitted if the text column is too short for them.
 
 use std::borrow::Cow;
 
@@ -7,11 +7,11 @@ use crate::canonical::uuid;
 use crate::fidelity::Loss;
 use crate::schema::{CanonicalType, Column};
 
-/// Characters without hyphens, and with them.
+/// Length of a UUID without hyphens.
 const BARE: u32 = 32;
 const WHOLE: u32 = 36;
 
-/// How they are spelled at the target.
+/// The text format of UUIDs on the target: without hyphens (`Bare`) or with them (`Whole`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Spelling {
     Bare,
@@ -19,7 +19,7 @@ pub enum Spelling {
 }
 
 impl Spelling {
-    /// None = cells go on as they are.
+    /// Returns the format to convert to, or `None` if the two columns need no UUID conversion.
     pub fn new(row: &Column, target: &Column) -> Option<Spelling> {
         match (&row.canonical, &target.canonical) {
             (CanonicalType::Uuid, CanonicalType::Text { max_chars }) => {
@@ -31,7 +31,7 @@ impl Spelling {
         }
     }
 
-    /// Which values don't survive.
+    /// Returns the losses that this conversion can cause.
     pub fn losses(self) -> Vec<Loss> {
         match self {
             Spelling::Bare => Vec::new(),
@@ -39,7 +39,7 @@ impl Spelling {
         }
     }
 
-    /// What isn't a UUID stays, and is a guard's business.
+    /// Reformats a UUID. Any other value is returned unchanged and left to the value checks.
     pub fn of<'a>(self, cell: Cow<'a, [u8]>) -> Cow<'a, [u8]> {
         let Some(whole) = uuid(&cell).map(Cow::into_owned) else {
             return cell;

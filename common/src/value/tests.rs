@@ -1,4 +1,4 @@
-//! Batches give their cells back, and equal values have equal canonical bytes.
+//! Tests of row batches and of cell normalization.
 
 use super::*;
 
@@ -78,7 +78,7 @@ fn addresses_and_uuids_have_one_spelling() {
     }
 }
 
-/// Both ends read the same value, each in its own words.
+/// Source and target return the same value in different notations.
 #[test]
 fn numbers_are_compared_as_the_target_holds_them() {
     let (double, numeric) = (CanonicalType::Float64, CanonicalType::Numeric);

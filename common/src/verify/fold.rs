@@ -1,9 +1,9 @@
-//! Rows folded into digests per bucket of the key's hash: `bucket = H(canonical key) mod B`.
+//! Row checksums for verification, summed per hash bucket: `bucket = H(canonical key) mod B`.
 //!
-//! A row's hash is `xxh3_128` over its canonical cells in column order, each `0x00` for NULL or
-//! `0x01, length (u64, little-endian), bytes`; the key's hash the same over the key's cells. Sums,
-//! never xor: two equal rows would cancel out. Written apart from [`crate::digest`], so that one
-//! mistake doesn't both copy a row wrongly and call it equal; they share the canonical values.
+//! A row's hash is `xxh3_128` over its normalized cells in column order: `0x00` for NULL, otherwise
+//! `0x01, length (u64, little-endian), bytes`. The key is hashed likewise. Hashes are added because
+//! equal rows would cancel out under XOR. This code is deliberately separate from the copy's
+//! digests, so that one bug cannot both corrupt a row and hide it.
 
 use std::borrow::Cow;
 
@@ -14,31 +14,32 @@ use crate::digest::Digest;
 use crate::schema::{CanonicalType, CellForm, Engine, TableSchema};
 use crate::value::{DigestColumn, Held, RowBatch};
 
-/// Buckets of one range at most.
+/// Maximum number of hash buckets per key range.
 pub const BUCKETS_MAX: u64 = 4_096;
-/// Rows that a bucket is meant for.
+/// Desired number of rows per hash bucket.
 const BUCKET_ROWS: u64 = 64;
 
-/// Rows longer than this are hashed as they come instead of being copied together first.
+/// Size above which a row is hashed incrementally instead of being copied into a buffer.
 const INLINE_BYTES_MAX: usize = 64 << 10;
 
-/// How many buckets a range of about so many rows is folded into.
+/// Returns the number of hash buckets for a range with about this many rows.
 pub fn buckets_for(rows: u64) -> usize {
     rows.div_ceil(BUCKET_ROWS).clamp(16, BUCKETS_MAX) as usize
 }
 
-/// A row as the comparison knows it.
+/// The hashes by which verification compares one row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Hashes {
-    /// Of the canonical key; of the whole row where there is none.
+    /// The hash of the normalized key, or of the whole row if the table has no key.
     pub key: u128,
-    /// Of the canonical row.
+    /// The hash of the normalized row.
     pub row: u128,
-    /// Of the row as it is stored, where that can differ; else as `row`.
+    /// The hash of the row's stored representation if that can vary, as with JSON; otherwise equal
+    /// to `row`.
     pub raw: u128,
 }
 
-/// What cells of `engine` are in that form.
+/// Returns the encoding of cells that are read from `engine` in this form.
 pub fn words_of(engine: Option<Engine>, form: CellForm) -> Words {
     match (engine, form) {
         (Some(engine), CellForm::Native) => engine.facts().words,
@@ -48,7 +49,7 @@ pub fn words_of(engine: Option<Engine>, form: CellForm) -> Words {
 
 struct FoldedColumn {
     digest: DigestColumn,
-    /// How a cell is read before it is made canonical.
+    /// The encoding to decode before a cell is normalized.
     words: Words,
 }
 
@@ -61,13 +62,13 @@ impl FoldedColumn {
     }
 }
 
-/// Hashes the rows of one end of a table.
+/// Computes the verification hashes of one table's rows on the source or the target.
 pub struct Folder {
     columns: Vec<FoldedColumn>,
     words: Words,
-    /// Places of the key's columns; empty = the row is its own key.
+    /// Indexes of the key columns; empty if the whole row serves as the key.
     key: Vec<usize>,
-    /// Places of columns that can be stored in other words and mean the same.
+    /// Indexes of the JSON columns, whose equal values can be stored differently.
     worded: Vec<usize>,
     row: Vec<u8>,
     key_buffer: Vec<u8>,
@@ -75,22 +76,22 @@ pub struct Folder {
 }
 
 impl Folder {
-    /// `rows` is [`crate::plan::TablePlan::rows`], on whichever end they are read; `key` its
+    /// Creates a hasher for either side. `rows` is the table's `TablePlan::rows` and `key` its
     /// change key.
     pub fn new(rows: &TableSchema, form: CellForm, words: Words, key: &[String]) -> Folder {
         let columns: Vec<_> = rows.copied_columns().collect();
         let place = |name: &String| columns.iter().position(|column| column.name == *name);
         let is_json = |at: &usize| columns[*at].canonical == CanonicalType::Json;
-        // The order of a document's keys means nothing, in whichever form it is read.
+        // JSON key order is irrelevant in both cell forms.
         let form_of = |json: bool| if json { CellForm::Canonical } else { form };
         let worded: Vec<usize> = match form {
             CellForm::Native => (0..columns.len()).filter(is_json).collect(),
-            // Between engines every document is in other words.
+            // Across engines, the representation of JSON is expected to differ.
             CellForm::Canonical => Vec::new(),
         };
         Folder {
-            // A key of which a column isn't read (a generated one) is none: a part of it would
-            // put rows together that have nothing to do with each other.
+            // Ignore a key that has an unread (generated) column, since a partial key would pair
+            // unrelated rows.
             key: key
                 .iter()
                 .map(place)
@@ -101,7 +102,7 @@ impl Folder {
                     let json = column.canonical == CanonicalType::Json;
                     FoldedColumn {
                         digest: DigestColumn::new(&column.canonical, form_of(json)),
-                        // Only a document is looked into.
+                        // Only JSON needs to be decoded.
                         words: if json { words } else { Words::Plain },
                     }
                 })
@@ -114,7 +115,7 @@ impl Folder {
         }
     }
 
-    /// The same, where the target holds some columns otherwise: [`crate::plan::TablePlan::held`].
+    /// Adjusts the hasher for the columns that the target stores inexactly; see `TablePlan::held`.
     pub fn holding(mut self, held: &[(usize, Held)]) -> Folder {
         for (place, held) in held {
             if let Some(column) = self.columns.get_mut(*place) {
@@ -125,7 +126,7 @@ impl Folder {
         self
     }
 
-    /// Columns of a row.
+    /// Returns the number of columns in a row.
     pub fn width(&self) -> usize {
         self.columns.len()
     }
@@ -180,7 +181,7 @@ impl Folder {
         Hashes { key, row, raw }
     }
 
-    /// The same of a row that is not copied together first.
+    /// Hashes a large row incrementally, with the same result as for a buffered row.
     fn hashes_of_long(&self, cells: &[Option<&[u8]>]) -> Hashes {
         let all: Vec<usize> = (0..self.columns.len()).collect();
         let hash = |places: &[usize], canonical: bool, first: Option<u128>| {
@@ -217,17 +218,17 @@ impl Folder {
         Hashes { key, row, raw }
     }
 
-    /// The canonical bytes of the cell in column `at`.
+    /// Returns the normalized bytes of a cell in column `at`.
     pub fn canonical<'a>(&self, at: usize, cell: &'a [u8]) -> Cow<'a, [u8]> {
         self.columns[at].canonical(cell)
     }
 
-    /// What the cells' bytes are.
+    /// Returns the encoding of the input cells.
     pub fn words(&self) -> Words {
         self.words
     }
 
-    /// Places of the key's columns in a row.
+    /// Returns the indexes of the key columns.
     pub fn key_places(&self) -> &[usize] {
         &self.key
     }
@@ -244,7 +245,7 @@ fn put(buffer: &mut Vec<u8>, cell: Option<&[u8]>) {
     }
 }
 
-/// The rows of one bucket at one end.
+/// The row count and checksums of one hash bucket on one side.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Bucket {
     pub rows: u64,
@@ -252,7 +253,7 @@ pub struct Bucket {
     raw: u128,
 }
 
-/// One end of a range.
+/// The bucket checksums of one key range on the source or the target.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Buckets(Vec<Bucket>);
 
@@ -261,7 +262,7 @@ impl Buckets {
         Buckets(vec![Bucket::default(); count.max(1)])
     }
 
-    /// The bucket of a key.
+    /// Returns the bucket index for a key hash.
     pub fn place(&self, key: u128) -> usize {
         ((key >> 64) as u64 % self.0.len() as u64) as usize
     }
@@ -274,7 +275,7 @@ impl Buckets {
         bucket.raw = bucket.raw.wrapping_add(row.raw);
     }
 
-    /// All of them as one.
+    /// Returns the combined digest of all buckets.
     pub fn digest(&self) -> Digest {
         self.0.iter().fold(Digest::default(), |all, bucket| {
             all + Digest {
@@ -284,7 +285,7 @@ impl Buckets {
         })
     }
 
-    /// The buckets that differ, with the rows of both ends.
+    /// Returns the index of each bucket that differs, with its total row count on both sides.
     pub fn differing(&self, other: &Buckets) -> Vec<(usize, u64)> {
         let pairs = self.0.iter().zip(&other.0).enumerate();
         let differ = pairs.filter(|(_, (one, two))| one != two);

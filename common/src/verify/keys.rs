@@ -1,5 +1,6 @@
-//! The keys that a job had to make, as its last proof finds them at the target. Equal rows don't tell of them, and
-//! without them the target takes rows that the source would refuse.
+//! Verifies that the target has the primary, unique and foreign keys that the job had to create.
+//! Comparing rows cannot reveal a missing key, yet without it the target accepts rows that the
+//! source would reject.
 
 use std::collections::BTreeSet;
 
@@ -10,14 +11,14 @@ use crate::remedy::{Action, Remedy};
 use crate::schema::{TableSchema, There};
 use crate::verify::{SchemaDifference, schema, since};
 
-/// Whether the target's keys are the job's own work, and made before its proof: those of a reload may wait for the
-/// job that it joins.
+/// Returns whether the job creates the target's keys before its final verification. A reload may
+/// leave them to its parent job.
 pub fn are_due(plan: &Plan, spec: &JobSpec) -> bool {
     spec.makes_tables() && spec.reload.is_none() && plan.target.archive.is_none()
 }
 
-/// Primary, unique and foreign keys of `now` that the target's `tables` lack. What is `told` came to the source since
-/// the job was planned, and wasn't the job's to make.
+/// Returns the primary, unique and foreign keys of plan `now` that the target's `tables` lack. Keys
+/// in `told` are skipped, because they were added to the source after planning.
 pub fn missing(
     now: &Plan,
     alike: bool,
@@ -43,7 +44,7 @@ pub fn missing(
     found
 }
 
-/// The error for those that are [`missing`]; `followed` is whether the job can copy a table again.
+/// Builds the error for missing keys. `followed` is whether the job can reload a table.
 pub fn failure(missing: &[SchemaDifference], spec: &JobSpec, followed: bool) -> Failure {
     let said = |one: &SchemaDifference| {
         let key = match one.kind.as_str() {

@@ -1,4 +1,5 @@
-//! Rows of differing buckets paired by key, and what each pair comes to.
+//! Pairs the source and target rows of mismatching buckets by key, classifies each difference and
+//! formats it for reports.
 
 use std::collections::BTreeMap;
 
@@ -7,22 +8,22 @@ use crate::schema::{CanonicalType, TableSchema};
 use crate::verify::fold::{Folder, Hashes, Words};
 use crate::verify::{Class, ColumnDifference, Counts, Difference};
 
-/// A row that isn't the same at both ends.
+/// A row that differs between source and target, before it is rechecked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Suspect {
     pub class: Class,
     pub key: u128,
-    /// Copies beyond those that have a partner: 1, or more without a key.
+    /// Number of unmatched copies of the row. It exceeds 1 only in tables without a key.
     pub copies: u64,
-    /// What both ends hold under the key, as [`state`] says it: equal at two looks means that
-    /// nobody changed anything.
+    /// A fingerprint of both sides' rows for this key. If a recheck yields the same one, the rows
+    /// have not changed.
     pub state: u128,
 }
 
-/// The rows of one key at one end: canonical hash and copies.
+/// The rows with one key on one side, as a map from row hash to number of copies.
 pub type Rows = BTreeMap<u128, u64>;
 
-/// What both ends hold under one key.
+/// Computes a fingerprint of the source and target rows for one key.
 pub fn state(source: &Rows, target: &Rows) -> u128 {
     let mut text = Vec::new();
     for rows in [source, target] {
@@ -35,7 +36,7 @@ pub fn state(source: &Rows, target: &Rows) -> u128 {
     xxhash_rust::xxh3::xxh3_128(&text)
 }
 
-/// What the rows of one key come to: how many differ, are missing, are too many.
+/// Classifies the unmatched rows of one key as different, missing or extra.
 pub fn classes(key: u128, source: &Rows, target: &Rows) -> Vec<Suspect> {
     let beyond = |one: &Rows, two: &Rows| -> u64 {
         let more = |(row, n): (&u128, &u64)| n.saturating_sub(two.get(row).copied().unwrap_or(0));
@@ -59,7 +60,7 @@ pub fn classes(key: u128, source: &Rows, target: &Rows) -> Vec<Suspect> {
     found.map(suspect).collect()
 }
 
-/// Pairs the rows of the two ends by key. Both are used up.
+/// Pairs source and target rows by key and returns the mismatches. Both inputs are cleared.
 pub fn pair(source: &mut Vec<Hashes>, target: &mut Vec<Hashes>) -> Vec<Suspect> {
     source.sort_unstable();
     target.sort_unstable();
@@ -79,7 +80,7 @@ fn first_key(one: &[Hashes], two: &[Hashes]) -> Option<u128> {
     keys.into_iter().flatten().map(|row| row.key).min()
 }
 
-/// The rows of `key`, which are the next ones.
+/// Removes and returns the leading rows that have `key`.
 fn run<'a>(rows: &mut &'a [Hashes], key: u128) -> &'a [Hashes] {
     let end = rows.partition_point(|row| row.key == key);
     let (run, rest) = rows.split_at(end);
@@ -87,7 +88,7 @@ fn run<'a>(rows: &mut &'a [Hashes], key: u128) -> &'a [Hashes] {
     run
 }
 
-/// What the rows of one key come to, as many of them as there are.
+/// Compares all rows with one key and appends the mismatches to `found`.
 fn compare(key: u128, source: &[Hashes], target: &[Hashes], found: &mut Vec<Suspect>) {
     if source == target {
         return;
@@ -117,7 +118,7 @@ fn compare(key: u128, source: &[Hashes], target: &[Hashes], found: &mut Vec<Susp
     found.extend(differ);
 }
 
-/// Rows by class.
+/// Counts mismatching rows by kind.
 pub fn counts(suspects: &[Suspect]) -> Counts {
     let mut counts = Counts::default();
     for suspect in suspects {
@@ -126,7 +127,7 @@ pub fn counts(suspects: &[Suspect]) -> Counts {
     counts
 }
 
-/// A row as far as it must be known to be told of.
+/// The hash and display text of each cell of a row, which suffice to report a difference.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Shown {
     cells: Vec<Option<ShownCell>>,
@@ -140,7 +141,8 @@ struct ShownCell {
 }
 
 impl Shown {
-    /// `cells` are a row of `folder`'s, `rows` its columns.
+    /// Builds the preview of one row. `rows` describes its columns and `folder` normalizes its
+    /// cells.
     pub fn of(folder: &Folder, rows: &TableSchema, cells: &[Option<&[u8]>]) -> Shown {
         let columns = rows.copied_columns().enumerate();
         let shown = columns.zip(cells).map(|((at, column), cell)| {
@@ -160,13 +162,13 @@ impl Shown {
     }
 }
 
-/// Text as it is, anything else as `0x…`; cut.
+/// Formats a cell for display, truncated: printable text as it is, and anything else as `0x…`.
 fn text_of(canonical: &CanonicalType, cell: &[u8]) -> String {
     let binary = matches!(canonical, CanonicalType::Bytes { .. });
     let cut = &cell[..cell.len().min(VALUE_SHOWN_BYTES)];
     let text = match std::str::from_utf8(cut) {
         Ok(text) => Some(text),
-        // Cut within a character.
+        // The truncation split a character.
         Err(error) if cut.len() < cell.len() && error.error_len().is_none() => {
             std::str::from_utf8(&cut[..error.valid_up_to()]).ok()
         }
@@ -194,7 +196,7 @@ fn text_of(canonical: &CanonicalType, cell: &[u8]) -> String {
     shown
 }
 
-/// A cell that COPY wrote: bytes are hexadecimal digits already.
+/// Formats a cell in COPY text format, in which binary values are already hexadecimal.
 fn text_of_copied(canonical: &CanonicalType, cell: &[u8]) -> String {
     let plain = Words::CopyText.plain(cell);
     let is_hex = matches!(canonical, CanonicalType::Bytes { .. }) && plain.starts_with(b"\\x");
@@ -211,7 +213,7 @@ fn text_of_copied(canonical: &CanonicalType, cell: &[u8]) -> String {
     }
 }
 
-/// A cell of SQLite behind its storage class.
+/// Formats a SQLite cell according to its leading storage class byte.
 fn text_of_any(cell: &[u8]) -> String {
     let (class, value) = (cell[0], &cell[1..]);
     let bytes = CanonicalType::Bytes { max_len: None };
@@ -222,7 +224,7 @@ fn text_of_any(cell: &[u8]) -> String {
     }
 }
 
-/// What is told of a suspect, given a row of each end that has one.
+/// Builds the report entry for a mismatch from the row on each side that has it.
 pub fn difference(
     suspect: Suspect,
     folder: &Folder,
@@ -365,7 +367,7 @@ pub mod tests {
     }
 
     proptest! {
-        /// The model: multisets of rows, compared as such.
+        /// Compares the result with a reference model that treats each side as a multiset of rows.
         #[test]
         fn without_a_key_rows_are_compared_as_multisets(
             one in prop::collection::vec((0u8..6, 0u8..3), 0..40),

@@ -1,5 +1,5 @@
-//! The plan of a job that compares or repairs: the migration's plan, with the tables as they are at
-//! the target instead of those that would be made there.
+//! Plans a verification or repair job. It starts from the migration's plan, but uses the tables
+//! that exist on the target instead of those that a migration would create.
 
 use std::collections::BTreeMap;
 
@@ -18,8 +18,8 @@ use crate::schema::{
 };
 use crate::verify::{SchemaDifference, VerifyOptions, schema};
 
-/// Makes the plan, or says what is in its way: only what makes a comparison meaningless, such as a
-/// rule that fits no column.
+/// Builds the plan of a verification or repair job. It fails only if a comparison would be
+/// meaningless, as with a rule for an unknown column.
 pub fn plan(mut catalog: Catalog, spec: &JobSpec, seed: u64, slots: u32) -> Result<Plan, Failure> {
     let there = catalog.there.take().map(|there| *there).unwrap_or_default();
     let archive = catalog.target.archive.take();
@@ -30,7 +30,8 @@ pub fn plan(mut catalog: Catalog, spec: &JobSpec, seed: u64, slots: u32) -> Resu
     let spec = &spec.reading(&catalog.source);
     let spec = &naming::onto(spec, &sources, &there.tables, engines);
     let mut plan = plan::plan(catalog, &migration(spec), seed, slots)?;
-    // It is compared as it is, not as it would be written.
+    // An archive is planned like a database, so that it is compared as stored rather than as it
+    // would be written.
     plan.target.archive = archive;
     for table in &mut plan.tables {
         table.binary &= plan.target.archive.is_none();
@@ -41,14 +42,15 @@ pub fn plan(mut catalog: Catalog, spec: &JobSpec, seed: u64, slots: u32) -> Resu
         schema::differences(&plan.target, alike, &plan.tables, &plan.objects, &there);
     let follows = matches!(&spec.purpose, Purpose::Verify(options) if options.following.is_some());
     for object in std::mem::take(&mut plan.objects) {
-        // A job that follows makes these when it is completed: they would act on what it applies.
+        // A CDC job creates these objects only on completion, because they would act on replicated
+        // changes.
         if object.optional || (follows && object.stage == ObjectStage::AfterData) {
             plan.schema_differences.retain(|one| {
                 one.found.is_some() || one.kind != object.kind || one.object != object.name
             });
         }
     }
-    // The other notes say what a copy leaves behind.
+    // The other notes describe what a copy omits, which is irrelevant here.
     plan.notes
         .retain(|note| crate::check::is_visibility_note(note));
     let options = match &spec.purpose {
@@ -71,7 +73,7 @@ pub fn plan(mut catalog: Catalog, spec: &JobSpec, seed: u64, slots: u32) -> Resu
         };
         match as_there(table, found, &wanted, ends) {
             Ok(table) => tables.push(table),
-            // Never equal by not being looked at.
+            // A table that cannot be compared must not be reported as equal.
             Err(why) => plan.schema_differences.push(SchemaDifference {
                 object: name.clone(),
                 kind: "table".to_owned(),
@@ -85,8 +87,8 @@ pub fn plan(mut catalog: Catalog, spec: &JobSpec, seed: u64, slots: u32) -> Resu
     Ok(plan)
 }
 
-/// Partitions and heirs that only the target has, of tables that are compared without theirs: nobody would read their
-/// rows, which count among those of the table.
+/// Finds table partitions and child tables that exist only on the target. Their rows are visible
+/// through a compared parent table, but would never be read.
 fn surplus_parts(plan: &Plan, spec: &JobSpec, there: &There) -> Vec<SchemaDifference> {
     let engine = plan.target.engine;
     let planned: BTreeMap<String, &TablePlan> = { plan.tables.iter() }
@@ -101,7 +103,7 @@ fn surplus_parts(plan: &Plan, spec: &JobSpec, there: &There) -> Vec<SchemaDiffer
             schema: whole.source.schema.clone(),
             ..TableSchema::default()
         };
-        // A pattern for a table means its partitions, and not its heirs.
+        // A table's pattern selects its table partitions, but not its inheritance children.
         let (kind, found) = match part.member {
             Some(_) if whole.target.member.is_some() => ("partition", "a partition"),
             None if plan.source.engine == engine && spec.chooses(&at_source.full_name()) => {
@@ -121,8 +123,8 @@ fn surplus_parts(plan: &Plan, spec: &JobSpec, there: &There) -> Vec<SchemaDiffer
     there.tables.iter().filter_map(surplus).collect()
 }
 
-/// The migration whose result is compared. What a copy would refuse to lose was lost, or wasn't
-/// there to be lost: the rows will tell.
+/// Returns the migration job whose result is being verified. It accepts every loss, because the row
+/// comparison reveals any that occurred.
 pub(super) fn migration(spec: &JobSpec) -> JobSpec {
     let all = Loss::ALL.iter().map(|loss| Acceptance {
         loss: *loss,
@@ -138,15 +140,17 @@ pub(super) fn migration(spec: &JobSpec) -> JobSpec {
     }
 }
 
-/// The two ends, as far as reading them alike depends on it.
+/// The properties of source and target that determine whether a key range selects the same rows on
+/// both.
 #[derive(Clone, Copy)]
 struct Ends {
-    /// One engine and one flavour of it.
+    /// Whether source and target have the same engine and flavor.
     alike: bool,
     from: Engine,
-    /// The target's.
+    /// The engine of the target.
     engine: Engine,
-    /// Rows of an archive have no order: its tables are compared whole.
+    /// Whether either side is an archive. Its rows are unordered, so tables are compared without
+    /// key ranges.
     archived: bool,
 }
 
@@ -162,13 +166,13 @@ impl Ends {
     }
 }
 
-/// Whether a partition of a job that copies is a key range of its target too.
+/// Returns whether a table's partitions are also valid key ranges on the target.
 pub(crate) fn reads_alike(plan: &Plan, table: &TablePlan) -> bool {
     let there: Vec<Column> = table.target.copied_columns().cloned().collect();
     is_aligned(table, &there, Ends::of(plan))
 }
 
-/// Which columns are compared.
+/// The patterns that select the columns to compare.
 struct Wanted<'a>(Vec<Pattern<'a>>);
 
 impl Wanted<'_> {
@@ -182,7 +186,7 @@ impl Wanted<'_> {
         )
     }
 
-    /// A pattern that matches nothing would make a comparison of nothing.
+    /// Rejects patterns that match no column, which would make the verification vacuous.
     fn check(&self, options: &VerifyOptions, tables: &[TablePlan]) -> Result<(), Failure> {
         let matched = |glob: &Pattern<'_>| {
             tables.iter().any(|table| {
@@ -218,7 +222,7 @@ fn find<'a>(there: &'a There, table: &TableSchema, engine: Engine) -> Option<&'a
     exact.or_else(|| tables().find(folded))
 }
 
-/// The column of that name; names are compared as the engine does.
+/// Finds a column by name, under the engine's case rules.
 fn column<'a>(table: &'a TableSchema, name: &str, engine: Engine) -> Option<&'a Column> {
     let names = &engine.facts().names;
     let folded = |column: &&Column| names.alike(&column.name, name);
@@ -226,7 +230,8 @@ fn column<'a>(table: &'a TableSchema, name: &str, engine: Engine) -> Option<&'a 
     exact.or_else(|| table.columns.iter().find(folded))
 }
 
-/// The table with its target as it is there: the columns that both ends have and that are wanted.
+/// Adapts a table's plan to the existing target table, keeping the selected columns that both sides
+/// have.
 fn as_there(
     mut table: TablePlan,
     found: &TableSchema,
@@ -265,8 +270,8 @@ fn as_there(
     Ok(table)
 }
 
-/// For each column of the rows: the one of the target it is compared with, none where it is not
-/// there or not wanted.
+/// Returns the target column to compare with each copied column, or `None` if it is missing or not
+/// selected.
 fn paired_columns(
     table: &TablePlan,
     expected: &[Column],
@@ -288,7 +293,7 @@ fn paired_columns(
                 planned.name
             ));
         }
-        // Where rows have no key, their numbers mean nothing: they are a multiset.
+        // Hidden rowids are ignored, because rows without a key are compared as a multiset.
         let compared = is_key || (wanted.has(&table.source, name) && !dialect.is_hidden(planned));
         if compared && at_target.is_some() && there.is_none() {
             return Err(format!(
@@ -301,7 +306,8 @@ fn paired_columns(
     Ok(pairs)
 }
 
-/// Leaves out the columns without a pair. A rule makes its rows of all its columns.
+/// Removes the columns without a counterpart. Fails for a table with a rule, which needs all its
+/// columns.
 fn without_unpaired(table: &mut TablePlan, pairs: &[Option<Column>]) -> Result<(), String> {
     let columns = table.rows().copied_columns().zip(pairs);
     let gone: Vec<String> = columns
@@ -321,8 +327,8 @@ fn without_unpaired(table: &mut TablePlan, pairs: &[Option<Column>]) -> Result<(
     Ok(())
 }
 
-/// Tables may be cut by the engine's own number of a row; where a column stands for it, the other end
-/// knows that one.
+/// Replaces a split by rowid with one by the column that aliases it, which also exists on the other
+/// side.
 pub(crate) fn by_row_number_s_name(table: &mut TablePlan, engine: Engine) {
     let [key] = table.source.primary_key.as_slice() else {
         return;
@@ -336,7 +342,8 @@ pub(crate) fn by_row_number_s_name(table: &mut TablePlan, engine: Engine) {
     }
 }
 
-/// Whether a key range holds the same rows at both ends: only then is a table compared in parts.
+/// Returns whether a key range selects the same rows on both sides, which is required to compare a
+/// table in parts.
 fn is_aligned(table: &TablePlan, there: &[Column], ends: Ends) -> bool {
     let Split::Bucketed { columns, .. } = &table.split else {
         return false;

@@ -1,12 +1,13 @@
-//! What the target's schema has otherwise than planned.
+//! Compares the target's schema with the planned one.
 //!
-//! Between two databases of one engine and flavour everything that its connector reads is compared:
-//! types, nullability, collations, defaults, generated columns, keys, indexes, foreign keys with
-//! their actions, and, where none of these differs, the table's definition as a whole (checks,
-//! comments, options, the order of columns); then views, routines, triggers, types and sequences. Between others less can
-//! be said without false alarm: a type differs if neither its name nor what it holds is as planned,
-//! a default if it is missing, an index if none serves. Names of constraints and indexes, the order
-//! of keys, and what the target has beyond tables and objects of the source are no differences.
+//! Within one engine and flavor, it compares types, nullability, collations, defaults, generated
+//! columns, keys, indexes and foreign keys with their actions. If these match, it compares the
+//! whole DDL, which covers checks, comments, options and column order. Views, routines, triggers,
+//! types and sequences follow.
+//!
+//! Across engines, only certain differences are reported: a type that matches neither by name nor
+//! canonically, a missing default, or an index without an equivalent. Constraint and index names,
+//! the order of keys, and additional target tables and objects are always ignored.
 
 mod columns;
 mod indexes;
@@ -24,8 +25,8 @@ use crate::verify::SchemaDifference;
 use measure::Measure;
 use text::{plain, same_name, same_names};
 
-/// What `there` lacks, or has otherwise than the plan's `tables` and `objects` say. Tables that
-/// aren't planned are somebody else's and are left alone.
+/// Returns the differences between the planned `tables` and `objects` and the existing ones in
+/// `there`. Unplanned target tables are ignored.
 pub fn differences(
     target: &EndpointFacts,
     alike: bool,
@@ -38,7 +39,7 @@ pub fn differences(
         let object = table.source.full_name();
         let measure = Measure {
             engine: target.engine,
-            // A rule makes another table of it, of which only the target's DDL tells.
+            // A table with a rule does not have the source's native DDL.
             alike: alike && table.rule.is_none(),
             object: &object,
             tables,
@@ -86,7 +87,8 @@ fn compare(
     }
 }
 
-/// The whole definition, for what no other comparison knows of.
+/// Compares the complete native DDL and table options, to find differences that the other
+/// comparisons do not cover.
 fn definition(
     measure: Measure<'_>,
     wanted: &TableSchema,
@@ -103,7 +105,7 @@ fn definition(
         } else {
             "definition"
         };
-        // The same lines in another order: that of keys is the one in which they were made.
+        // Ignore reordered lines, since keys are listed in creation order.
         if expected != there {
             found.push(measure.differs(kind, "", Some(expected), Some(there)));
         }
@@ -121,8 +123,8 @@ fn definition(
     }
 }
 
-/// Tables that are partitions or heirs of others than planned, or of none: equal themselves, their rows are missing
-/// from one of the planned tables, or too many in it.
+/// Finds table partitions and child tables whose parents differ from the plan. Their own rows may
+/// match, but a parent table would show too few or too many.
 fn of_families(engine: Engine, tables: &[TablePlan], there: &There) -> Vec<SchemaDifference> {
     let wanted = family::above(engine, tables.iter().map(|table| &table.target));
     let above = family::above(engine, &there.tables);
@@ -163,13 +165,13 @@ fn of_families(engine: Engine, tables: &[TablePlan], there: &There) -> Vec<Schem
     tables.iter().filter_map(misplaced).collect()
 }
 
-/// The names of those whose definitions are known: only these tell of a family.
+/// Returns the names of the tables with native DDL, the only ones whose hierarchy is known.
 fn defined<'a>(tables: impl IntoIterator<Item = &'a TableSchema>) -> BTreeSet<String> {
     let defined = tables.into_iter().filter(|one| one.native_ddl.is_some());
     defined.map(TableSchema::full_name).collect()
 }
 
-/// Views, routines, triggers, types, sequences: missing, or made by other statements.
+/// Finds views, routines, triggers, types and sequences that are missing or defined differently.
 fn of_objects(engine: Engine, objects: &[SchemaObject], there: &There) -> Vec<SchemaDifference> {
     let (mut found, dialect) = (Vec::new(), engine.dialect());
     for object in objects.iter().filter(|object| !object.is_value()) {

@@ -1,5 +1,5 @@
-//! What the source has become since a job's plan was made, and what the last proof of a copy says of
-//! it: objects that the target lacks by now, rows that differ.
+//! Detects schema drift on the source since a job was planned, and builds the final verification's
+//! notes and errors for missing objects and differing rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,13 +17,13 @@ use crate::task::Compared;
 use crate::verify::plan::migration;
 use crate::verify::{Difference, SchemaDifference, schema};
 
-/// Objects that an error names.
+/// Maximum number of objects or rows listed in an error.
 const NAMED_MAX: usize = 5;
-/// What a reload does of tables of which some are gone.
+/// The explanation of a reload command that includes dropped tables.
 pub const AS_IT_IS: &str = "reloads those of these tables that still exist on the source, and the job continues";
 
-/// What a plan made now would ask for otherwise than `before`; `altered` are tables that followed
-/// their source. Both plans are made by the same rules, so that nothing but the source can differ.
+/// Returns the differences between plan `before`, updated with the `altered` tables, and a plan
+/// built `now`. Both use the same rules, so every difference is a change on the source.
 pub fn changed(
     before: &Plan,
     altered: &BTreeMap<TableNo, TablePlan>,
@@ -58,7 +58,8 @@ pub fn changed(
     found
 }
 
-/// Something that the target has, and the source no more.
+/// Builds the difference for an object that was dropped on the source but still exists on the
+/// target.
 pub fn gone(kind: &str, object: &str, name: &str) -> SchemaDifference {
     SchemaDifference {
         object: object.to_owned(),
@@ -69,12 +70,13 @@ pub fn gone(kind: &str, object: &str, name: &str) -> SchemaDifference {
     }
 }
 
-/// The plan that the source's catalogue calls for now.
+/// Builds a plan from the source's current catalog.
 pub fn replan(catalog: Catalog, spec: &JobSpec) -> Result<Plan, Failure> {
     plan::plan(catalog, &migration(spec), 0, 1)
 }
 
-/// Those of `changed` that the target really has otherwise; `there` is what it holds.
+/// Returns the source changes in `changed` that the target, whose objects are `there`, does not
+/// reflect.
 pub fn lacking(
     changed: Vec<SchemaDifference>,
     now: &Plan,
@@ -94,9 +96,9 @@ pub fn lacking(
     changed.into_iter().filter(is_one).collect()
 }
 
-/// Indexes, defaults, keys, checks, comments and options that the target kept, or doesn't have, of tables that were
-/// followed on beyond a change of them: their plans are the source's by now, whatever the target was given. But for
-/// foreign keys, only one engine spells them alike.
+/// Compares the indexes, defaults, keys, checks, comments and options of `altered` tables with the
+/// target. Their plans already match the source, whether or not the target was updated. Across
+/// engines, only foreign keys are compared.
 pub fn left(
     altered: &BTreeMap<TableNo, TablePlan>,
     now: &Plan,
@@ -109,7 +111,7 @@ pub fn left(
     let names: BTreeSet<String> = { altered.values() }
         .map(|table| table.source.full_name())
         .collect();
-    // Among all tables: a key that is left over may refer to one that wasn't altered.
+    // Compare all tables, because a leftover foreign key may reference an unaltered one.
     let mut found = schema::differences(&now.target, alike, &now.tables, &[], there);
     let kinds = [
         "foreign_key",
@@ -126,7 +128,7 @@ pub fn left(
     found
 }
 
-/// One line for people.
+/// Describes a schema difference in one line.
 fn said(one: &SchemaDifference) -> String {
     let SchemaDifference {
         object, kind, name, ..
@@ -146,7 +148,7 @@ fn said(one: &SchemaDifference) -> String {
     }
 }
 
-/// What a report says of a thing that is no row.
+/// Builds the report note for a schema change that was not migrated.
 pub fn note(one: &SchemaDifference) -> String {
     let wanted = match &one.expected {
         Some(definition) if one.found.is_none() => format!(" ({})", definition.replace('\n', " ")),
@@ -159,7 +161,7 @@ pub fn note(one: &SchemaDifference) -> String {
     )
 }
 
-/// The first of them in one line, and how many more there are.
+/// Describes the first few differences in one line, with the number of remaining ones.
 pub fn listed(all: &[SchemaDifference]) -> String {
     in_one_line(all.iter().map(said))
 }
@@ -172,8 +174,8 @@ pub(super) fn in_one_line(mut all: impl ExactSizeIterator<Item = String>) -> Str
     what.join("; ")
 }
 
-/// Those of `changed` by which rows or values are lost: tables and columns that one end lacks, and partitions
-/// and heirs of other tables.
+/// Returns the changes that affect rows or values: tables and columns that one side lacks, and
+/// changes to table hierarchies.
 pub fn lost(changed: &[SchemaDifference], plan: &Plan, spec: &JobSpec) -> Vec<SchemaDifference> {
     let is_planned = |name: &str| plan.tables.iter().any(|one| one.source.full_name() == name);
     let is_lost = |one: &&SchemaDifference| {
@@ -181,18 +183,19 @@ pub fn lost(changed: &[SchemaDifference], plan: &Plan, spec: &JobSpec) -> Vec<Sc
             one.kind.as_str(),
             "table" | "partition" | "inheritance" | "column" | "generated"
         );
-        // What a tool left there that altered a table is told of, and no more.
+        // A shadow table left by an online schema change tool is only reported.
         let is_new = one.kind == "table" && one.found.is_none();
         let is_left = is_new && is_helper(&one.object, is_planned);
-        // A source that may change may have rows of another moment, and drop what was copied; what the
-        // target lacks altogether is missing all the same.
+        // With `--allow-changing-source`, altered and dropped objects are tolerated, but objects
+        // that the target lacks are not.
         let is_missing = one.expected.is_some() && one.found.is_none();
         of_rows && !is_left && (!spec.allow_changing_source || is_missing)
     };
     changed.iter().filter(is_lost).cloned().collect()
 }
 
-/// The error for what is [`lost`] of the planned `tables`; `followed` is whether the job can copy a table again.
+/// Builds the error for schema changes that affect data. `followed` is whether the job can reload a
+/// table.
 pub fn failure(
     lost: &[SchemaDifference],
     tables: &[TablePlan],
@@ -211,7 +214,8 @@ pub fn failure(
         Vec::from_iter(names).join(",")
     };
     let (gone, copied): (Vec<_>, Vec<_>) = lost.iter().partition(is_gone);
-    // Dropping it at the target would only lead to the stop at its statement in the log.
+    // Dropping the table on the target would not help, because CDC would then stop at the DROP in
+    // the log.
     if followed && !spec.shares_tables() && !gone.is_empty() {
         let reload = spec.reload_remedy(&names_of(lost.iter().collect()));
         return failure.remedy(reload.effect(AS_IT_IS));
@@ -222,7 +226,7 @@ pub fn failure(
     }
     if let Some(table) = gone.first() {
         let name = at_target(table, tables, spec);
-        // Without a log a job doesn't go on once its source has changed.
+        // Without CDC, a job cannot resume after its source has changed.
         let drop = format!("DROP TABLE {name} on the target");
         fixes.push(if followed {
             Remedy::on_target(drop).then(Action::Resume)
@@ -234,7 +238,8 @@ pub fn failure(
     fixes.into_iter().fold(failure, Failure::remedy)
 }
 
-/// A table's name for a statement at the target: bare, it might be another table's.
+/// Returns a table's quoted and qualified target name, so that a suggested statement cannot hit
+/// another table.
 fn at_target(table: &SchemaDifference, tables: &[TablePlan], spec: &JobSpec) -> String {
     let planned = { tables.iter() }.find(|plan| plan.source.full_name() == table.object);
     let schema = planned.and_then(|plan| plan.target.schema.as_ref());
@@ -245,12 +250,12 @@ fn at_target(table: &SchemaDifference, tables: &[TablePlan], spec: &JobSpec) -> 
     Vec::from_iter(schema.into_iter().chain([&table.name]).map(quoted)).join(".")
 }
 
-/// What copies tables anew, whose names have commas between.
+/// Returns the remedy that copies `tables`, a comma-separated list of names, again.
 pub fn again(tables: &str, spec: &JobSpec, followed: bool) -> String {
     if followed {
         return spec.reload_advice(tables);
     }
-    // There a comma is a name's own, but in a pattern.
+    // `sterna clone -t` treats a comma as a separator only inside braces.
     let mut tables = pattern::escape(tables);
     if tables.contains(',') {
         tables = format!("{{{tables}}}");
@@ -260,8 +265,8 @@ pub fn again(tables: &str, spec: &JobSpec, followed: bool) -> String {
     format!("sterna clone {ends} -t {tables} --target-mode recreate: copies only these tables again")
 }
 
-/// [`again`] for a job that has failed before its rows were compared: without a log that is another job, of these
-/// tables alone.
+/// Returns the remedy that copies tables again for a job that failed before verification. Without
+/// CDC that is a new job, which verifies only these tables.
 fn before_proof(tables: &str, spec: &JobSpec, followed: bool) -> Remedy {
     if followed {
         return spec.reload_remedy(tables);
@@ -273,13 +278,13 @@ fn before_proof(tables: &str, spec: &JobSpec, followed: bool) -> Remedy {
     Remedy::new(StepKind::RecreateTables, step)
 }
 
-/// Both URLs, as a shell reads them.
+/// Returns the source and target URLs as shell arguments.
 fn ends(spec: &JobSpec) -> String {
     let [source, target] = [&spec.source, &spec.target].map(|end| as_typed(&end.url));
     format!("{source} {target}")
 }
 
-/// Rows that differ for good.
+/// Builds the error for row differences that no pending change explains.
 pub fn differences(table: &str, compared: &Compared, spec: &JobSpec) -> Failure {
     let counts = &compared.counts;
     let rows = [

@@ -1,11 +1,13 @@
-//! Cutover and the way back, again and again, while workers die, sleep and wake late, databases are away,
-//! commands come twice and users change their minds. The core is the product's own; workers, gates, logs
-//! and applications are modelled. A seed decides everything; `SEED=n` repeats one. With `HOOKS=1` the job has
-//! hooks too, which hang and refuse.
+//! Deterministic simulation of repeated cutovers and failbacks under faults: workers crash or
+//! stall, databases become unreachable, commands arrive twice and users abort.
 //!
-//! From outside it is asked after every step: does one side take writes, that which the log names
-//! (`one_authority`); and in the end: is every row there exactly once, at both sides. That both are seen is
-//! proven by bugs that are planted.
+//! The core is production code. Workers, write blocks, change logs and applications are modeled.
+//! The seed determines the whole run, and `SEED=n` replays one. `HOOKS=1` adds hooks that hang and
+//! fail.
+//!
+//! After every step, only the active side recorded in the Raft log may accept writes
+//! (`one_authority`). At the end, both sides must contain every row exactly once. Injected bugs
+//! prove that both checks detect violations.
 
 #[path = "../model/mod.rs"]
 mod model;
@@ -17,16 +19,16 @@ use common::cutover::{Hook, HookRun, Stop};
 use common::state::Step;
 use world::{Bug, World};
 
-/// What CI runs; `SEEDS=n` runs that many.
+/// Number of seeds that CI runs. `SEEDS=n` overrides it.
 const SEEDS: u64 = 12;
-/// Seeds that may pass before a planted bug must have been noticed.
+/// Maximum number of seeds within which an injected bug must be detected.
 const SEEDS_PER_BUG: u64 = 200;
 
 fn number(variable: &str) -> Option<u64> {
     std::env::var(variable).ok()?.parse().ok()
 }
 
-/// Every seed that goes wrong, and by what, until somebody has seen enough.
+/// Runs the seeds lazily and yields each failing seed with its violation.
 fn wrong(seeds: std::ops::Range<u64>, bug: Bug, stop: Stop) -> impl Iterator<Item = (u64, String)> {
     seeds.filter_map(move |seed| {
         let world = World::new(seed, bug);
@@ -54,7 +56,7 @@ fn by_hook() -> Stop {
     })
 }
 
-/// Without triggers there are some who write on.
+/// Write blocks other than triggers can be bypassed by some clients.
 #[test]
 fn one_side_takes_writes_however_they_are_stopped() {
     let seeds = match number("SEED") {

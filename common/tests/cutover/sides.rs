@@ -1,4 +1,5 @@
-//! The two databases: their gates, logs, fences, and what tasks do there.
+//! Models of the source and target databases (write blocks, change logs and fences) and the effects
+//! of CDC and cutover tasks on them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,9 +23,10 @@ pub struct Gate {
 pub struct Database {
     pub gate: Option<Gate>,
     pub rows: BTreeSet<u64>,
-    /// Rows in the order in which they came, whoever brought them; 0 = something that is no row.
+    /// Row ids in commit order, whether written by applications or by replication. 0 is an entry
+    /// that is not a row change.
     pub log: Vec<u64>,
-    /// By the stream's job.
+    /// Highest fencing token of each replication stream, keyed by the stream's job.
     pub fences: BTreeMap<JobUid, u64>,
     pub marks: BTreeMap<JobUid, u64>,
     pub away: bool,
@@ -133,7 +135,7 @@ impl World {
         Ok(TaskResult::Done)
     }
 
-    /// What came to a closed source since it was drained.
+    /// Fails if rows were written to a write-blocked side after its change log was drained.
     fn look_for_late(&mut self, from: Side, mark: u64) -> Said {
         let bug = self.bug;
         let mut late = self.at(from).log.iter().skip(mark as usize);
@@ -147,7 +149,7 @@ impl World {
         })))
     }
 
-    /// How writers at a side are stopped.
+    /// Returns the method that blocks writes on `side`.
     pub fn stop(&self, side: Side) -> Stop {
         match (side, self.model.state.job(JOB)) {
             (Side::Source, Some(job)) => job.spec.cutover.stop.clone(),
@@ -178,7 +180,7 @@ impl World {
         }
     }
 
-    /// By the user's own program, where that stops writers.
+    /// Unblocks writes through the user's hook, if a hook is the write block method.
     fn let_go(&mut self, side: Side, asleep: bool) -> Result<(), (ErrorClass, Failure)> {
         match self.stop(side) {
             Stop::Hook(_) => self.by_others(side, false, asleep),
@@ -186,7 +188,8 @@ impl World {
         }
     }
 
-    /// A program knows no turn: whoever calls it asks first whether it is still wanted.
+    /// Blocks or unblocks writes through the user's hook. Hooks have no fencing token, so the
+    /// worker first checks that its lease is still valid.
     fn by_others(
         &mut self,
         side: Side,
@@ -200,7 +203,8 @@ impl World {
         Ok(())
     }
 
-    /// The user stops writers when that is asked for, and lets them go on when they write there again.
+    /// Simulates a user who blocks writes manually when the cutover asks for it, and unblocks them
+    /// when the source is the active side again.
     pub fn hands(&mut self) {
         let Some(job) = self.model.state.job(JOB) else {
             return;
@@ -225,10 +229,10 @@ impl World {
         }
     }
 
-    /// A program of the user's: it hangs, or refuses when it has done half of its work.
+    /// Simulates a user's hook, which may hang (`None`) or fail after doing part of its work.
     pub fn hook(&mut self, hook: HookKind, asleep: bool) -> Option<Said> {
         if asleep {
-            // It asks whether it is still wanted.
+            // The worker checks its lease before running a hook.
             let failure = Failure::new(Code::Internal, "fenced");
             return Some(Err((ErrorClass::Fenced, failure)));
         }
@@ -240,7 +244,7 @@ impl World {
             HookKind::Hold => self.held = true,
             HookKind::Release if !refuses => self.held = false,
             HookKind::Release | HookKind::Switch => {}
-            // A part of closing and opening, which are asked for as such.
+            // These hooks run as part of the Close and Open steps.
             HookKind::Close | HookKind::Open => {}
         }
         let failure = Failure::new(Code::HookFailed, "not like this");
@@ -251,7 +255,8 @@ impl World {
         })
     }
 
-    /// `moves` = only where one stands.
+    /// Sets the write block, or removes it if `closed` is `None`. With `moves`, only an existing
+    /// write block is changed.
     fn gate(
         &mut self,
         side: Side,

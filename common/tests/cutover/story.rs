@@ -1,4 +1,5 @@
-//! What a world goes through: trouble, then quiet in which everything must come to its end.
+//! The course of one simulation run: a period with faults, then a fault-free period in which all
+//! operations must finish.
 
 use common::state::{Command, Phase, Step};
 
@@ -19,7 +20,7 @@ impl World {
         self.wrong.push(format!("liveness: no {what}; {step:?}"));
     }
 
-    /// Once more, without trouble.
+    /// Runs one more cutover in each direction, without faults.
     fn lead_there_and_back(&mut self) {
         for _ in 0..2 {
             let to = self.authority().other();
@@ -46,7 +47,7 @@ impl World {
         }
     }
 
-    /// The first thing that went wrong.
+    /// Runs the simulation and returns the violation that stopped it, if any.
     pub fn run(&mut self) -> Option<String> {
         self.until("following", |world| world.phase() == Phase::Following);
         self.calm = false;

@@ -1,4 +1,5 @@
-//! The world around the core: workers, gates, logs, applications, and what goes wrong.
+//! The simulated environment of the cutover state machine: leader, workers, applications and fault
+//! injection.
 
 mod gone;
 mod lost;
@@ -19,26 +20,26 @@ use common::task::{Compared, TaskKind, TaskResult};
 
 const TICK_MS: u64 = 50;
 
-/// A safeguard that is taken away.
+/// An injected bug that removes one safeguard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bug {
     None,
-    /// Gates don't know by which turn they were moved.
+    /// Write blocks ignore fencing tokens.
     NoTurn,
-    /// Whoever followed goes on after the other side was sealed.
+    /// A CDC task keeps applying changes after its target was sealed.
     NoSeal,
-    /// The way back begins where the log was when its stream was made.
+    /// Reverse replication starts from the outdated position at which its stream was created.
     OldPlace,
-    /// Nobody asks the log for those who got past what stops writers.
+    /// The change log is not scanned for writes that bypassed the write block.
     NoLook,
 }
 
-/// What a worker is at.
+/// A task that a worker is running.
 pub struct Work {
     worker: WorkerId,
     lease: Lease,
     kind: TaskKind,
-    /// It doesn't know that nobody wants it any more.
+    /// Whether the task keeps running although its lease was revoked.
     asleep: bool,
 }
 
@@ -51,15 +52,15 @@ pub struct World {
     pub source: Database,
     pub target: Database,
     pub work: Vec<Work>,
-    /// Clients wait in front of the databases.
+    /// Whether a proxy in front of the databases is holding clients.
     pub held: bool,
     pub workers: u32,
     pub next_row: u64,
-    /// Commands of the leader that are on their way.
+    /// Leader commands that were proposed but are not applied yet.
     pub late: Vec<Command>,
     pub wrong: Vec<String>,
     pub calm: bool,
-    /// What whoever follows says of it.
+    /// Replication lag that CDC tasks report.
     pub lag_ms: u64,
 }
 
@@ -68,7 +69,7 @@ fn transient(what: &str) -> Said {
     Err((ErrorClass::Transient, failure))
 }
 
-/// The sides whose servers a task needs.
+/// Returns the sides whose servers a task needs.
 fn asked(kind: &TaskKind, from: Side, to: Side) -> Vec<Side> {
     match kind {
         TaskKind::Resolve { .. } => vec![to],
@@ -146,7 +147,7 @@ impl World {
         }
     }
 
-    /// Source and target of a job, in the main job's words.
+    /// Returns the sides of the main job that job `id` reads from and writes to.
     fn ends(&self, id: JobId) -> (Side, Side) {
         let job = self.model.state.job(id).expect("the job of a running task exists");
         let feeds = job.spec.reverse.as_ref().map(|reverse| reverse.feeds);
@@ -172,7 +173,8 @@ impl World {
             .map_or(Side::Source, |job| job.authority)
     }
 
-    /// Applications write where they can; some are led to the wrong side.
+    /// Simulates applications that write to any side that accepts writes, including the inactive
+    /// side.
     fn applications(&mut self) {
         let right = self.authority();
         for side in [right, right.other()] {
@@ -198,8 +200,8 @@ impl World {
         database.log.push(row);
     }
 
-    /// Who means to gets past what stops writers without triggers, at the worst moment: when everything is
-    /// carried over.
+    /// Simulates a client that bypasses a write block without triggers at the worst moment: after
+    /// all changes were replicated.
     fn stubborn(&mut self) {
         let job = self.model.state.job(JOB);
         let step = { job.and_then(|job| job.cutover.as_deref()) }.map(|cutover| cutover.step);
@@ -259,7 +261,7 @@ impl World {
         }
     }
 
-    /// Who is told what; whoever isn't told goes on for a while.
+    /// Delivers directives to the workers. A revoked task may keep running for a while.
     fn tell(&mut self) {
         let workers: Vec<WorkerId> = self.model.state.workers().map(|(id, _)| id).collect();
         let mut wanted = BTreeSet::new();
@@ -289,7 +291,7 @@ impl World {
         }
     }
 
-    /// The copy itself isn't what this is about.
+    /// Acknowledges a partition immediately, since this simulation does not model the bulk copy.
     fn copy(&mut self, lease: Lease, order: Order) {
         let Unit::Partition(no) = lease.unit else {
             return;
@@ -306,7 +308,7 @@ impl World {
 
     fn units(&mut self) {
         for at in (0..self.work.len()).rev() {
-            // Who sleeps wakes up rounds later.
+            // A stale task may resume several cutover attempts later.
             let wakes = if self.work[at].asleep { 10 } else { 400 };
             if !self.chance(wakes) {
                 continue;
@@ -318,7 +320,7 @@ impl World {
             };
             let work = self.work.remove(at);
             if !self.calm && self.chance(50) {
-                // It did it and died: nobody knows.
+                // The worker crashes after the task took effect and before reporting the result.
                 self.lose(work.worker);
                 continue;
             }
@@ -345,7 +347,7 @@ impl World {
         }
     }
 
-    /// One step of a unit; None = it isn't done.
+    /// Runs one step of a task. Returns `None` if the task has not finished.
     fn act(&mut self, lease: Lease, kind: &TaskKind, asleep: bool) -> Option<Said> {
         let Unit::Task(no) = lease.unit else {
             return None;
@@ -369,7 +371,8 @@ impl World {
                 Ok(TaskResult::Inspected(Box::new(found)))
             }
             TaskKind::Secure => {
-                // Copying isn't modelled: the first stream brings all that the source ever logged.
+                // The bulk copy is not modeled: the first stream replays the source's entire change
+                // log.
                 let place = if lease.job == JOB {
                     0
                 } else {
@@ -415,7 +418,7 @@ impl World {
         })
     }
 
-    /// What users and the world do.
+    /// Injects random cutover requests, aborts, worker crashes, server outages and clock jumps.
     pub fn trouble(&mut self) {
         if self.chance(10) {
             let to = self.authority().other();

@@ -1,4 +1,5 @@
-//! What must always be so and a single state of everything can break, and what a good end is.
+//! Safety invariants that are checked in every explored state, and the definition of a valid final
+//! state.
 
 use common::state::Phase;
 
@@ -6,7 +7,7 @@ use crate::control::Control;
 use crate::target::{Branch, PARTITIONS};
 use crate::world::{Scene, World};
 
-/// An invariant's name and what is wrong.
+/// The name of a violated invariant and a description of the violation.
 pub type Broken = (&'static str, String);
 
 pub fn check(world: &World, scene: &Scene, control: &Control) -> Option<Broken> {
@@ -91,7 +92,8 @@ fn epochs(bits: u16) -> String {
     set.map(|epoch| format!("e{epoch} ")).collect()
 }
 
-/// The job has ended as it should, and nothing of it is left anywhere.
+/// Returns true if the job is completed or cancelled and has left no work units, transactions,
+/// sessions or metadata tables.
 pub fn is_good_end(world: &World, control: &Control) -> bool {
     let over = matches!(
         control.facts(world.log).phase,

@@ -1,10 +1,12 @@
-//! The control plane: the product's own `State::apply_entry`, `intake`, `decide`, `schedule` and
-//! `directives`, each asked once per distinct question. States are kept once and named by number.
+//! The control plane of the model checker: the production `State::apply_entry`, `intake`, `decide`,
+//! `schedule` and `directives`, memoized by input. Replicated states are interned and identified by
+//! index.
 //!
-//! A kept state is stripped of what can't change what happens next here: events and counters for
-//! people, and everything about waiting (time stands still in the log, while the leader's clock
-//! says that every wait is over; attempts don't add up, so a job fails only by a permanent error).
-//! All tasks but Resolve are answered at once: nothing of two-phase commit is in them.
+//! An interned state is stripped of everything that cannot affect later transitions: events,
+//! informational counters and backoff data. Time does not advance in the Raft log, while the
+//! leader's clock is so late that every wait has expired. Attempts are not counted, so a job fails
+//! only on a permanent error. All tasks except Resolve complete immediately, since they take no
+//! part in two-phase commit.
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -29,14 +31,14 @@ use crate::target::PARTITIONS;
 use crate::unit::Said;
 
 pub const JOB: JobId = JobId(1);
-/// More than any run within bounds needs; a set of epochs is kept in 16 bits.
+/// Epoch limit, higher than any bounded run needs. Sets of epochs are stored in 16 bits.
 const EPOCHS: u8 = 12;
 const EVER: Millis = Millis(u64::MAX / 2);
 
-/// A process of one name: (name, incarnation).
+/// The identity of a worker process: (name, incarnation).
 pub type Life = (u8, u8);
 
-/// One ack of a report.
+/// One acknowledgement in a worker's report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Word {
     pub is_task: bool,
@@ -45,30 +47,30 @@ pub struct Word {
     pub said: Said,
 }
 
-/// What a leader's turn is about, beside the state.
+/// The input that triggers a leader tick.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Cause {
     Tick,
     Hear(Life, Vec<Word>),
-    /// That worker was not heard for a lease.
+    /// The worker has not reported for a full lease period.
     Lose(Life),
     Cancel,
     Resume,
 }
 
-/// What a turn came to.
+/// The result of a leader tick.
 #[derive(Clone, Copy, Debug)]
 pub struct Turned {
     pub to: u32,
-    /// Epochs decided Commit on the way, as bits.
+    /// Bit set, per partition, of the epochs for which this tick decided Commit.
     pub decided: [u16; PARTITIONS],
 }
 
-/// What invariants ask of a state.
+/// The properties of a replicated state that the invariant checks need.
 #[derive(Clone, Debug)]
 pub struct Facts {
     pub phase: Phase,
-    /// The epoch that the log says is in the ledger; 0 = none.
+    /// The committed epoch of each partition according to the Raft log, or 0 if there is none.
     pub committed: [u8; PARTITIONS],
     pub epoch_max: u8,
     pub broken: Option<(&'static str, String)>,
@@ -84,7 +86,7 @@ pub struct Control {
 }
 
 impl Control {
-    /// A job that is about to copy, and its workers. The first state is number 0.
+    /// Creates state 0, with registered workers and a job that is about to copy.
     pub fn new(workers: u8, partitions: u8, durable: bool) -> Control {
         let mut state = State::default();
         let (uid, spec) = (job::uid(), job::spec());
@@ -130,7 +132,7 @@ impl Control {
         *self.workers.entry((state, life)).or_insert_with(find)
     }
 
-    /// The directives for a process; None = it isn't registered.
+    /// Returns the directives for a process, or `None` if it is not registered.
     pub fn wanted(&mut self, state: u32, life: Life) -> Option<Rc<[Directive]>> {
         let worker = self.worker_of(state, life);
         let states = &self.states;
@@ -166,7 +168,7 @@ impl Control {
         turned
     }
 
-    /// What the leader proposes.
+    /// Returns the commands that the leader proposes in response to `cause`.
     pub fn commands(&self, state: u32, cause: &Cause) -> Vec<Command> {
         let state = &self.states[state as usize];
         let intent = |intent| vec![Command::SetIntent { job: JOB, intent }];
@@ -186,7 +188,7 @@ impl Control {
         commands
     }
 
-    /// The leases of the present epochs, for a leader that mixes epochs up.
+    /// Returns the current epoch of a partition. Used to simulate a leader that confuses epochs.
     pub fn present_epoch(&self, state: u32, no: u8) -> u8 {
         let job = self.states[state as usize].job(JOB).expect("the job exists");
         job.partitions()[no as usize].epoch.0 as u8
@@ -234,7 +236,7 @@ fn assign(state: &mut State, no: u32) -> Lease {
     }
 }
 
-/// Everybody is live but `lost`.
+/// Returns a cluster view in which all workers except `lost` are live.
 fn view(state: &State, lost: Option<WorkerId>) -> ClusterView {
     let seen = |worker| {
         WorkerView::new(if Some(worker) == lost {
@@ -305,7 +307,8 @@ fn outcome(word: &Word) -> Option<Outcome> {
     }
 }
 
-/// Tasks that aren't part of two-phase commit end as soon as there is a worker.
+/// Immediately completes all tasks that take no part in two-phase commit, provided that a worker is
+/// registered.
 fn answer_errands(state: &mut State) {
     loop {
         let Some((worker, _)) = state.workers().next() else {
@@ -342,7 +345,7 @@ fn answer_errands(state: &mut State) {
         let before = state.events_after(0).count();
         apply(state, vec![Command::RecordTask { lease, result }]);
         if state.events_after(0).count() == before {
-            return; // Paused or ending: it isn't to be answered.
+            return; // The job is paused or ending, so the result was not accepted.
         }
     }
 }
@@ -352,7 +355,8 @@ fn task_epoch(state: &State, no: TaskNo) -> u8 {
     task.map_or(0, |task| task.epoch.0 as u8)
 }
 
-/// See the module; and the state's name.
+/// Removes events, counters and backoff times from a state. Returns the normalized state and its
+/// hash.
 fn strip(state: &State) -> (State, u128) {
     let mut value = serde_json::to_value(state).expect("a state is serializable");
     value["events"] = serde_json::json!([]);

@@ -1,7 +1,8 @@
-//! Breadth first through every reachable state, each known by a 128-bit hash of all it consists of
-//! (two of ten million collide with a probability of 1e-25). The first broken invariant comes with
-//! a shortest way to it. Then backwards: a good end must be within reach of every state by actions
-//! that are no faults.
+//! Breadth-first search of all reachable states, each identified by a 128-bit hash (the collision
+//! probability for ten million states is 1e-25).
+//!
+//! The first invariant violation is reported with a shortest trace. A backward pass then checks
+//! liveness: every state must be able to reach a valid final state without further faults.
 
 use std::collections::{HashMap, VecDeque};
 use std::fmt;
@@ -14,7 +15,7 @@ use crate::check;
 use crate::control::Control;
 use crate::world::{Action, Scene, World};
 
-/// Collects what is hashed, without the padding of the standard library's eight-byte numbers.
+/// Collects the bytes to be hashed, storing lengths and discriminants in one byte instead of eight.
 #[derive(Default)]
 struct Bytes(Vec<u8>);
 
@@ -33,7 +34,7 @@ impl Hasher for Bytes {
     }
 }
 
-/// A 128-bit hash is as good as it gets already.
+/// A pass-through hasher for keys that are already 128-bit hashes.
 #[derive(Default)]
 struct Identity(u64);
 
@@ -50,7 +51,7 @@ impl Hasher for Identity {
 
 type Known = HashMap<u128, u32, BuildHasherDefault<Identity>>;
 
-/// Something is wrong, and how it came to that.
+/// An invariant violation and the trace that leads to it.
 #[derive(Debug)]
 pub struct Found {
     pub invariant: &'static str,
@@ -68,7 +69,7 @@ impl fmt::Display for Found {
     }
 }
 
-/// What an exploration came to.
+/// The statistics and result of an exploration.
 #[derive(Debug)]
 pub struct Explored {
     pub states: usize,
@@ -77,7 +78,7 @@ pub struct Explored {
     pub logs: usize,
     pub epochs: u8,
     pub good_ends: usize,
-    /// States that lie on a circle of actions that are no faults: somebody waits for somebody.
+    /// Number of states on cycles of fault-free actions, which indicate a possible livelock.
     pub circling: usize,
     pub seconds: f64,
     pub found: Option<Found>,
@@ -105,15 +106,15 @@ struct Graph<'a> {
     scene: &'a Scene,
     control: Control,
     known: Known,
-    /// How each state was first reached.
+    /// The predecessor and action by which each state was first reached.
     parents: Vec<(u32, Action)>,
-    /// Edges of actions that are no faults.
+    /// Edges of fault-free actions.
     fair: Vec<(u32, u32)>,
     good: Vec<u32>,
     transitions: usize,
 }
 
-/// Explores a scene to its end, or to the first thing that is wrong.
+/// Explores all states of a scenario, stopping at the first violation.
 pub fn explore(scene: &Scene) -> Explored {
     let started = Instant::now();
     let durable = scene.server.is_durable();
@@ -197,7 +198,7 @@ impl Graph<'_> {
         }
     }
 
-    /// The first state from which no good end can be reached without another fault.
+    /// Finds the first state that cannot reach a valid final state without another fault.
     fn stuck(&mut self) -> Option<Found> {
         let states = self.parents.len();
         let (starts, sources) = grouped(states, self.fair.iter().map(|(from, to)| (*to, *from)));
@@ -223,8 +224,8 @@ impl Graph<'_> {
         })
     }
 
-    /// How many states are left when those that nothing (left) leads to are taken away again and
-    /// again, and likewise those that lead nowhere.
+    /// Counts the states that remain after repeatedly removing those without incoming fault-free
+    /// edges, and then those without outgoing ones.
     fn circling(&self) -> usize {
         let states = self.parents.len();
         let forward = grouped(states, self.fair.iter().copied());
@@ -254,7 +255,7 @@ impl Graph<'_> {
         there.iter().filter(|there| **there).count()
     }
 
-    /// A shortest way to a state, walked again.
+    /// Replays a shortest path to a state and describes each step.
     fn trace(&mut self, id: u32) -> Vec<String> {
         let mut way = Vec::new();
         let mut at = id;
@@ -281,7 +282,8 @@ fn name(world: &World, bytes: &mut Bytes) -> u128 {
     xxh3_128(&bytes.0)
 }
 
-/// Edges by their first end: where each one's begin, and the other ends.
+/// Groups edges by source state. Returns the offset of each state's first edge and the list of
+/// destination states.
 fn grouped(states: usize, edges: impl Iterator<Item = (u32, u32)> + Clone) -> (Vec<u32>, Vec<u32>) {
     let mut starts = vec![0u32; states + 1];
     for (from, _) in edges.clone() {

@@ -1,4 +1,4 @@
-//! The job that is explored: whole tables, one partition each.
+//! The job fixture of the model checker: tables of one partition each.
 
 use common::code::{Code, Failure};
 use common::digest::Digest;
@@ -22,7 +22,7 @@ pub fn spec() -> JobSpec {
     JobSpec::new("explored", endpoint("sqlite:a"), endpoint("sqlite:b"))
 }
 
-/// What a partition holds: every epoch loads the same rows.
+/// Returns the load result of a partition. Every epoch loads the same rows.
 pub fn loaded(no: PartitionNo) -> Loaded {
     let rows = u64::from(no.0) + 1;
     Loaded {

@@ -1,14 +1,16 @@
-//! Every reachable state of two-phase commit with few actors: the product's own `apply`, `intake`,
-//! `decide`, `schedule`, `directives` and `reconcile`, around them models of a worker's units and of
-//! a target. Breadth first, so a counterexample is a shortest one. In every state the invariants of
-//! `check.rs` must hold; from every state a good end must be within reach without another fault, and
-//! (where sessions may be killed) nothing may go round in circles for ever.
+//! Exhaustive model checking of two-phase commit with few workers and partitions.
 //!
-//! What is left out: time (every wait may be over at once; "lost" may be said of a living worker),
-//! batches within a load, tasks other than resolve (answered at once), Raft itself, rollbacks that
-//! take long, a job that stops because of its eighth failure in a row.
+//! The production `apply`, `intake`, `decide`, `schedule`, `directives` and `reconcile` run against
+//! models of a worker's work units and of a target. The search is breadth first, so counterexamples
+//! have minimal length. The safety invariants must hold in every state, every state must be able to
+//! reach a valid final state without another fault, and, if sessions can be killed, there must be
+//! no livelock.
 //!
-//! Bounds, with 12 kinds of faults (`world::Fault`), optimized build, one core, 38 s of CPU in all:
+//! Not modeled: time (any wait may expire immediately, and a live worker may be declared lost),
+//! batches within a load, tasks other than Resolve (they complete immediately), Raft, slow
+//! rollbacks, and a job that stops after its eighth consecutive failure.
+//!
+//! Bounds with all 12 fault kinds, in an optimized build on one core (38 s of CPU time in total):
 //!
 //! | workers x partitions | faults | targets | states | transitions | depth | epochs |
 //! |---|---|---|---|---|---|---|
@@ -17,13 +19,15 @@
 //! | 1 x 1 | 2 | all four | 117,000 to 137,000 each | 307,000 to 358,000 | 60 | 5 |
 //! | 1 x 1 | 3 (zombie, cut, late) | MariaDB | 1,873,910 | 6,745,174 | 62 | 4 |
 //! | 2 x 2 | 1 | MariaDB and held sessions (`large`: all four) | 210,000 to 338,000 each | 653,000 to 1,076,000 | 66 | 3 |
-//! | 2 x 1, no right to KILL | 1 | all four | 6,000 to 7,000 each | 16,000 to 19,000 | 43 | 3 |
+//! | 2 x 1, no KILL privilege | 1 | all four | 6,000 to 7,000 each | 16,000 to 19,000 | 43 | 3 |
 //!
-//! `EXPLORE=large` raises these (2 x 1 to two faults at every target: 0.68 to 0.97 million states
-//! each, holds, measured; three faults elsewhere: not measured yet). A debug build explores less.
+//! `EXPLORE=large` raises these bounds. 2 x 1 with two faults passes on every target, with 0.68 to
+//! 0.97 million states each; the additional runs with three faults have not been measured. A debug
+//! build uses smaller bounds.
 //!
-//! Found this way, both mended: a lease that was taken away and begun again, and a late resolve task
-//! that ended a newer owner's transaction (`planted.rs` keeps them as `LeaseTwice`, `ResolveNewer`).
+//! The checker found two bugs, both fixed and kept as injected bugs: a revoked lease was started
+//! again (`LeaseTwice`), and a late resolve task ended a newer owner's transaction
+//! (`ResolveNewer`).
 
 mod check;
 mod control;
@@ -42,7 +46,7 @@ use graph::{Explored, explore};
 use target::{Dialect, Server};
 use world::{Fault, Scene};
 
-/// How far a run goes. A debug build is ten times slower.
+/// The size of the state space to explore. A debug build is ten times slower.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Size {
     Debug,
@@ -58,7 +62,8 @@ fn size() -> Size {
     }
 }
 
-/// First one whose prepared transactions last, and one that holds them open.
+/// All target dialects. The first has durable prepared transactions, and the second holds
+/// transactions open instead.
 const DIALECTS: [Dialect; 4] = [
     Dialect::Mariadb,
     Dialect::Held,
@@ -80,7 +85,7 @@ fn scene(dialect: Dialect, workers: u8, partitions: u8, budget: u8) -> Scene {
     }
 }
 
-/// Nothing is broken anywhere, and a good end is within reach from everywhere.
+/// Asserts that no state violates an invariant and that every state can reach a valid final state.
 fn holds(scene: &Scene) -> Explored {
     let explored = explore(scene);
     let Scene {
@@ -149,7 +154,7 @@ fn two_partitions_do_not_disturb_each_other() {
     }
 }
 
-/// A session of another user can't be killed: the fence alone must hold.
+/// Sessions of another user cannot be killed, so the fence alone must ensure safety.
 #[test]
 fn without_the_right_to_kill_the_fence_holds() {
     for dialect in DIALECTS {
@@ -162,7 +167,8 @@ fn without_the_right_to_kill_the_fence_holds() {
     }
 }
 
-/// The deepest: three faults of the kinds that take a unit from its owner and hide what it did.
+/// The deepest search: three faults of the kinds that revoke a lease or hide the outcome of a
+/// statement.
 #[test]
 fn three_faults_of_the_worst_kinds() {
     let workers = match size() {

@@ -1,40 +1,43 @@
-//! Bugs planted on purpose: each takes one safeguard away from the model of worker, leader or
-//! target. Where a second safeguard covers the first, the two are planted together.
+//! Bugs that can be injected into the model. Each removes one safeguard from the worker, the leader
+//! or the target. Redundant safeguards are removed together.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bug {
-    /// The last statements of T don't touch the fence row.
+    /// The final statements of the transaction do not update the fence row.
     NoFence,
-    /// They read it with a share lock instead; MariaDB drops such a lock at XA PREPARE.
+    /// The fence row is read with a shared lock instead of being updated. MariaDB releases such
+    /// locks at XA PREPARE.
     ShareLock,
-    /// The worker commits as soon as it has prepared.
+    /// The worker commits immediately after preparing, without waiting for the decision.
     CommitUndecided,
-    /// The leader tells workers to commit before the decision is in the log.
+    /// The leader directs workers to commit before the decision is in the Raft log.
     DecisionNotLogged,
-    /// XAER_NOTA is read as "committed already".
+    /// XAER_NOTA is treated as "already committed".
     NotaIsDone,
-    /// A new owner doesn't look at the ledger again once it has raised the fence.
+    /// A new owner does not re-read the ledger after raising the fence.
     LedgerNotReread,
-    /// The ledger takes a second row of a partition.
+    /// The ledger accepts a second row for the same partition.
     NoLedgerKey,
-    /// A failed statement doesn't poison T.
+    /// A failed statement does not mark the transaction as failed.
     NoPoison,
-    /// What was loaded isn't compared with what was read.
+    /// The loaded row count is not compared with the number of rows read.
     NoRowCheck,
-    /// PostgreSQL's success of PREPARE is believed without looking at its list.
+    /// A successful PREPARE on PostgreSQL is trusted without checking the list of prepared
+    /// transactions.
     NoTagCheck,
-    /// A unit that is told to stop after PrepareAck rolls T back although it may be decided.
+    /// A work unit that is stopped after PrepareAck rolls back, although Commit may already be
+    /// decided.
     RollBackDecided,
-    /// The end of a job leaves prepared transactions alone.
+    /// Prepared transactions are not resolved when the job ends.
     NoResolve,
-    /// A resolve task that comes late ends newer transactions too.
+    /// A late resolve task also ends transactions of newer epochs.
     ResolveNewer,
-    /// A new owner leaves older prepared transactions alone.
+    /// A new owner does not resolve prepared transactions of older epochs.
     NoRecovery,
-    /// A new owner rolls back whatever it finds, whatever was decided.
+    /// A new owner rolls back all prepared transactions regardless of the decision.
     DecisionIgnored,
-    /// A worker begins a lease again that was taken away from it.
+    /// A worker restarts a lease that was revoked.
     LeaseTwice,
-    /// The leader takes a word about an older epoch for one about the present one.
+    /// The leader attributes an acknowledgement of an older epoch to the current epoch.
     EpochIgnored,
 }

@@ -1,6 +1,8 @@
-//! Each planted bug must be found within the bound, by the invariant that it breaks; and where a
-//! second safeguard covers the first, the first alone must go unnoticed and the two together must
-//! be found. The shortest way to each is printed.
+//! Tests that the model checker detects each injected bug within its bounds, through the expected
+//! invariant.
+//!
+//! If two safeguards are redundant, removing the first must cause no violation and removing both
+//! must cause one. A shortest trace to each violation is printed.
 
 use crate::graph::explore;
 use crate::plant::Bug;
@@ -8,8 +10,9 @@ use crate::scene;
 use crate::target::Dialect::{self, Held, Mariadb, Mysql, Postgres};
 use crate::world::Fault;
 
-/// The bugs, the target, whether sessions may be killed there, workers, faults in one run, and the
-/// invariant that is broken; "" = another safeguard covers it.
+/// A test case: injected bugs, target dialect, whether sessions can be killed, number of workers,
+/// faults per run, and the invariant that must be violated ("" if another safeguard prevents a
+/// violation).
 type Planted = (&'static [Bug], Dialect, bool, u8, u8, &'static str);
 
 const PLANTED: &[Planted] = &[
@@ -17,7 +20,7 @@ const PLANTED: &[Planted] = &[
     (&[Bug::NoFence], Mariadb, false, 2, 1, "single_owner"),
     (&[Bug::NoFence], Postgres, true, 2, 1, "single_owner"),
     (&[Bug::NoFence], Held, true, 2, 1, "single_owner"),
-    // MySQL keeps a share lock over its prepare, MariaDB doesn't (measured).
+    // MySQL keeps a shared lock after XA PREPARE, but MariaDB does not (measured).
     (&[Bug::ShareLock], Mariadb, true, 2, 1, "single_owner"),
     (&[Bug::ShareLock], Mysql, true, 2, 1, ""),
     (
@@ -44,10 +47,10 @@ const PLANTED: &[Planted] = &[
         0,
         "no_commit_without_decision",
     ),
-    // Whoever kills T's session first, and on MySQL everybody, is told NOTA by right.
+    // XAER_NOTA is accurate if the transaction's session was killed first, and always on MySQL.
     (&[Bug::NotaIsDone], Mariadb, true, 2, 1, ""),
     (&[Bug::NotaIsDone], Mariadb, false, 2, 1, "exactly_once"),
-    // The ledger's key refuses the second copy, again and again.
+    // The ledger's unique key rejects the second copy on every retry.
     (&[Bug::LedgerNotReread], Mariadb, true, 2, 1, "heals"),
     (
         &[Bug::LedgerNotReread, Bug::NoLedgerKey],
@@ -65,7 +68,7 @@ const PLANTED: &[Planted] = &[
         1,
         "exactly_once",
     ),
-    // What was loaded is counted too.
+    // The row count check also detects the incomplete load.
     (&[Bug::NoPoison], Mariadb, true, 2, 1, ""),
     (
         &[Bug::NoPoison, Bug::NoRowCheck],
@@ -75,8 +78,8 @@ const PLANTED: &[Planted] = &[
         1,
         "exactly_once",
     ),
-    // PostgreSQL prepares nothing of a failed transaction: its list says so, else its "does not
-    // exist" when T is to be committed.
+    // PostgreSQL does not prepare a failed transaction. The list of prepared transactions reveals
+    // this, and so does the "does not exist" error at commit.
     (
         &[Bug::NoPoison, Bug::NoRowCheck, Bug::NoTagCheck],
         Postgres,
@@ -106,11 +109,11 @@ const PLANTED: &[Planted] = &[
         1,
         "decision_stable",
     ),
-    // The regression test of a worker that once did so: directives that came late made it copy a
-    // lease again that it had prepared, told and left.
+    // Regression: delayed directives made a worker copy again under a lease that it had already
+    // prepared, reported and left.
     (&[Bug::LeaseTwice], Mysql, true, 2, 1, "decision_stable"),
     (&[Bug::NoResolve], Mysql, true, 2, 1, "heals"),
-    // Likewise: a resolve task of a failed job, late, after the job was resumed.
+    // Regression: the resolve task of a failed job ran late, after the job was resumed.
     (&[Bug::ResolveNewer], Mysql, true, 2, 1, ""),
     (&[Bug::ResolveNewer], Mysql, true, 2, 2, "decision_stable"),
     (&[Bug::NoRecovery], Mariadb, true, 2, 1, "heals"),

@@ -1,5 +1,5 @@
-//! A worker process, as its runner sees it: which units there are, what they said. The difference
-//! between wanted and running is the core's own `reconcile`.
+//! Model of a worker process: its work units and their outcomes. The production `reconcile` decides
+//! which units to start and stop.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,12 +16,12 @@ pub struct Process {
     pub name: u8,
     pub incarnation: u8,
     pub up: bool,
-    /// The highest term heard.
+    /// The highest Raft term seen.
     pub term: u8,
-    /// By lease.
+    /// Work units, sorted by lease.
     pub units: Vec<Unit>,
-    /// The newest epoch of each unit (task?, number) that was taken away: such a lease is never
-    /// begun again, for an earlier word of ours about it may still be on its way to a decision.
+    /// The newest revoked epoch of each work unit, as (is task, number, epoch). A revoked lease is
+    /// never restarted, because an earlier acknowledgement for it may still lead to a decision.
     taken_away: Vec<(bool, u8, u8)>,
 }
 
@@ -52,7 +52,7 @@ impl Process {
         said.map(word).collect()
     }
 
-    /// Takes in the wanted set, as the runner does.
+    /// Applies a set of directives in the same way as the production runner.
     pub fn take(&mut self, wanted: &[Directive], remembers: bool) {
         let commits: BTreeSet<Lease> = wanted
             .iter()
@@ -111,7 +111,7 @@ impl Process {
         self.units.iter_mut().find(|unit| lease_of(unit) == lease)
     }
 
-    /// Keeps what came of a unit's step.
+    /// Records the result of a work unit's step.
     pub fn stepped(&mut self, at: usize, step: Step) {
         let unit = &mut self.units[at];
         if step == Step::Goes {
@@ -125,7 +125,7 @@ impl Process {
             Step::Ended(said) => said,
             _ => unit.said,
         };
-        // Nothing else of an ended unit matters any more.
+        // Reset the remaining fields, which are irrelevant for a finished work unit.
         let (no, epoch, is_task) = (unit.no, unit.epoch, unit.is_task);
         *unit = Unit::copying(no, epoch, 0);
         unit.is_task = is_task;
@@ -138,7 +138,7 @@ fn lease_of(unit: &Unit) -> Lease {
     lease(unit.is_task, unit.no, unit.epoch)
 }
 
-/// Whether it is a task, and its number.
+/// Returns whether the lease is for a task, and the task or partition number.
 fn unit_no(lease: Lease) -> (bool, u8) {
     match lease.unit {
         UnitId::Partition(no) => (false, no.0 as u8),

@@ -1,5 +1,5 @@
-//! The steps of a resolve task: the end of a job at the target. Sessions of older resolve tasks are
-//! left alone here, so that every one of them may be a zombie.
+//! Model of the resolve task, which ends a job's transactions on the target. Sessions of older
+//! resolve tasks are not killed, so any of them may continue as a zombie.
 
 use crate::plant::Bug;
 use crate::target::{PARTITIONS, Refusal, Stmt};
@@ -12,7 +12,7 @@ impl Unit {
             return Step::Ended(Said::Released);
         }
         let ended = match self.resolve_once(around) {
-            // Somebody is at work still: look again.
+            // Another session is still active. Retry.
             Ok(Step::Goes) | Err(Refusal::LockTimeout | Refusal::Nota) => return Step::Goes,
             Ok(step) => step,
             Err(Refusal::Fenced) => Step::Ended(Said::Fenced),
@@ -72,7 +72,8 @@ impl Unit {
         Ok(())
     }
 
-    /// Whatever of the job is still prepared: partitions that are committed, by another epoch.
+    /// Ends the job's remaining prepared transactions, whose partitions were committed by another
+    /// epoch.
     fn sweep(&mut self, around: &mut Around<'_>) -> Result<(), Refusal> {
         let ends = !around.server.has(Bug::NoResolve);
         let left = |no| around.target.listed(no).map(|txn| (no, txn));

@@ -1,42 +1,44 @@
-//! A small model of a target: sessions, statements on their way to it, transactions, one fence row
-//! per partition, the ledger, and how often each partition's rows are there, in a table without a
-//! key that would catch a second copy. The semantics are those measured on the servers, see
-//! [`Dialect`]. Rolling back takes no time here: a worker waits until a killed session is gone.
+//! A minimal model of a target database: sessions, in-flight statements, transactions, one fence
+//! row per partition, the ledger, and the number of copies of each partition in a table without a
+//! unique key.
+//!
+//! The semantics were measured on real servers; see [`Dialect`]. Rollback is instantaneous, because
+//! a worker waits until a killed session has ended.
 
 use crate::plant::Bug;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Dialect {
-    /// Only the preparing session may end T while it is connected, everybody else is told
-    /// XAER_NOTA; share locks are dropped at XA PREPARE.
+    /// While the preparing session is connected, only that session can end the transaction and
+    /// others get XAER_NOTA. Shared locks are released at XA PREPARE.
     Mariadb,
-    /// Anyone may end T once it is prepared.
+    /// Any session can end a prepared transaction.
     Mysql,
-    /// As MySQL; PREPARE of a failed transaction answers with success and rolls it back.
+    /// Like MySQL, except that PREPARE of a failed transaction reports success and rolls it back.
     Postgres,
-    /// No prepare: T stays open until the decision and dies with its session (PostgreSQL with
-    /// max_prepared_transactions = 0, SQLite).
+    /// No durable prepare: the transaction stays open until the decision and is lost with its
+    /// session (SQLite, and PostgreSQL with max_prepared_transactions = 0).
     Held,
 }
 
-/// A session; 0 = none. Numbers are used again once nobody remembers them.
+/// A session id, where 0 means no session. Ids are reused once nothing refers to them.
 pub type Sid = u8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Refusal {
-    /// The connection broke: what was asked may have been done, or may be done later.
+    /// The connection was lost. The statement may have been executed, or may be executed later.
     Connection,
     LockTimeout,
     Nota,
-    /// The statement failed; the transaction goes on without it.
+    /// The statement failed, but the transaction remains open.
     Statement,
-    /// The fence stands higher, or is not there any more.
+    /// The fence has a higher epoch or no longer exists.
     Fenced,
 }
 
 pub type Answer = Result<(), Refusal>;
 
-/// What changes something.
+/// A statement that modifies the target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Stmt {
     Raise { no: u8, epoch: u8, owner: Sid },
@@ -48,31 +50,32 @@ pub enum Stmt {
     DropBooks,
 }
 
-/// What the network does to one statement.
+/// The effect of the network on one statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Weather {
     Fair,
-    /// It never arrives.
+    /// The statement never reaches the server.
     Before,
-    /// It was executed, the answer is lost.
+    /// The statement is executed, but the response is lost.
     After,
-    /// The client gives up; the server executes it later, if the session lives that long.
+    /// The client disconnects, and the server executes the statement later if the session still
+    /// exists.
     Late,
 }
 
-/// T at the target.
+/// A partition's transaction on the target.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Branch {
     pub no: u8,
     pub epoch: u8,
     pub prepared: bool,
-    /// 0 = its session is gone.
+    /// The owning session, or 0 if it has ended.
     session: Sid,
     whole: bool,
-    /// A statement failed: PostgreSQL will roll it back.
+    /// Whether a statement failed. PostgreSQL rolls back such a transaction.
     broken: bool,
     locks_fence: bool,
-    /// The ledger row is in it: nothing but the end may follow.
+    /// Whether the ledger row has been written. No further writes may follow.
     pub sealed: bool,
 }
 
@@ -88,27 +91,29 @@ pub const PARTITIONS: usize = 2;
 pub struct Target {
     pub books: bool,
     pub fence: [Fence; PARTITIONS],
-    /// 0 = no row.
+    /// The epoch in each partition's ledger row, or 0 if there is no row.
     pub ledger: [u8; PARTITIONS],
-    /// How often the rows of a partition are there, and whether some are missing.
+    /// Number of committed copies of each partition. `partial` is set if any copy is incomplete.
     pub copies: [u8; PARTITIONS],
     pub partial: bool,
-    /// Epochs that were committed, and that were rolled back after their prepare, as bits.
+    /// Bit set of committed epochs per partition. `aborted` holds the epochs rolled back after
+    /// prepare.
     pub committed: [u16; PARTITIONS],
     pub aborted: [u16; PARTITIONS],
     pub branches: Vec<Branch>,
-    /// Sessions as bits: that the server knows, and of those the ones whose client is gone.
+    /// Bit set of the sessions that exist on the server. `Target::gone` is the subset whose client
+    /// has disconnected.
     pub alive: u16,
     pub gone: u16,
-    /// Statements whose client gave up.
+    /// Statements that may still be executed although their client has disconnected.
     pub pending: Vec<(Sid, Stmt)>,
 }
 
-/// What doesn't change.
+/// The fixed configuration of the modeled server.
 #[derive(Clone, Copy, Debug)]
 pub struct Server {
     pub dialect: Dialect,
-    /// Our user may kill our sessions.
+    /// Whether Sterna's user is allowed to kill Sterna's sessions.
     pub may_kill: bool,
     pub bugs: &'static [Bug],
 }
@@ -149,7 +154,8 @@ impl Target {
         session != 0 && self.alive & !self.gone & (1 << session) != 0
     }
 
-    /// The client is gone; the server notices later if there is something to notice.
+    /// Disconnects the client. A session with a transaction or a pending statement remains until
+    /// the server detects the disconnect.
     pub fn hang_up(&mut self, session: Sid) {
         if !self.is_open(session) {
             return;
@@ -161,7 +167,7 @@ impl Target {
         }
     }
 
-    /// The session ends: by KILL, or because the server noticed.
+    /// Ends a session after KILL or a detected disconnect.
     pub fn end_session(&mut self, session: Sid) {
         self.alive &= !(1 << session);
         self.gone &= !(1 << session);
@@ -180,7 +186,7 @@ impl Target {
         }
     }
 
-    /// kill -9 of the server, and its start.
+    /// Simulates a server crash and restart.
     pub fn restart(&mut self) {
         for session in 1..16 {
             if self.alive & (1 << session) != 0 {
@@ -189,13 +195,13 @@ impl Target {
         }
     }
 
-    /// A statement whose client gave up is executed after all.
+    /// Executes the pending statement of a disconnected client. Returns false if there is none.
     pub fn land(&mut self, server: Server, session: Sid) -> bool {
         let Some(at) = self.pending.iter().position(|(of, _)| *of == session) else {
             return false;
         };
         let (_, stmt) = self.pending.remove(at);
-        // Nobody hears the answer.
+        // The client has disconnected, so the response is discarded.
         let _ = self.execute(server, session, stmt);
         if !self.branches.iter().any(|b| b.session == session) {
             self.end_session(session);
@@ -203,7 +209,7 @@ impl Target {
         true
     }
 
-    /// The oldest prepared transaction of a partition, as the server lists them.
+    /// Returns the epoch of the oldest prepared transaction of a partition.
     pub fn listed(&self, no: u8) -> Option<u8> {
         let prepared = self.branches.iter().filter(|b| b.no == no && b.prepared);
         prepared.map(|b| b.epoch).min()
@@ -303,7 +309,8 @@ impl Target {
         found.filter(|b| !b.prepared).ok_or(Refusal::Statement)
     }
 
-    /// The last statements of T: fence row, then ledger row. Both rows stay locked by T.
+    /// Executes the final statements of the transaction: the fence row update, then the ledger
+    /// insert. Both rows stay locked.
     fn seal(&mut self, server: Server, session: Sid, no: u8, epoch: u8) -> Answer {
         let has_ledger = self.ledger[no as usize] != 0;
         let rival = { self.branches.iter() }.any(|b| b.no == no && b.epoch != epoch && b.sealed);
@@ -311,7 +318,8 @@ impl Target {
         let books = self.books;
         let branch = self.active(session, no, epoch)?;
         if branch.broken && server.dialect == Dialect::Postgres {
-            // "current transaction is aborted"; without poison nobody minds.
+            // PostgreSQL reports "current transaction is aborted", which a worker with `NoPoison`
+            // ignores.
             return if server.has(Bug::NoPoison) {
                 Ok(())
             } else {
@@ -358,7 +366,7 @@ impl Target {
         Ok(())
     }
 
-    /// COMMIT or ROLLBACK, of a prepared transaction or of the session's own open one.
+    /// Commits or rolls back a prepared transaction or the session's own open transaction.
     fn end(&mut self, server: Server, session: Sid, no: u8, epoch: u8, commit: bool) -> Answer {
         let found = { self.branches.iter() }.position(|b| (b.no, b.epoch) == (no, epoch));
         let at = found.ok_or(Refusal::Nota)?;

@@ -1,4 +1,4 @@
-//! One step of a counterexample in words.
+//! Formats the steps of a counterexample trace.
 
 use crate::control::{Cause, Control, Word};
 use crate::target::Weather;

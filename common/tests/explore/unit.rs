@@ -1,11 +1,11 @@
-//! A unit of a worker: the steps of its `copy` and `resolve` and of a connector's writer, one
-//! statement that changes something at a time. Reads in front of it belong to the same step where
-//! nothing between the two could make a difference.
+//! Model of a work unit: the steps of the worker's copy and resolve tasks and of a connector's
+//! writer, one modifying statement per step. Preceding reads belong to the same step if no
+//! interleaving could change the result.
 
 use crate::plant::Bug;
 use crate::target::{Answer, Dialect, PARTITIONS, Refusal, Server, Sid, Stmt, Target, Weather};
 
-/// What a unit said last.
+/// The outcome that a work unit last reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Said {
     Nothing,
@@ -20,9 +20,9 @@ pub enum Said {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Pc {
-    /// Looks at the holder of the fence and kills its session.
+    /// Reads the fence holder and kills its session.
     Begin,
-    /// Ends older prepared transactions by what was decided.
+    /// Commits or rolls back older prepared transactions according to the recorded decision.
     End,
     Raise,
     Reread,
@@ -34,13 +34,14 @@ pub enum Pc {
     Finish,
     Undo,
     UndoOutside,
-    /// A resolve task, at that partition.
+    /// A resolve task is processing the given partition.
     Settle(u8),
     Sweep,
     DropBooks,
 }
 
-/// What a resolve task ends of a partition; fence 0 = nothing.
+/// The input of a resolve task for one partition. A fence of 0 means that there is nothing to
+/// resolve.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Resolve {
     pub fence: u8,
@@ -52,39 +53,39 @@ pub struct Unit {
     pub is_task: bool,
     pub no: u8,
     pub epoch: u8,
-    /// The older epoch whose decision is Commit; 0 = none.
+    /// The older epoch for which Commit was decided, or 0 if there is none.
     decided: u8,
     pub pc: Pc,
     pub session: Sid,
     pub claim: Sid,
     pub resolve: [Resolve; PARTITIONS],
     pub drop_books: bool,
-    /// What the runner told it.
+    /// Whether the runner has signaled the work unit to commit.
     pub commit: bool,
     pub away: bool,
-    /// What the runner keeps.
+    /// Whether the runner considers the work unit to be running.
     pub running: bool,
     pub wanted: bool,
     pub said: Said,
-    /// What is said once T is undone.
+    /// The outcome to report once the transaction is rolled back.
     after: Said,
 }
 
-/// What came of a step.
+/// The result of one step of a work unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     Goes,
     Ended(Said),
-    /// Prepared, and left as it is.
+    /// The work unit ended and left its transaction prepared.
     Left,
 }
 
-/// The world around one step.
+/// The environment in which a work unit executes one step.
 pub struct Around<'a> {
     pub target: &'a mut Target,
     pub server: Server,
     pub weather: Weather,
-    /// A number for a new session.
+    /// An unused id for a new session.
     pub free: Sid,
 }
 
@@ -93,7 +94,8 @@ impl Around<'_> {
         self.target.ask(self.server, session, stmt, self.weather)
     }
 
-    /// A read in front of a statement: what the weather does, it does to the statement.
+    /// Models a read that precedes a statement in the same step. Any network fault applies to the
+    /// statement instead of the read.
     pub fn look_alive(&mut self, session: Sid) -> Answer {
         if self.target.is_open(session) {
             Ok(())
@@ -102,7 +104,7 @@ impl Around<'_> {
         }
     }
 
-    /// A read, which only a connection that breaks can disturb.
+    /// Models a read, which fails only if the connection is lost.
     pub fn look(&mut self, session: Sid) -> Answer {
         if self.weather != Weather::Fair {
             self.target.hang_up(session);
@@ -136,7 +138,8 @@ impl Unit {
         }
     }
 
-    /// A unit that commits what an earlier run of the lease prepared.
+    /// Creates a work unit that commits the transaction prepared by an earlier run of the same
+    /// lease.
     pub fn finishing(no: u8, epoch: u8) -> Unit {
         let mut unit = Unit::copying(no, epoch, 0);
         unit.pc = Pc::Finish;
@@ -191,7 +194,7 @@ impl Unit {
                     let commit = older == self.decided && !around.server.has(Bug::DecisionIgnored);
                     match around.ask(self.session, end(no, older, commit)) {
                         Err(Refusal::Connection) => return Err(Refusal::Connection),
-                        // Its owner is at work still: look again.
+                        // The transaction's owner is still connected. Retry.
                         Err(_) => self.kill_holder(around)?,
                         Ok(()) => {}
                     }
@@ -208,7 +211,7 @@ impl Unit {
                         self.claim = owner;
                         self.pc = Pc::Reread;
                     }
-                    // A transaction of an older epoch is about to prepare: look again.
+                    // A transaction of an older epoch is about to prepare. Retry.
                     Err(Refusal::LockTimeout) => {
                         self.kill_holder(around)?;
                         self.pc = Pc::End;
@@ -240,7 +243,7 @@ impl Unit {
         Ok(())
     }
 
-    /// XA START and all of x; `fine` = every statement succeeded.
+    /// Starts the transaction and loads the whole partition. `fine` is false if a statement fails.
     pub fn load(&mut self, around: &mut Around<'_>, fine: bool) -> Result<Step, Refusal> {
         let (no, epoch) = (self.no, self.epoch);
         let whole = fine;
@@ -249,7 +252,7 @@ impl Unit {
         Ok(Step::Goes)
     }
 
-    /// A statement of the load failed.
+    /// Simulates a load in which a statement fails.
     pub fn fail_to_load(&mut self, around: &mut Around<'_>, says: Said) -> Step {
         match self.load(around, false) {
             Ok(_) if around.server.has(Bug::NoPoison) => Step::Goes,
@@ -333,7 +336,8 @@ impl Unit {
         self.session = 0;
     }
 
-    /// The ledger, then the list; never the error code.
+    /// Completes a commit whose outcome is unknown. Relies on the ledger and then on the list of
+    /// prepared transactions, never on the error code.
     fn finish(&mut self, around: &mut Around<'_>) -> Step {
         match self.finish_once(around) {
             Ok(Step::Goes) => Step::Goes,
@@ -394,7 +398,7 @@ impl Unit {
         Step::Goes
     }
 
-    /// Patience is over.
+    /// Simulates a timeout. Returns `None` if the work unit is not in a step that waits.
     pub fn give_up(&mut self, around: &mut Around<'_>) -> Option<Step> {
         match self.pc {
             Pc::End | Pc::Raise => Some(self.undo(Said::Transient)),
@@ -410,7 +414,8 @@ impl Unit {
         }
     }
 
-    /// Ends T on its own session, else from outside; best effort, the next owner does the rest.
+    /// Rolls back on the work unit's own session, or else from a new session. This is best effort,
+    /// since the next owner resolves any leftovers.
     fn undo_step(&mut self, around: &mut Around<'_>) -> Step {
         let (no, epoch) = (self.no, self.epoch);
         if self.pc == Pc::Undo {

@@ -1,5 +1,5 @@
-//! One state of everything: the log (by number), processes and their units, messages on their way,
-//! the target, and the faults that may still come. And what may happen to it, one action at a time.
+//! The global state of the model and its transitions. A state consists of the replicated state (by
+//! index), the worker processes, delayed messages, the target and the remaining fault budget.
 
 use crate::control::{Cause, Control, Life, Word};
 use crate::plant::Bug;
@@ -7,33 +7,34 @@ use crate::process::Process;
 use crate::target::{PARTITIONS, Server, Sid, Target, Weather};
 use crate::unit::{Around, Pc, Said, Unit};
 
-/// Faults, by kind; each costs one of the budget.
+/// The kinds of faults. Each occurrence consumes one unit of the fault budget.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Fault {
-    /// kill -9 of a worker. It may start again at any time, for nothing.
+    /// A worker is killed. It may restart at any time without consuming budget.
     Crash,
-    /// A worker is lost though it lives: its units go on as zombies until it hears of it.
+    /// A live worker is declared lost. Its work units continue as zombies until it learns of that.
     Zombie,
-    /// Another leader, a higher term. What the old one said last is on its way still, as if it
-    /// didn't know; what it proposed last is lost.
+    /// A new leader is elected with a higher term. The old leader's last directives are still in
+    /// flight, and its last proposal is lost.
     Leader,
-    /// A connection breaks before the statement or after it.
+    /// A connection is lost before or after a statement is executed.
     Cut,
-    /// A connection breaks and the statement is executed at some later time.
+    /// A connection is lost, and the statement is executed later.
     Late,
-    /// kill -9 of the target, and its start.
+    /// The target crashes and restarts.
     Target,
-    /// A statement of a load fails.
+    /// A load statement fails with a transient error.
     Statement,
-    /// The same, and trying again is no use: the job stops until the user resumes it.
+    /// A load statement fails with a permanent error, which stops the job until the user resumes
+    /// it.
     Permanent,
-    /// A unit's deadline passes while it waits.
+    /// A work unit times out while waiting.
     Patience,
-    /// A worker hears no leader and stops its units by itself.
+    /// A worker loses contact with the leader and stops its work units.
     Alone,
-    /// Directives or a report are delayed; they may arrive (again) at any later time.
+    /// Directives or a report are delayed and may arrive, possibly again, at any later time.
     Old,
-    /// The user cancels the job. (No fault, but no part of a good run either.)
+    /// The user cancels the job. This counts as a fault because a normal run does not include it.
     Cancel,
 }
 
@@ -54,49 +55,49 @@ impl Fault {
     ];
 }
 
-/// What is explored, and how far.
+/// The configuration and bounds of an exploration.
 #[derive(Clone, Copy, Debug)]
 pub struct Scene {
     pub server: Server,
     pub workers: u8,
     pub partitions: u8,
     pub faults: &'static [Fault],
-    /// Faults in one run.
+    /// Maximum number of faults in one run.
     pub budget: u8,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct World {
-    /// What the log says.
+    /// Index of the current replicated state.
     pub log: u32,
     pub term: u8,
     pub processes: Vec<Process>,
     pub target: Target,
-    /// Delayed directives per process: term, and the state they were derived from.
+    /// Delayed directives of each process, as the term and the state from which they were derived.
     old_wanted: Vec<Option<(u8, u32)>>,
     old_report: Option<(Life, Vec<Word>)>,
-    /// Epochs whose Commit is in the log, as bits.
+    /// Bit set, per partition, of the epochs with a Commit decision in the Raft log.
     pub decided: [u16; PARTITIONS],
     pub left: u8,
 }
 
-/// What may happen. Numbers are processes, units and sessions.
+/// A transition of the model. The numbers identify processes, work units and sessions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// The leader decides and schedules what is due.
+    /// The leader makes pending decisions and schedules work.
     Tick,
     Hear(u8),
     HearOld,
-    /// A dead process is lost.
+    /// The leader declares a crashed process lost.
     Lose(u8),
     Take(u8),
     TakeOld(u8),
-    /// Directives of what isn't in the log yet: a planted bug.
+    /// A worker receives directives that are ahead of the Raft log (injected bug only).
     TakeAhead(u8),
     Step(u8, u8, Weather),
-    /// The server notices that a client is gone.
+    /// The server detects that a client has disconnected.
     Notice(Sid),
-    /// A statement whose client gave up is executed.
+    /// The server executes a statement whose client has disconnected.
     Land(Sid),
     Start(u8),
     Resume,
@@ -113,7 +114,7 @@ pub enum Action {
 }
 
 impl Action {
-    /// What it costs; None = it is part of a run without faults.
+    /// Returns the fault that this action represents, or `None` if it occurs in fault-free runs.
     pub fn fault(self) -> Option<Fault> {
         Some(match self {
             Action::LoseAlive(_) => Fault::Zombie,
@@ -132,7 +133,8 @@ impl Action {
         })
     }
 
-    /// A good end must be within reach of these alone.
+    /// Returns true if the action is neither a fault nor a delayed message. A valid final state
+    /// must be reachable through such actions alone.
     pub fn is_fair(self) -> bool {
         let delayed = matches!(self, Action::HearOld | Action::TakeOld(_));
         self.fault().is_none() && !delayed
@@ -155,7 +157,7 @@ impl World {
         }
     }
 
-    /// Everything that could happen now; some of it may come to nothing.
+    /// Fills `actions` with all candidate actions in this state. Some may have no effect.
     pub fn actions(&self, scene: &Scene, actions: &mut Vec<Action>) {
         actions.clear();
         actions.extend([Action::Tick, Action::HearOld, Action::Resume]);
@@ -189,7 +191,8 @@ impl World {
                 continue;
             }
             let weathers: &[Weather] = match unit.pc {
-                // A read, or a statement without which nothing is left behind.
+                // These steps are reads or leave nothing behind, so one kind of connection loss
+                // covers all cases.
                 Pc::Begin | Pc::Reread | Pc::Check | Pc::Load => &[Weather::Fair, Weather::Before],
                 _ => &[
                     Weather::Fair,
@@ -207,7 +210,7 @@ impl World {
         }
     }
 
-    /// What comes of an action; None = nothing.
+    /// Returns the state after an action, or `None` if the action has no effect.
     pub fn after(&self, scene: &Scene, control: &mut Control, action: Action) -> Option<World> {
         let mut next = self.clone();
         let server = scene.server;
@@ -276,7 +279,7 @@ impl World {
         Some(next)
     }
 
-    /// Faults that ask nobody, and a process that starts.
+    /// Applies a process start, or a fault that does not involve the control plane.
     fn suffer(&mut self, action: Action) {
         match action {
             Action::Start(p) => {
@@ -339,7 +342,7 @@ impl World {
     }
 
     fn step(&mut self, server: Server, p: u8, u: u8, weather: Weather) {
-        // A unit that comes to nothing changes nothing.
+        // A step without effect leaves the state unchanged.
         self.with_unit(server, p, u, weather, |unit, around| {
             Some(unit.step(around))
         });
@@ -366,7 +369,7 @@ impl World {
         Some(())
     }
 
-    /// The first number that nobody remembers.
+    /// Returns the lowest session id that nothing refers to.
     fn free_session(&self) -> Sid {
         let mut used = self.target.alive | 1;
         for fence in &self.target.fence {
@@ -394,13 +397,13 @@ impl World {
         process.term = 0;
     }
 
-    /// Messages that nobody would listen to any more.
+    /// Discards delayed directives that their recipient would ignore.
     fn forget(&mut self, control: &mut Control) {
         for (process, old) in self.processes.iter().zip(&mut self.old_wanted) {
             if let Some((term, state)) = *old
                 && (term < process.term || control.wanted(state, process.life()).is_none())
             {
-                // A process that starts again is another one.
+                // A restarted process has a new identity.
                 *old = None;
             }
         }

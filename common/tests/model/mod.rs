@@ -1,5 +1,5 @@
-//! A cluster without a cluster: the pure core driven by hand. Used by the transcripts and the
-//! property tests, each of which needs only a part of it.
+//! An in-memory cluster model in which tests drive the pure core directly. Shared by the transcript
+//! and property tests, each of which uses only part of it.
 
 #![allow(dead_code)]
 
@@ -24,22 +24,23 @@ use common::task::{Compared, Join, Settled, Survey, TaskKind, TaskResult};
 use common::two_phase::decide;
 use common::view::{ClusterView, WorkerView};
 
-/// State, view and time.
+/// The replicated state, the leader's view and clock, and the behavior of the modeled databases.
 pub struct Model {
     pub state: State,
     pub view: ClusterView,
     pub limits: Limits,
-    /// The target keeps prepared transactions without their session.
+    /// Whether prepared transactions on the target survive their session.
     pub durable: bool,
-    /// The source's log can be followed; what a job does about it is in its spec.
+    /// Whether the source's change log is usable for CDC. The job spec determines whether CDC is
+    /// used.
     pub log: Option<LogFacts>,
-    /// What the next job is submitted with beyond the defaults.
+    /// Adjusts the default spec of the next submitted job.
     pub asked: fn(&mut JobSpec),
-    /// Where the source's log ends.
+    /// End position of the source's change log.
     pub log_end: u64,
-    /// Tables with a change.
+    /// Tables that have changed on the source.
     pub touched: Vec<u32>,
-    /// Plans are those of an older version.
+    /// Whether plans are created as an older Sterna version would create them.
     pub older: bool,
 }
 
@@ -64,7 +65,7 @@ impl Model {
         }
     }
 
-    /// Everything the log holds is in the target.
+    /// Returns a checkpoint at the end of the change log.
     fn mark(&self) -> Mark {
         Mark {
             position: position(self.log_end),
@@ -73,7 +74,8 @@ impl Model {
         }
     }
 
-    /// The same after the tables of another job were taken in.
+    /// Returns a checkpoint at the end of the change log after the tables of a reload job were
+    /// swapped in.
     fn joined(&self, join: &Join) -> Mark {
         let plan = |job| self.state.job(job).and_then(|job| job.plan.clone());
         let known = plan(JOB).expect("it follows").tables.clone();
@@ -139,7 +141,7 @@ impl Model {
         self.view.workers.insert(worker, seen);
     }
 
-    /// One turn of the leader: what it proposes, applied.
+    /// Runs one leader tick, applies the proposed commands and returns them.
     pub fn turn(&mut self) -> Vec<Command> {
         let mut commands = schedule(&self.state, &self.view, &self.limits);
         commands.extend(decide(&self.state, 42));
@@ -150,7 +152,8 @@ impl Model {
         }
         for command in commands.clone() {
             let answer = self.apply(command.clone());
-            // A decision may come too late in its own batch: its worker is lost, T with it.
+            // A decision may be rejected if the same batch declares its worker lost, which also
+            // loses the transaction.
             let late = matches!(command, Command::Decide { .. });
             assert!(
                 answer.is_ok() || late,
@@ -171,7 +174,7 @@ impl Model {
         }
     }
 
-    /// Leases of partitions that workers hold now, with their stage.
+    /// Returns the lease and stage of each partition that is assigned to a worker.
     pub fn held(&self) -> Vec<(Lease, Stage)> {
         let Some(job) = self.state.job(JOB) else {
             return Vec::new();
@@ -188,7 +191,7 @@ impl Model {
             .collect()
     }
 
-    /// Tasks that workers hold now.
+    /// Returns the tasks that are currently leased to workers.
     pub fn running_tasks(&self) -> Vec<(Lease, TaskKind)> {
         let Some(job) = self.state.job(JOB) else {
             return Vec::new();
@@ -208,7 +211,7 @@ impl Model {
             .collect()
     }
 
-    /// What an honest worker would answer to a task.
+    /// Returns the result that a correct worker would report for a task.
     pub fn honest(&self, kind: &TaskKind, unmoved: bool) -> TaskResult {
         match kind {
             TaskKind::Inspect { .. } => {
@@ -217,7 +220,7 @@ impl Model {
                 let mut spec = JobSpec::new("asked", endpoint("sqlite:a"), endpoint("sqlite:b"));
                 (self.asked)(&mut spec);
                 if !spec.purpose.is_migration() {
-                    // What is at the target is as it was copied.
+                    // The target's tables match those of the source.
                     let tables = catalog.tables.iter();
                     catalog.there = Some(Box::new(There {
                         tables: tables.map(|table| table.schema.clone()).collect(),
@@ -271,7 +274,8 @@ impl Model {
         }
     }
 
-    /// What a partition holds, by its number alone: every epoch loads the same rows.
+    /// Returns the load result of a partition. It depends only on the partition number, so every
+    /// epoch loads the same rows.
     pub fn loaded(no: PartitionNo) -> Loaded {
         let rows = u64::from(no.0) + 1;
         let sum = u128::from(no.0 + 1) << 64;
@@ -290,7 +294,7 @@ impl Model {
     }
 }
 
-/// The user wants a job that follows to end.
+/// Returns the command with which a user completes a CDC job.
 pub fn complete() -> Command {
     Command::Complete {
         job: JOB,
@@ -305,7 +309,7 @@ pub fn position(at: u64) -> Position {
     }
 }
 
-/// P0 of the model's source.
+/// Returns the CDC start position of the modeled source.
 pub fn secured() -> Secured {
     Secured {
         position: position(1),
@@ -313,7 +317,7 @@ pub fn secured() -> Secured {
     }
 }
 
-/// Two tables: one of three buckets, one whole.
+/// Returns a catalog of two tables: one with three buckets and one that is not split.
 pub fn catalog(durable: bool) -> Catalog {
     let facts = |durable_prepare| EndpointFacts {
         archive: None,
@@ -398,7 +402,7 @@ pub fn schema(name: &str, bytes: u64) -> TableSchema {
     }
 }
 
-/// Of `users`.
+/// Returns a foreign key from `users` to `orders`.
 pub fn key_to_orders() -> ForeignKey {
     ForeignKey {
         name: "users_orders".to_owned(),
@@ -413,7 +417,7 @@ pub fn key_to_orders() -> ForeignKey {
     }
 }
 
-/// A command in one line, for transcripts.
+/// Formats a command as one transcript line.
 pub fn line(command: &Command) -> String {
     match command {
         Command::AssignPartition {

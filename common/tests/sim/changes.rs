@@ -1,4 +1,4 @@
-//! What a target knows of the source's changes: which it has, and the mark beside them.
+//! CDC operations of the modeled target: applying source transactions and storing the checkpoint.
 
 use common::epoch::Epoch;
 
@@ -15,7 +15,7 @@ impl Target {
         }
     }
 
-    /// Changes beyond `from`, up to `until`, in an open transaction of this session.
+    /// Applies the changes after `from` and up to `until` in an open transaction of `session`.
     pub fn apply_changes(&mut self, session: SessionId, from: u64, until: u64) -> Answer<()> {
         self.check(session)?;
         if self.full {
@@ -25,7 +25,7 @@ impl Target {
         Ok(())
     }
 
-    /// The fence, the mark, COMMIT.
+    /// Checks the fence, writes the checkpoint and commits the applied changes.
     pub fn commit_changes(
         &mut self,
         session: SessionId,
@@ -46,7 +46,8 @@ impl Target {
             return Err(Refusal::Statement);
         }
         self.changes.extend(from + 1..=until);
-        // Beside the rows, or in a transaction of its own that may never come.
+        // The checkpoint commits with the rows. With `MarkApart` it uses a separate transaction,
+        // which may be lost.
         if !(self.bugs.has(Bug::MarkApart) && until.is_multiple_of(3)) {
             self.mark = Some(until);
         }

@@ -1,5 +1,5 @@
-//! A model of a follow task: begins as an owner of its fence's unit, reads the target's mark, and
-//! applies whole transactions of the source from there, each set in one transaction with the mark.
+//! Model of a CDC task. It raises the fence, reads the target's checkpoint and applies whole source
+//! transactions from there. Each batch commits together with the new checkpoint.
 
 use common::change::{LogOrder, Mark, Position, Secured};
 use common::epoch::{Epoch, Lease, Unit};
@@ -11,15 +11,15 @@ use crate::plant::Bug;
 use crate::target::{Answer, Refusal, SessionId};
 use crate::wire::Wire;
 
-/// The fence's unit of following: no task has that number.
+/// The fence key of CDC. No real task has this number.
 pub const UNIT: Unit = Unit::Task(TaskNo(u32::MAX));
 
-/// Where a follow task is.
+/// The progress of a modeled CDC task.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Chase {
     begun: Option<u64>,
     at: u64,
-    /// Applied in the open transaction, up to here.
+    /// Position up to which changes are applied in the open transaction.
     open: Option<u64>,
 }
 
@@ -30,7 +30,8 @@ pub fn position(at: u64) -> Position {
     }
 }
 
-/// As a worker's: of a later task, or of a later epoch of one task, it is higher.
+/// Returns the fencing token of a lease. As in the real worker, it increases with the task number
+/// and then with the epoch.
 fn fence(lease: Lease) -> Epoch {
     let Unit::Task(no) = lease.unit else {
         return lease.epoch;
@@ -39,7 +40,7 @@ fn fence(lease: Lease) -> Epoch {
 }
 
 impl Chase {
-    /// One statement. Some = it got where it was to go.
+    /// Executes one statement. Returns the task result once the end position is reached.
     pub fn step(
         &mut self,
         wire: &mut Wire,

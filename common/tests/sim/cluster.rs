@@ -1,6 +1,6 @@
-//! A model of the coordinators: one agreed log (that Raft keeps its promise is tested elsewhere,
-//! over the real one), members that come and go, a leader that may be deposed without knowing, and
-//! proposals whose fate nobody knows. What a leader does with it is in `leader`.
+//! Model of the coordinator cluster: one agreed Raft log, changing membership, leaders that are
+//! unaware of being deposed, and proposals with unknown outcome. The real Raft implementation is
+//! tested separately.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,19 +14,19 @@ use common::view::ClusterView;
 
 use crate::plant::{Bug, Bugs};
 
-/// Members in the beginning, and coordinators there may be at most.
+/// Initial number of coordinators.
 pub const NODES: usize = 3;
 const NODES_MAX: usize = 6;
-/// A deposed leader that nobody tells gives up by itself.
+/// Time after which a deposed leader steps down even if it has not learned of the new term.
 const DEPOSED_MS: u64 = 6_000;
 
-/// A worker process and its incarnation: what one life says comes on streams of its own.
+/// Identifies a worker's report stream by process index and incarnation.
 pub type Stream = (usize, u64);
 
 pub struct Session {
     pub worker: Option<WorkerId>,
     pub sent: Option<(u64, Vec<(Lease, bool)>)>,
-    /// The newest report that was taken in.
+    /// Sequence number of the newest accepted report.
     pub heard: u64,
 }
 
@@ -35,25 +35,25 @@ pub struct Proposal {
     pub commands: Vec<Command>,
 }
 
-/// One coordinator.
+/// A modeled coordinator.
 pub struct Node {
     pub up: bool,
     pub paused: bool,
-    /// It has a vote.
+    /// Whether the node is a voting member.
     pub member: bool,
-    /// It comes back never.
+    /// Whether the node is permanently down.
     pub gone: bool,
     pub disk_ms: u64,
     pub full: bool,
-    /// Its wall clock against true time.
+    /// Offset of the node's wall clock from simulated time.
     pub offset_ms: i64,
     bugs: Bugs,
-    /// Its term's clock: the time it began with, and when that was.
+    /// The leader clock's value at the start of the term, and the simulated time of that start.
     term_clock: (u64, u64),
-    /// The term it believes to lead.
+    /// The term in which the node considers itself the leader.
     pub leading: Option<u64>,
     pub proposing: Option<Proposal>,
-    /// What it knew when another took over.
+    /// The node's copy of the state at the time it was deposed.
     pub stale: Option<Box<State>>,
     pub deposed_at: u64,
     pub view: ClusterView,
@@ -93,7 +93,8 @@ impl Node {
         (now as i64 + self.offset_ms).max(1) as u64
     }
 
-    /// A leader's clock begins where the log's stands, if its own is behind, and then only runs.
+    /// Returns the leader clock. It starts at the later of the wall clock and the Raft log's time,
+    /// and then advances monotonically.
     pub fn clock(&self, now: u64) -> Millis {
         if self.bugs.has(Bug::WallClock) {
             return Millis(self.wall_clock(now));
@@ -102,7 +103,7 @@ impl Node {
         Millis(base + (now - since))
     }
 
-    /// Nothing of a term outlives it.
+    /// Discards all leader state, none of which may outlive a term.
     pub fn forget_term(&mut self) {
         self.leading = None;
         self.proposing = None;
@@ -144,9 +145,9 @@ impl Node {
 
 pub struct Cluster {
     pub nodes: Vec<Node>,
-    /// (from, to): what `from` sends doesn't reach `to`.
+    /// Links as (sender, receiver) on which all messages are lost.
     pub cuts: BTreeSet<(usize, usize)>,
-    /// What the log says.
+    /// The state that results from applying the Raft log.
     pub state: State,
     pub log: Vec<Entry>,
     pub term: u64,
@@ -187,20 +188,22 @@ impl Cluster {
         members().filter(|at| of(*at)).count() * 2 > members().count()
     }
 
-    /// Its words reach a majority, and the answers reach it.
+    /// Returns true if the node can both send to and receive from a majority.
     pub fn can_lead(&self, at: usize) -> bool {
         let node = &self.nodes[at];
         let both_ways = |other| self.hears(other, at) && self.hears(at, other);
         node.runs() && node.member && self.is_majority(both_ways)
     }
 
-    /// A leader is followed for as long as a majority hears it, whether it hears them or not.
+    /// Returns true if a majority receives the leader's messages, whether or not their replies
+    /// arrive.
     fn is_followed(&self, at: usize) -> bool {
         let node = &self.nodes[at];
         node.runs() && node.member && self.is_majority(|other| self.hears(other, at))
     }
 
-    /// All of them, cut off from this one.
+    /// Blocks the links between `node` and all other nodes. `hears` keeps incoming links open, and
+    /// `speaks` keeps outgoing ones open.
     pub fn isolate(&mut self, node: usize, hears: bool, speaks: bool) {
         for other in (0..self.nodes.len()).filter(|other| *other != node) {
             if !hears {
@@ -212,7 +215,7 @@ impl Cluster {
         }
     }
 
-    /// A new coordinator, with a vote, if there may be another.
+    /// Adds a voting coordinator, unless the cluster has reached its maximum size.
     pub fn join(&mut self) -> Option<usize> {
         if self.nodes.len() >= NODES_MAX {
             return None;
@@ -221,8 +224,8 @@ impl Cluster {
         Some(self.nodes.len() - 1)
     }
 
-    /// Appends an entry and applies it, everywhere at once: followers' lag can't be seen from
-    /// outside.
+    /// Appends an entry, applies it on all nodes at once and returns any invariant violations.
+    /// Follower lag is not externally observable.
     pub fn append(&mut self, mut entry: Entry) -> Vec<String> {
         self.log.push(entry.clone());
         if self.bugs.has(Bug::ClockInApply) {
@@ -236,8 +239,9 @@ impl Cluster {
             .collect()
     }
 
-    /// Deposes a leader that can't lead and elects another when its time has come. `chance` picks
-    /// the candidate and whether the old leader's last proposal had reached a majority.
+    /// Deposes a leader that has lost its majority and elects another after the election timeout.
+    /// The random value `chance` selects the candidate and whether the old leader's last proposal
+    /// reached a majority.
     pub fn raft_tick(&mut self, now: u64, chance: u64) -> Vec<String> {
         self.forget_deposed(now);
         if let Some(leader) = self.leader
@@ -261,7 +265,8 @@ impl Cluster {
         }
         let elected = able[(chance / 7) as usize % able.len()];
         let mut broken = Vec::new();
-        // The last word of an older leader may have reached a majority before it was silenced.
+        // The last proposal of a previous leader may have reached a majority before that leader was
+        // deposed.
         for at in 0..self.nodes.len() {
             if let Some(proposal) = self.nodes[at].proposing.take()
                 && (chance >> at) & 1 == 1
@@ -284,7 +289,7 @@ impl Cluster {
         broken
     }
 
-    /// Who believes to lead and doesn't hears of the newer term, or gives up.
+    /// Makes deposed leaders step down when they learn of the newer term or time out.
     fn forget_deposed(&mut self, now: u64) {
         for at in 0..self.nodes.len() {
             let node = &self.nodes[at];

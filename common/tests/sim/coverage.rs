@@ -1,4 +1,5 @@
-//! Which (fault, moment) cells the seeds reached: a cell nobody reached proves nothing.
+//! Records which combinations of fault and job stage the seeds exercised, to reveal untested
+//! combinations.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -10,12 +11,12 @@ use crate::moment::Moment;
 pub struct Coverage {
     seeds: u64,
     cells: BTreeMap<(Fault, Moment), u64>,
-    /// Faults that were there at the same time.
+    /// Pairs of faults that were active at the same time.
     pairs: BTreeSet<(Fault, Fault)>,
 }
 
 impl Coverage {
-    /// A fault begins in these moments, while others are there.
+    /// Records that `fault` started in the given job stages while `others` were active.
     pub fn hit(&mut self, fault: Fault, moments: &[Moment], others: &[Fault]) {
         self.seeds = 1;
         self.cells

@@ -1,5 +1,5 @@
-//! What passes between leaders, the log and workers: turns, proposals, reports and directives, and
-//! what the network does to them.
+//! Message delivery in the simulation: leader ticks, Raft proposals, worker reports and directives,
+//! subject to loss, delay and duplication.
 
 use common::state::{Entry, State};
 
@@ -49,7 +49,7 @@ impl World {
         }
     }
 
-    /// When a message arrives: never, once, or more than once.
+    /// Returns the delivery delays of a message: none if it is lost, two if it is duplicated.
     pub fn deliveries(&mut self) -> Vec<u64> {
         if self.rng.chance(self.links.lost) {
             return Vec::new();
@@ -136,7 +136,7 @@ impl World {
         );
     }
 
-    /// The stream of a worker to a coordinator breaks.
+    /// Breaks the stream from a worker to a coordinator.
     pub fn say_gone(&mut self, worker: usize, node: usize) {
         if !self.links.reports_cut.contains(&worker) {
             let stream = (worker, self.processes[worker].incarnation);

@@ -1,18 +1,19 @@
-//! How targets differ, as measured on the servers.
+//! Differences in transaction behavior between target engines, as measured on real servers.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dialect {
-    /// Drops share locks at XA PREPARE; answers 1397 to everybody but the owner while that is
-    /// connected; goes on after a failed statement.
+    /// Releases shared locks at XA PREPARE, returns error 1397 to other sessions while the owner is
+    /// connected, and continues a transaction after a failed statement.
     Mariadb,
-    /// Does neither of the first two.
+    /// Keeps shared locks after XA PREPARE, lets any session end a prepared transaction, and
+    /// continues a transaction after a failed statement.
     Mysql,
-    /// A failed statement fails the transaction; a prepared one belongs to no session; rolling
-    /// back costs nothing.
+    /// A failed statement aborts the transaction, a prepared transaction belongs to no session, and
+    /// rollback is instantaneous.
     Postgres,
-    /// PostgreSQL without prepared transactions: T stays open until the decision.
+    /// PostgreSQL without prepared transactions: the transaction stays open until the decision.
     PostgresHeld,
-    /// T stays open until the decision, one writer at a time, and no KILL.
+    /// The transaction stays open until the decision. There is one writer at a time and no KILL.
     Sqlite,
 }
 
@@ -25,22 +26,22 @@ impl Dialect {
         Dialect::Sqlite,
     ];
 
-    /// What is prepared survives its session.
+    /// Returns true if prepared transactions survive their session.
     pub fn is_durable(self) -> bool {
         !matches!(self, Dialect::PostgresHeld | Dialect::Sqlite)
     }
 
-    /// Rolling back takes about as long as loading took.
+    /// Returns true if a rollback takes about as long as the load did.
     pub fn undoes(self) -> bool {
         matches!(self, Dialect::Mariadb | Dialect::Mysql)
     }
 
-    /// After a failed statement nothing but a rollback is possible.
+    /// Returns true if a transaction can only be rolled back after a failed statement.
     pub fn fails_whole(self) -> bool {
         matches!(self, Dialect::Postgres | Dialect::PostgresHeld)
     }
 
-    /// Loses rows with no more than a warning.
+    /// Returns true if the server can drop rows with only a warning.
     pub fn only_warns(self) -> bool {
         self.undoes()
     }

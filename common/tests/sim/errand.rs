@@ -1,4 +1,5 @@
-//! A model of a task's unit: what it reads or leaves at the target, one statement at a time.
+//! Model of a work unit that runs a task, executing its reads and writes on the target one
+//! statement at a time.
 
 use common::change::Secured;
 use common::code::ErrorClass;
@@ -19,24 +20,24 @@ use crate::target::{Answer, Refusal, SessionId, Txn};
 use crate::unit::{Ended, Step, failed};
 use crate::wire::Wire;
 
-/// A task at work.
+/// A running task.
 #[derive(Clone, Debug)]
 pub struct Errand {
     lease: Lease,
     kind: TaskKind,
     chase: Chase,
     session: Option<SessionId>,
-    /// Units of a resolve task that are done.
+    /// Number of partitions that a resolve task has finished.
     settled: usize,
     left_ms: u64,
     deadline: u64,
-    /// Since when it waits for a leader's word.
+    /// Time since which the task has been waiting for a leader to confirm its lease.
     unsure_since: Option<u64>,
 }
 
 const PIECE_MS: u64 = 60;
 
-/// What a task meets besides the target.
+/// The source-side environment of a task.
 pub struct Ends<'a> {
     /// The table of each partition.
     pub tables: &'a [u32],
@@ -62,14 +63,15 @@ impl Errand {
         self.session
     }
 
-    /// `ours`: no leader can have given the lease away.
+    /// Runs one step. `away` requests a stop, and `ours` is true if no leader can have reassigned
+    /// the lease.
     pub fn step(&mut self, wire: &mut Wire, away: bool, ours: bool, ends: Ends<'_>) -> Step {
         if away {
             self.hang_up(wire);
             return Step::Ended(Ended::Said(Outcome::Released));
         }
-        // What changes a target waits for a leader's word that the lease is still its own: the fence
-        // that would stop it may be gone with the job.
+        // A task that modifies the target waits for a leader to confirm its lease, because the
+        // fence may have been dropped when the job ended.
         if self.left_ms == 0 && self.changes_target() && !ours {
             let since = *self.unsure_since.get_or_insert(wire.now);
             if wire.now < since + limits::FRESH_WAIT_MS {
@@ -106,7 +108,7 @@ impl Errand {
                 | TaskKind::Catalogue { .. }
                 | TaskKind::Compare { .. }
                 | TaskKind::Release
-                // The fence is looked at with every commit.
+                // CDC checks the fence in every commit.
                 | TaskKind::Follow { .. }
         )
     }
@@ -234,7 +236,7 @@ impl Errand {
     }
 }
 
-/// The log's changes go to the second table alone.
+/// Reports whether the first table is unchanged. Logged changes affect only the second table.
 fn survey(wire: &Wire, log: &mut Log, lease: Lease, mark: Option<SourceMark>) -> TaskResult {
     let believes = wire.target.bugs.has(Bug::BelievesLog);
     if !believes {
@@ -247,7 +249,8 @@ fn survey(wire: &Wire, log: &mut Log, lease: Lease, mark: Option<SourceMark>) ->
     })
 }
 
-/// Of the log's changes a checker asks whether they are all there.
+/// Compares a table, modeling only unlogged changes. A separate checker verifies that all logged
+/// changes were applied.
 fn compared(wire: &Wire, log: &mut Log, lease: Lease, table: TableNo) -> TaskResult {
     let mut compared = Compared::default();
     if table != TableNo(0) || wire.target.bugs.has(Bug::BlindCompare) {
@@ -293,7 +296,7 @@ fn end(wire: &mut Wire, session: SessionId, txn: Txn, decided: Option<Epoch>) ->
     }
 }
 
-/// What reading a table or a part of it again gives.
+/// Returns the digest from re-reading a table or a part of it.
 fn read_back(
     kind: &TaskKind,
     wire: &mut Wire,
@@ -321,7 +324,8 @@ fn read_back(
     Ok(TaskResult::Digested(digest))
 }
 
-/// What reading a table back gives: whole loads add up to what was read, anything else differs.
+/// Computes the digest of the selected partitions on the target. It matches the source's digest
+/// only if each was loaded completely and once.
 fn digest_of(
     data: &std::collections::BTreeMap<PartitionNo, Vec<(Epoch, u32)>>,
     of: impl Fn(PartitionNo) -> bool,
@@ -342,7 +346,8 @@ fn digest_of(
     digest
 }
 
-/// What a partition holds, by its number alone: every epoch loads the same rows.
+/// Returns the load result of a partition. It depends only on the partition number, so every epoch
+/// loads the same rows.
 pub fn loaded(no: PartitionNo) -> Loaded {
     let rows = u64::from(no.0) + 1;
     Loaded {

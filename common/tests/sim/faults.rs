@@ -1,4 +1,4 @@
-//! What may go wrong, how it begins and how it ends.
+//! The faults of the simulation, and the functions that inject and clear them.
 
 use common::state::Intent;
 
@@ -57,7 +57,8 @@ faults! {
     CancelJob "the user cancels the job";
 }
 
-/// Begins a fault; what it hit, to undo that and nothing else. None: there was nothing to hit.
+/// Injects a fault. Returns the index of the affected worker or node, which is needed to clear the
+/// fault, or `None` if the fault is not applicable.
 pub fn begin(world: &mut World, fault: Fault) -> Option<usize> {
     let worker = pick_worker(world);
     let node = world.rng.below(world.cluster.nodes.len() as u64) as usize;
@@ -126,7 +127,7 @@ pub fn begin(world: &mut World, fault: Fault) -> Option<usize> {
     })
 }
 
-/// Mostly one that works on something.
+/// Picks a random worker, preferring a busy one.
 fn pick_worker(world: &mut World) -> usize {
     let works = |at: &usize| world.processes[*at].units.values().any(|unit| unit.running);
     let busy: Vec<usize> = (0..world.processes.len()).filter(works).collect();
@@ -169,7 +170,7 @@ fn at_leader(world: &mut World, fault: Fault, leader: usize) -> Option<usize> {
     Some(leader)
 }
 
-/// Source, target, and the way to them.
+/// Injects a fault into the source, the target or the connections to them.
 fn at_ends(world: &mut World, fault: Fault, worker: usize) {
     let weather = &mut world.weather;
     match fault {
@@ -192,7 +193,7 @@ fn at_ends(world: &mut World, fault: Fault, worker: usize) {
     }
 }
 
-/// Ends what `begin` began.
+/// Clears a previously injected fault.
 pub fn end(world: &mut World, fault: Fault, hit: usize) {
     match fault {
         Fault::KillWorker => world.start_worker(hit),

@@ -1,5 +1,5 @@
-//! What a leader does with what it knows: the core's own `intake`, `decide`, `schedule` and
-//! `directives`, over its view of the workers that report to it.
+//! Model of the leader loop. Runs the production `intake`, `decide`, `schedule` and `directives` on
+//! the leader's view of its workers.
 
 use common::detect::Health;
 use common::directive::{self, Directives};
@@ -11,11 +11,12 @@ use common::view::WorkerView;
 
 use crate::cluster::{Cluster, Node, Proposal, Stream};
 
-/// Directives are repeated this often at least.
+/// Maximum interval at which unchanged directives are sent again.
 const REPEAT_MS: u64 = 500;
 
 impl Cluster {
-    /// What a leader would propose now; None = nothing, or it waits for an answer.
+    /// Creates the leader's next proposal and returns its id. Returns `None` if there is nothing to
+    /// propose or a proposal is still pending.
     pub fn derive(&mut self, at: usize, now: u64) -> Option<u64> {
         let is_leader = self.leader == Some(at);
         let Cluster {
@@ -67,7 +68,7 @@ impl Cluster {
         Some(id)
     }
 
-    /// The wanted sets that are due, by process.
+    /// Returns the directives that are due for each worker stream.
     pub fn push(
         &mut self,
         at: usize,

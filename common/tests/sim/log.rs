@@ -1,27 +1,29 @@
-//! A model of a source that keeps living: transactions come at a steady pace until some time after
-//! faults have stopped, each changes one row of the second table. Once a row of the first table is
-//! changed by something that the log doesn't tell (a partition dropped, a session that isn't logged).
+//! Model of a source that receives writes. Transactions arrive at a constant rate until some time
+//! after faults stop, and each changes one row of the second table.
+//!
+//! In some runs, one row of the first table changes without a change log entry, as with a dropped
+//! table partition or a session with logging disabled.
 
 use std::collections::BTreeMap;
 
 use common::epoch::Lease;
 use common::schema::SourceMark;
 
-/// The last transaction comes at this time.
+/// Time of the last source transaction.
 const QUIET_AT_MS: u64 = 110_000;
 const EVERY_MS: u64 = 700;
 
-/// The log of the source's changes: transaction n is the n-th.
+/// The source's change log, in which transaction n has position n.
 #[derive(Clone, Debug, Default)]
 pub struct Log {
-    /// It keeps what it logs for the job.
+    /// Whether the source retains its change log for the job.
     pub kept: bool,
-    /// When a row of the first partition is changed and no log says so.
+    /// Time at which a row of the first partition changes without a change log entry.
     pub silent_at: Option<u64>,
-    /// The target's row was made equal by hand.
+    /// Whether the user has manually repaired the row on the target.
     pub mended: bool,
-    /// When the source was asked, itself, whether the first table is as it was read, and by which
-    /// lease: a worker that was given up may ask late.
+    /// Time at which each lease checked directly on the source whether the first table had changed.
+    /// A worker that was declared lost may check late.
     pub asked: BTreeMap<Lease, u64>,
 }
 
@@ -35,13 +37,15 @@ impl Log {
         }
     }
 
-    /// What the source's server says of the first table, whatever its log holds.
+    /// Returns the source's write counter for the first table, which is independent of the change
+    /// log.
     pub fn mark(&self, now: u64) -> SourceMark {
         let moved = self.silent_at.is_some_and(|at| at <= now);
         SourceMark(u8::from(moved).to_string())
     }
 
-    /// The target has a row as it was, `read_at` then, and not as it is by `now`.
+    /// Returns true if the unlogged write happened between `read_at` and `now` and has not been
+    /// repaired on the target.
     pub fn is_stale(&self, read_at: Option<u64>, now: u64) -> bool {
         let since = |at: u64| at <= now && read_at.is_some_and(|read| read < at);
         !self.mended && self.silent_at.is_some_and(since)
@@ -52,7 +56,7 @@ impl Log {
     }
 }
 
-/// What a run's job does about changes.
+/// The CDC mode of the simulated job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Following {
     Off,
@@ -61,7 +65,7 @@ pub enum Following {
 }
 
 impl Following {
-    /// Half of the seeds copy only, as all did once.
+    /// Derives the mode from the seed. Half of the seeds run without CDC.
     pub fn of(seed: u64) -> Following {
         match seed >> 3 & 3 {
             2 => Following::PointInTime,

@@ -1,26 +1,28 @@
-//! Deterministic simulation of the control plane and the two-phase protocol. One seed decides
-//! everything: the target's dialect, the workers, the faults and their moments, every delay.
-//! `SEEDS=n` runs that many (`just sim`: 10,000), `SEED=n` repeats one, with `TRACE=1` it says what happens.
+//! Deterministic simulation of the control plane and two-phase commit.
 //!
-//! **Real**, the code that the product runs: `State::apply` and `check`, `plan`, `schedule`,
-//! `decide`, `intake`, `directives`, `reconcile`, the failure detector, the retry policy, the ranges
-//! of partitions, all limits.
+//! The seed determines the target dialect, the workers, the faults, their timing and all delays.
+//! `SEEDS=n` runs n seeds (`just sim` runs 10,000), `SEED=n` replays one, and `TRACE=1` prints its
+//! events.
 //!
-//! **Modelled**, statement by statement: workers (processes, units, words, numbered reports and
-//! their echo, leases that were taken away), the network between them and coordinators and between
-//! coordinators (each way by itself), leaders that don't know that they are deposed, proposals whose
-//! fate nobody knows, members that come and go, snapshots; the target's sessions, transactions,
-//! locks, fence, ledger and rows in five dialects as measured on the servers (`dialect`).
+//! **Production code**: `State::apply`, `State::check`, `plan`, `schedule`, `decide`, `intake`,
+//! `directives`, `reconcile`, the failure detector, the retry policy, partition ranges and all
+//! limits.
 //!
-//! A run is a safety phase with one to five faults, often at once, and then a quiet one in which the
-//! job must end. After every step and every log entry the checkers look at the world from outside
-//! (`checkers`, one invariant each); each of them is itself tested by bugs that are planted.
+//! **Modeled**, one statement at a time: workers (processes, work units, signals, numbered reports
+//! and their acknowledgement, revoked leases); each direction of the links between workers and
+//! coordinators and among coordinators; leaders that are unaware of being deposed, proposals with
+//! unknown outcome, membership changes and snapshots; the target's sessions, transactions, locks,
+//! fence, ledger and rows in five dialects measured on real servers.
 //!
-//! **Not modelled**: Raft itself, its log files and followers that lag (tested over the real
-//! openraft); SQL, types and values (real servers); a worker stopped between asking whether a lease
-//! is still its own and sending its one statement; clocks of workers that differ by more than a
-//! tenth where leases are concerned; what a target that loses committed data does; several jobs at
-//! once. Of following a source: its log, P0, marks and fence are modelled, rows and keys are not.
+//! A run has a safety phase with one to five faults, often concurrent, and then a fault-free phase
+//! in which the job must finish. Invariant checkers observe the system after every step and every
+//! Raft log entry. Injected bugs test the checkers themselves.
+//!
+//! **Not modeled**: Raft, its log files and lagging followers (tested with the real openraft); SQL,
+//! types and values (tested on real servers); a worker that pauses between checking its lease and
+//! sending a statement; worker clock drift above 10% in lease timing; a target that loses committed
+//! data; concurrent jobs. For CDC, the change log, start position, checkpoints and fence are
+//! modeled, but rows and keys are not.
 
 mod changes;
 mod chase;
@@ -54,16 +56,16 @@ use coverage::Coverage;
 use plant::{Bugs, LAYERS, PLANTS};
 use world::World;
 
-/// Without SEEDS: what CI runs, and less where nothing is optimised.
+/// Default number of seeds, as run by CI. Debug builds run fewer.
 const SEEDS: u64 = if cfg!(debug_assertions) { 500 } else { 3_000 };
-/// So many surely reach every fault in every moment.
+/// Number of seeds that reliably covers every fault in every job stage.
 const SEEDS_FOR_ALL_CELLS: u64 = 10_000;
-/// Seeds that may pass before a planted bug must have been noticed.
+/// Maximum number of seeds within which an injected bug must be detected.
 const SEEDS_PER_BUG: u64 = 20_000;
-/// Seeds in which a missing safeguard must not matter, where another covers it: without SEEDS, and at most.
-/// Such a run is long, for its job may never end.
+/// Default and maximum number of seeds for testing a redundant safeguard. These runs are slow,
+/// because the job may never finish.
 const SEEDS_PER_LAYER: (u64, u64) = (40, 2_000);
-/// Seeds that found something once: they run always, first.
+/// Seeds that once revealed a bug. They always run first.
 const REGRESSIONS: &str = include_str!("regressions.txt");
 
 fn number(variable: &str) -> Option<u64> {
@@ -76,7 +78,7 @@ fn run(seed: u64, bugs: Bugs, only: Option<&'static str>) -> (Result<(), world::
     (verdict, world.coverage)
 }
 
-/// Runs `seeds` on all cores; the coverage, or the smallest seed that went wrong.
+/// Runs `seeds` on all cores. Returns the fault coverage and the smallest failing seed, if any.
 fn sweep(
     seeds: std::ops::Range<u64>,
     bugs: Bugs,
@@ -174,7 +176,7 @@ fn a_seed_repeats_itself() {
 #[test]
 fn every_planted_bug_is_found() {
     let mut unnoticed = Vec::new();
-    // `PLANT=KeepsLog`: only those whose names hold that.
+    // `PLANT=KeepsLog` selects the cases whose bug names contain that text.
     let wanted = std::env::var("PLANT").unwrap_or_default();
     for plant in PLANTS {
         let bugs = format!("{:?}", plant.bugs);
@@ -183,7 +185,7 @@ fn every_planted_bug_is_found() {
         }
         for (checker, known) in plant.noticed_by {
             let noticed = |seeds| sweep(seeds, Bugs::of(plant.bugs), Some(checker)).1;
-            // Another one is looked for only where a change of the model has made this one harmless.
+            // Search other seeds only if a model change has made the recorded seed pass.
             match noticed(*known..known + 1).or_else(|| noticed(0..SEEDS_PER_BUG)) {
                 Some((seed, wrong)) => {
                     let what = wrong.what.first().map_or("", |what| what.as_str());
@@ -197,7 +199,7 @@ fn every_planted_bug_is_found() {
     assert_eq!(unnoticed, Vec::<String>::new(), "injected bugs that were not detected");
 }
 
-/// Each layer of the defence holds alone: what others would have kept from happening doesn't happen.
+/// Each of several redundant safeguards must prevent violations on its own.
 #[test]
 fn what_is_covered_by_another_layer_is_not_noticed() {
     let (few, most) = SEEDS_PER_LAYER;

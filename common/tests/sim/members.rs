@@ -1,4 +1,4 @@
-//! Coordinators that die, come back, leave and join.
+//! Simulated coordinator crashes, restarts, membership changes and snapshot restores.
 
 use common::state::State;
 
@@ -9,7 +9,7 @@ impl World {
     pub fn kill_node(&mut self, node: usize) {
         let held = &mut self.cluster.nodes[node];
         held.up = false;
-        // What it had proposed may be in the log: the election decides.
+        // The pending proposal may have been replicated. The next election determines its outcome.
         let proposing = held.proposing.take();
         held.forget_term();
         held.proposing = proposing;
@@ -20,7 +20,8 @@ impl World {
         node.up = !node.gone;
     }
 
-    /// Takes a member's vote away, if a leader is there to agree on it and others are left.
+    /// Removes a voter, provided that a leader can commit the change and at least two voters
+    /// remain.
     pub fn remove_node(&mut self, node: usize) -> Option<usize> {
         let leader = self.cluster.leader?;
         let members = self.cluster.nodes.iter().filter(|node| node.member);
@@ -32,7 +33,7 @@ impl World {
         Some(node)
     }
 
-    /// A new member, which gets the state as a snapshot.
+    /// Adds a member, which receives the state as a snapshot.
     pub fn add_node(&mut self) -> Option<usize> {
         let leader = self.cluster.leader?;
         if !self.cluster.can_lead(leader) {
@@ -44,7 +45,7 @@ impl World {
         Some(node)
     }
 
-    /// The state as a new member gets it: a snapshot, read back.
+    /// Serializes and restores the state as for a new member, and checks that it is unchanged.
     pub fn restore_from_snapshot(&mut self) {
         let mut snapshot =
             serde_json::to_value(&self.cluster.state).expect("the state is serializable");

@@ -1,4 +1,4 @@
-//! What the checkers remember of the log: every decision, in order.
+//! The history of two-phase commit decisions in the Raft log, recorded for the invariant checkers.
 
 use std::collections::BTreeMap;
 
@@ -10,14 +10,14 @@ use crate::target::Txn;
 pub struct Memory {
     seen: u64,
     pub decided: BTreeMap<Txn, Decision>,
-    /// Decisions of the newest entry, with the decision there was before.
+    /// Decisions of the newest entry, each with any previous decision for the same transaction.
     pub fresh: Vec<(Txn, Decision, Option<Decision>)>,
-    /// Commits in the target that were looked at.
+    /// Number of commits on the target that have been checked.
     pub commits: usize,
 }
 
 impl Memory {
-    /// Takes in what the newest entry decided.
+    /// Records the decisions of the newest Raft log entry.
     pub fn take(&mut self, state: &State) {
         self.fresh.clear();
         for event in state.events_after(self.seen) {

@@ -1,24 +1,24 @@
-//! Where a job is, finer than its phase: the moments in which faults must have happened.
+//! Fine-grained job stages, used to time faults and to measure fault coverage.
 
 use common::epoch::Epoch;
 use common::state::{Phase, Stage, State, Task, TaskStage};
 use common::task::TaskKind;
 
-/// Where a job is, finer than its phase.
+/// A stage of a job, more detailed than its phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Moment {
     Checking,
     Planning,
     Creating,
     Copying,
-    /// A transaction is prepared, undecided.
+    /// A transaction is prepared and awaits its decision.
     Prepared,
-    /// A decision is in the log, not carried out.
+    /// A Commit decision is in the Raft log but has not been executed.
     Committing,
-    /// A new owner ends what an older one left.
+    /// A new owner is resolving the transactions of an older epoch.
     Recovering,
     Indexing,
-    /// Changes of the source are applied.
+    /// CDC is applying source changes.
     Following,
     Verifying,
     Ending,
@@ -39,7 +39,7 @@ impl Moment {
         Moment::Ending,
     ];
 
-    /// Over before anything happens a little later.
+    /// Returns true if the stage is so short that a delayed fault would miss it.
     pub fn is_short(self) -> bool {
         matches!(
             self,
@@ -47,7 +47,7 @@ impl Moment {
         )
     }
 
-    /// Every moment the state is in now.
+    /// Returns all stages that the job is currently in.
     pub fn of(state: &State) -> Vec<Moment> {
         let Some((_, job)) = state.jobs().next() else {
             return Vec::new();

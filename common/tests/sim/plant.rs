@@ -1,7 +1,8 @@
-//! Bugs planted on purpose. Each takes one safeguard away from the model (or from what the model
-//! does with the core's answers), and a named checker must notice: a checker that no bug can reach
-//! proves nothing. Where safeguards overlap, a plant takes away all that cover for each other, and
-//! the table of layers says which one alone is enough.
+//! Bugs that are injected to prove that each invariant checker can fail.
+//!
+//! Each bug removes one safeguard from the model or from its use of the core, and a named checker
+//! must detect it. Redundant safeguards are removed together. A second table lists the safeguards
+//! that are sufficient alone.
 
 use common::directive::{Outcome, Report};
 use common::epoch::{Lease, Unit};
@@ -11,94 +12,95 @@ use common::state::{Command, Stage, State, TaskStage};
 use common::two_phase;
 use common::view::ClusterView;
 
-/// One safeguard that is missing.
+/// An injected bug that removes one safeguard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Bug {
-    /// The last statements of T don't touch the fence row.
+    /// The final statements of the transaction do not update the fence row.
     NoFence,
-    /// The fence row is read with a share lock instead of being modified; MariaDB drops such a
-    /// lock at XA PREPARE.
+    /// The fence row is read with a shared lock instead of being updated. MariaDB releases such
+    /// locks at XA PREPARE.
     ShareLock,
-    /// A new owner doesn't KILL the session of the old one.
+    /// A new owner does not KILL the previous owner's session.
     NoKill,
-    /// The ledger has no unique key, and the new owner doesn't read it again.
+    /// The ledger has no unique key.
     NoLedgerKey,
-    /// T writes no ledger row.
+    /// The transaction writes no ledger row.
     NoLedger,
-    /// The new owner doesn't look at the ledger after it has raised the fence.
+    /// A new owner does not re-read the ledger after raising the fence.
     LedgerNotReread,
-    /// The new owner raises the fence without ending what older epochs prepared.
+    /// A new owner raises the fence without resolving prepared transactions of older epochs.
     OlderLeft,
-    /// The worker commits as soon as it has prepared, before any decision.
+    /// The worker commits immediately after preparing, without waiting for the decision.
     CommitUndecided,
-    /// The leader tells workers to commit before the decision is in the log.
+    /// The leader directs workers to commit before the decision is in the Raft log.
     DecisionNotLogged,
-    /// A word about an older epoch is taken for one about the present epoch.
+    /// An acknowledgement of an older epoch is attributed to the current epoch.
     NoEpochCheck,
-    /// XAER_NOTA is read as "already committed".
+    /// XAER_NOTA is treated as "already committed".
     NotaIsDone,
-    /// A failed statement doesn't poison T.
+    /// A failed statement does not mark the transaction as failed.
     NoPoison,
-    /// PostgreSQL answers PREPARE of a failed transaction with success and the tag ROLLBACK; only
-    /// the success is looked at.
+    /// The command tag of PREPARE is ignored. For a failed transaction, PostgreSQL reports success
+    /// with the tag ROLLBACK.
     TagNotLooked,
-    /// A warning doesn't poison T: the server dropped rows.
+    /// A warning about dropped rows does not mark the transaction as failed.
     NoWarnings,
-    /// A unit that is told to stop after PrepareAck rolls T back although it may be decided.
+    /// A work unit that is stopped after PrepareAck rolls back, although Commit may already be
+    /// decided.
     RollBackDecided,
-    /// The end of a job leaves prepared transactions alone.
+    /// Prepared transactions are not resolved when the job ends.
     NoResolve,
-    /// The end of a job leaves fence and ledger.
+    /// The fence and ledger tables are not dropped when the job ends.
     KeepsBooks,
-    /// A unit that ended leaves its session open.
+    /// A finished work unit leaves its session open.
     KeepsSessions,
-    /// Reading back says "equal" without reading.
+    /// Verification reports a match without reading the target.
     BlindVerify,
-    /// The upper bound of a range belongs to it: rows on a bound are in two partitions.
+    /// Ranges include their upper bound, so boundary rows belong to two partitions.
     ClosedRanges,
-    /// The lower bound of a range doesn't belong to it: rows on a bound are in none.
+    /// Ranges exclude their lower bound, so boundary rows belong to no partition.
     OpenRanges,
-    /// A worker begins tasks that it was told long ago.
+    /// A worker runs tasks without checking that their leases are still valid.
     ZombieBegins,
-    /// A lease that was taken away is begun again by an older set of directives.
+    /// An outdated set of directives restarts a revoked lease.
     BeginsAgain,
-    /// Directives of an older term are taken in.
+    /// Directives of an older term are accepted.
     OldTerms,
-    /// An acknowledgement is said once, not until the directives move on.
+    /// An acknowledgement is sent once instead of being repeated until the directives change.
     SaysOnce,
-    /// A worker says that it has more slots than it has.
+    /// A worker advertises more slots than it has.
     MoreSlots,
-    /// A leader's clock is the wall clock of its machine.
+    /// The leader uses its machine's wall clock instead of a monotonic clock.
     WallClock,
-    /// Work that is given out already is planned again.
+    /// Tasks that are already leased are scheduled again.
     ForgetsLeases,
-    /// `apply` reads a clock of its own beside the entry's time.
+    /// `apply` uses its own clock in addition to the entry's timestamp.
     ClockInApply,
-    /// The indexes aren't rebuilt after a snapshot.
+    /// The state's indexes are not rebuilt after a snapshot is restored.
     NoReindex,
-    /// A snapshot without the workers.
+    /// Snapshots omit the workers.
     SnapshotLosesWorkers,
-    /// A snapshot without the epochs of partitions.
+    /// Snapshots omit the epochs of partitions.
     SnapshotLosesEpochs,
-    /// A snapshot without the totals of tables.
+    /// Snapshots omit the totals of tables.
     SnapshotLosesTotals,
-    /// A snapshot that calls a copying job verified.
+    /// Snapshots record a Copying job as Verifying.
     SnapshotSkipsPhase,
-    /// Changes are committed without a look at the fence.
+    /// CDC commits changes without checking the fence.
     NoMarkFence,
-    /// The mark isn't committed together with the changes it is about.
+    /// The checkpoint is not committed in the same transaction as its changes.
     MarkApart,
-    /// A new follow task begins where the log ends, not where the target stands.
+    /// A new CDC task starts at the end of the change log instead of at the target's checkpoint.
     FollowsFromNow,
-    /// The end of a job leaves the source keeping its log.
+    /// The source continues to retain its change log after the job ends.
     KeepsLog,
-    /// A table is taken for unchanged because the log has no change of it.
+    /// A table is assumed to be unchanged because the change log has no entry for it.
     BelievesLog,
-    /// Two ends are called equal without a look at the source.
+    /// A comparison reports a match without reading the source.
     BlindCompare,
 }
 
-/// The bugs of one run.
+/// The set of bugs injected into one run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Bugs(u64);
 
@@ -111,7 +113,8 @@ impl Bugs {
         self.0 >> bug as u64 & 1 == 1
     }
 
-    /// What a report means: the core's own `intake`, or one that doesn't look at epochs.
+    /// Converts a report into commands with the production `intake`. With `NoEpochCheck`, also
+    /// accepts stale epochs.
     pub fn intake(self, state: &State, report: &Report) -> Vec<Command> {
         let mut commands = two_phase::intake(state, report);
         if !self.has(Bug::NoEpochCheck) || state.worker_of(&report.hello).is_none() {
@@ -138,7 +141,8 @@ impl Bugs {
         commands
     }
 
-    /// What is to be given out: the core's own `schedule`, or one that forgets what is out.
+    /// Schedules work with the production `schedule`. With `ForgetsLeases`, also reassigns leased
+    /// tasks.
     pub fn schedule(self, state: &State, view: &ClusterView, limits: &Limits) -> Vec<Command> {
         let mut commands = schedule::schedule(state, view, limits);
         if !self.has(Bug::ForgetsLeases) {
@@ -154,7 +158,7 @@ impl Bugs {
         commands
     }
 
-    /// What a snapshot loses on its way.
+    /// Corrupts a snapshot according to the injected bugs.
     pub fn warp(self, snapshot: &mut serde_json::Value) {
         let Some(jobs) = snapshot
             .get_mut("jobs")
@@ -183,18 +187,20 @@ impl Bugs {
     }
 }
 
-/// Bugs planted together, and who must notice them: each of the checkers, asked alone.
+/// Bugs that are injected together, and the checkers that must each detect them.
 pub struct Plant {
     pub bugs: &'static [Bug],
-    /// With a seed in which it does, for as long as the model draws the same.
+    /// Each checker with a seed for which it detects the bugs, as long as the model's random
+    /// sequence is unchanged.
     pub noticed_by: &'static [(&'static str, u64)],
 }
 
-/// What nobody notices, because something else does the same: the words say what. With
-/// `CommitUndecided` the log protects nothing and the target has to, by itself.
+/// Bugs that must cause no violation, because the safeguard described in `covered_by` compensates.
+/// With `CommitUndecided` the Raft log gives no protection, so the target's safeguards must
+/// suffice.
 pub struct Layer {
     pub without: &'static [Bug],
-    /// The checker that is asked; "" = all of them.
+    /// The checker to run, or "" for all checkers.
     pub asked: &'static str,
     pub covered_by: &'static str,
 }

@@ -1,5 +1,5 @@
-//! A model of a worker process: which units run, what they said, whom it reports to. The difference
-//! between wanted and running is the core's own `reconcile`.
+//! Model of a worker process: its work units, their outcomes and its coordinator connection. The
+//! production `reconcile` decides which units to start and stop.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use crate::plant::{Bug, Bugs};
 use crate::scene;
 use crate::unit::{Copy, Ended, Word};
 
-/// The work of a unit.
+/// The state machine of a work unit: a partition copy or a task.
 #[derive(Clone, Debug)]
 pub enum Work {
     Copy(Copy),
@@ -27,11 +27,11 @@ pub struct Running {
     pub running: bool,
     pub wanted: bool,
     pub said: Option<Outcome>,
-    /// Told to stop at that time.
+    /// Time at which the work unit was signaled to stop.
     pub stop_since: Option<u64>,
-    /// A step is in the event queue.
+    /// Whether the work unit's next step is in the event queue.
     pub scheduled: bool,
-    /// It was never begun here.
+    /// Whether the worker released the lease without starting the work unit.
     refused: bool,
 }
 
@@ -41,31 +41,32 @@ pub struct Process {
     pub incarnation: u64,
     pub up: bool,
     pub paused: bool,
-    /// Since when it is about to end: it takes nothing new.
+    /// Start time of a graceful shutdown, during which the worker accepts no new work.
     pub stopping: Option<u64>,
-    /// The coordinator it talks to.
+    /// Index of the coordinator that the worker is connected to.
     pub attends: usize,
     pub term: u64,
     pub heard_at: u64,
-    /// When each report was sent.
+    /// Send time of each report.
     sent: Vec<u64>,
-    /// Until when no leader can have given its leases away.
+    /// Time until which no leader can have reassigned the worker's leases.
     pub fresh_until: u64,
     pub self_stop_ms: u64,
-    /// Its clock runs at `rate` thousandths of true time.
+    /// Speed of the worker's clock, in thousandths of simulated time.
     pub rate: u64,
     pub units: BTreeMap<Lease, Running>,
-    /// The newest epoch of each unit that was taken away: such a lease is never begun again, for
-    /// an earlier word of ours about it may still be on its way to a decision.
+    /// The newest revoked epoch of each work unit. A revoked lease is never restarted, because an
+    /// earlier acknowledgement for it may still lead to a decision.
     taken_away: BTreeMap<(JobId, UnitId), Epoch>,
     bugs: Bugs,
 }
 
-/// Shorter than the worker's own, as the units are.
+/// Drain timeout. It is shorter than the real worker's, because simulated work units are shorter
+/// too.
 const DRAIN_MS: u64 = 2_000;
 const GOODBYE_MS: u64 = 500;
 
-/// Units a worker runs at the same time.
+/// Number of work units that a worker runs concurrently.
 pub const SLOTS: u32 = 2;
 
 impl Process {
@@ -126,7 +127,7 @@ impl Process {
         report
     }
 
-    /// Takes in the wanted set of a leader that isn't older than the last one.
+    /// Applies a set of directives, unless it is from an older term.
     pub fn take(&mut self, directives: &Directives, now: u64, work_ms: impl Fn(&Lease) -> u64) {
         if directives.term < self.term && !self.bugs.has(Bug::OldTerms) {
             return;
@@ -186,18 +187,18 @@ impl Process {
         self.heard(directives);
     }
 
-    /// A report that was taken in says until when its leases are its own.
+    /// Extends the validity of the leases, counting from the send time of the acknowledged report.
     fn heard(&mut self, directives: &Directives) {
         let sent = directives.heard.checked_sub(1);
         if let Some(sent) = sent.and_then(|at| self.sent.get(at as usize)) {
-            // Clocks of workers differ by a tenth at most, where leases are concerned.
+            // Lease timing assumes that worker clocks drift by at most 10%.
             let keep = directives.keep_ms * 1_000 / self.rate.clamp(900, 1_100);
             self.fresh_until = self.fresh_until.max(sent + keep);
         }
     }
 
-    /// Asked to end: what runs may go on for some time, then it is given back. True: nothing runs
-    /// any more.
+    /// Advances a graceful shutdown, stopping work units after the drain timeout. Returns true when
+    /// the process can exit.
     pub fn stops(&mut self, now: u64) -> bool {
         let Some(since) = self.stopping else {
             return false;
@@ -211,7 +212,7 @@ impl Process {
         now > since + GOODBYE_MS && self.units.values().all(|unit| !unit.running)
     }
 
-    /// No leader was heard for too long.
+    /// Stops all work units if the worker has had no contact with a leader for too long.
     pub fn stop_alone(&mut self, now: u64) {
         let silent = now.saturating_sub(self.heard_at) * self.rate / 1_000;
         if silent < self.self_stop_ms {

@@ -1,5 +1,5 @@
-//! The one source of chance of a run: SplitMix64 (Steele, Lea, Flood 2014), so that a seed replays
-//! the same run on every machine for ever.
+//! The only source of randomness in a run. It uses SplitMix64 (Steele, Lea, Flood 2014), so a seed
+//! always reproduces the same run on any machine.
 
 #[derive(Clone, Debug)]
 pub struct Rng(u64);
@@ -17,17 +17,17 @@ impl Rng {
         z ^ (z >> 31)
     }
 
-    /// `0 <= n < below`.
+    /// Returns a number in `0..below`.
     pub fn below(&mut self, below: u64) -> u64 {
         self.next() % below.max(1)
     }
 
-    /// `from <= n <= to`.
+    /// Returns a number in `from..=to`.
     pub fn between(&mut self, from: u64, to: u64) -> u64 {
         from + self.below(to - from + 1)
     }
 
-    /// True in `per_mille` of a thousand cases.
+    /// Returns true with a probability of `per_mille` / 1000.
     pub fn chance(&mut self, per_mille: u64) -> bool {
         self.below(1000) < per_mille
     }

@@ -1,12 +1,11 @@
-//! The rows of the source by key, and which of them a worker reads for a partition: the core's own
-//! ranges, half-open.
+//! The source's row keys and their assignment to partitions by the core's half-open key ranges.
 
 use common::plan::PartitionSpec;
 use common::schema::{KeyBound, KeyRange};
 
 use crate::plant::{Bug, Bugs};
 
-/// Rows of each table; keys are 0, 1, 2, …
+/// Row count of each table. Keys are consecutive from 0.
 pub const ROWS: [u32; 2] = [120, 7];
 
 pub fn of(spec: &PartitionSpec, bugs: Bugs) -> Vec<u32> {

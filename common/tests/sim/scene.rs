@@ -1,4 +1,5 @@
-//! The job that every run moves: two tables, one in several partitions, one whole.
+//! The job fixture of the simulation: one table with several partitions and one with a single
+//! partition.
 
 use common::change::{FollowMode, LogFacts};
 use common::id::{JobUid, PartitionNo};
@@ -11,7 +12,7 @@ use common::schema::{
 use crate::dialect::Dialect;
 use crate::log::Following;
 
-/// Loads of a partition.
+/// Returns the number of batches in a partition.
 pub fn batches(no: PartitionNo) -> u32 {
     1 + no.0 % 3
 }

@@ -1,7 +1,8 @@
-//! A model of a target: sessions, transactions that can be prepared, one fence row per unit, the
-//! ledger, and the rows themselves, of a table without any key that would catch a second copy.
-//! How servers differ is in `dialect`. A prepared transaction and the rows it modified stay locked
-//! through disconnects and crashes; an active one is rolled back.
+//! Model of a target database: sessions, prepared transactions, one fence row per work unit, the
+//! ledger, and rows in a table without a unique key, so that duplicates are not rejected.
+//!
+//! A prepared transaction keeps its row locks across disconnects and crashes, while an active
+//! transaction is rolled back. [`Dialect`] describes the differences between servers.
 
 use std::collections::BTreeMap;
 
@@ -11,22 +12,22 @@ use common::id::PartitionNo;
 pub use crate::dialect::Dialect;
 use crate::plant::{Bug, Bugs};
 
-/// T of the one job.
+/// Identifies a partition's transaction within the simulated job.
 pub type Txn = (PartitionNo, Epoch);
 pub type SessionId = u64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// No connection, or it broke: what was asked may have been done.
+    /// The connection failed or was lost. The statement may have been executed.
     Connection,
     LockTimeout,
-    /// 1397.
+    /// XAER_NOTA (error 1397): unknown transaction id.
     Nota,
-    /// The statement failed; the transaction goes on without it.
+    /// The statement failed, but the transaction remains open.
     Statement,
-    /// Fence and ledger are not there: the job has ended.
+    /// The fence and ledger tables do not exist, because the job has ended.
     Gone,
-    /// The fence stands at another epoch.
+    /// The fence holds a different epoch.
     Fenced(Epoch),
 }
 
@@ -39,28 +40,28 @@ pub enum State {
     RollingBack { until: u64 },
 }
 
-/// What goes wrong with one statement by itself.
+/// A fault that affects a single statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mishap {
     None,
-    /// It fails: a deadlock, a bad value.
+    /// The statement fails, as with a deadlock or an invalid value.
     Fails,
-    /// It succeeds with a warning, and rows are missing.
+    /// The statement succeeds with a warning, but drops rows.
     Warns,
 }
 
-/// What a transaction has done so far.
+/// The state of a transaction on the target.
 #[derive(Clone, Debug)]
 pub struct Branch {
     pub state: State,
-    /// None = its session is gone.
+    /// The owning session, or `None` if it has ended.
     pub session: Option<SessionId>,
-    /// Batches loaded, of how many there are.
+    /// Number of batches loaded so far.
     pub loaded: u32,
     locks_fence: bool,
     ledger: bool,
     began: u64,
-    /// A statement failed, and the dialect lets nothing but a rollback follow.
+    /// Whether a statement failed on a dialect that then allows only a rollback.
     failed: bool,
 }
 
@@ -77,11 +78,11 @@ pub struct Target {
     pub bugs: Bugs,
     pub now: u64,
     pub up: bool,
-    /// No statement that writes succeeds.
+    /// Whether the disk is full, so that writes fail.
     pub full: bool,
-    /// Start time of the server.
+    /// Stands for the server's start time. Incremented on each restart.
     pub life: u64,
-    /// Rolling back takes this many times as long as loading took.
+    /// Duration of a rollback as a multiple of the load's duration.
     pub rollback_factor: u64,
     next_session: SessionId,
     sessions: BTreeMap<SessionId, ()>,
@@ -91,19 +92,19 @@ pub struct Target {
     pub ledger: BTreeMap<PartitionNo, Epoch>,
     /// Committed loads of each partition: (epoch, batches).
     pub data: BTreeMap<PartitionNo, Vec<(Epoch, u32)>>,
-    /// When a partition's rows were read that are committed.
+    /// Time at which the committed rows of each partition were read from the source.
     pub read_at: BTreeMap<PartitionNo, u64>,
-    /// Sessions whose client is gone and that the server will notice at that time.
+    /// Sessions whose client has disconnected, with the time at which the server detects it.
     pub doomed: Vec<(u64, SessionId)>,
     /// Every transaction that was ever committed, in order.
     pub commits: Vec<Txn>,
-    /// Every transaction whose rollback was asked for while it was prepared.
+    /// All transactions that were rolled back after being prepared.
     pub aborted: Vec<Txn>,
-    /// Transactions of the source, in the order they were committed here.
+    /// Source transactions in the order in which CDC committed them on the target.
     pub changes: Vec<u64>,
-    /// The row of our books that says how far they go.
+    /// The CDC checkpoint in the metadata tables.
     pub mark: Option<u64>,
-    /// What a session has applied and not committed: (beyond, up to).
+    /// Uncommitted changes of each session, as (exclusive start, inclusive end) positions.
     pub applied: BTreeMap<SessionId, (u64, u64)>,
 }
 
@@ -134,7 +135,7 @@ impl Target {
         }
     }
 
-    /// Time passes: rollbacks end.
+    /// Advances the clock, ending half-open sessions and rollbacks that are due.
     pub fn advance(&mut self, now: u64) {
         self.now = now;
         let (gone, doomed) = self.doomed.drain(..).partition(|(at, _)| *at <= now);
@@ -161,7 +162,7 @@ impl Target {
         self.up && self.sessions.contains_key(&session)
     }
 
-    /// The server still undoes something by itself: that ends without anybody's help.
+    /// Returns true if the server is still rolling back a transaction in the background.
     pub fn rolls_back(&self) -> bool {
         let mut branches = self.branches.values();
         branches.any(|branch| matches!(branch.state, State::RollingBack { .. }))
@@ -179,7 +180,7 @@ impl Target {
         }
     }
 
-    /// KILL, by another session. SQLite has none: its writer is a process, not a session.
+    /// Kills a session. Has no effect on SQLite, whose writers are processes rather than sessions.
     pub fn kill(&mut self, session: SessionId) -> Answer<()> {
         if self.dialect != Dialect::Sqlite && !self.bugs.has(Bug::NoKill) {
             self.end_session(session);
@@ -187,7 +188,7 @@ impl Target {
         Ok(())
     }
 
-    /// The session ends: by KILL, or because its client is gone.
+    /// Ends a session after KILL or a client disconnect.
     pub fn end_session(&mut self, session: SessionId) {
         self.sessions.remove(&session);
         self.applied.remove(&session);
@@ -208,7 +209,7 @@ impl Target {
         }
     }
 
-    /// kill -9 of the server.
+    /// Simulates a server crash.
     pub fn crash(&mut self) {
         self.up = false;
         self.sessions.clear();
@@ -255,7 +256,7 @@ impl Target {
         Ok(self.fence.get(&unit).copied())
     }
 
-    /// `UPDATE fence SET epoch = …, session = … WHERE epoch < …`, by itself.
+    /// Executes `UPDATE fence SET epoch = …, session = … WHERE epoch < …` in its own transaction.
     pub fn raise(
         &mut self,
         session: SessionId,
@@ -291,7 +292,7 @@ impl Target {
             .any(|(txn, branch)| txn.0 == no && Some(*txn) != but && branch.locks_fence)
     }
 
-    /// One writer at a time.
+    /// Returns true if a transaction other than `but` holds SQLite's single write lock.
     fn another_writes(&self, but: Option<Txn>) -> bool {
         let open = |(txn, _): (&Txn, &Branch)| Some(*txn) != but;
         self.dialect == Dialect::Sqlite && self.branches.iter().any(open)
@@ -306,7 +307,7 @@ impl Target {
         }
     }
 
-    /// Prepared transactions of a partition, as XA RECOVER lists them.
+    /// Returns the prepared transactions of a partition, as XA RECOVER lists them.
     pub fn listed(&self, session: SessionId, no: PartitionNo) -> Answer<Vec<Txn>> {
         self.check(session)?;
         Ok(self
@@ -355,7 +356,7 @@ impl Target {
         }
     }
 
-    /// One batch; how many warnings came with the answer.
+    /// Loads one batch and returns the number of warnings.
     pub fn load(&mut self, session: SessionId, txn: Txn, mishap: Mishap) -> Answer<u32> {
         let (full, dialect) = (self.full, self.dialect);
         let branch = self.active(session, txn)?;
@@ -375,7 +376,8 @@ impl Target {
         }
     }
 
-    /// The last statements of T: fence row, ledger row.
+    /// Executes the final statements of the transaction: the fence row update and the ledger
+    /// insert.
     pub fn seal(&mut self, session: SessionId, txn: Txn) -> Answer<()> {
         if self.active(session, txn)?.failed {
             return Err(Refusal::Statement);
@@ -416,7 +418,7 @@ impl Target {
         let (dialect, tag_counts) = (self.dialect, !self.bugs.has(Bug::TagNotLooked));
         let branch = self.active(session, txn)?;
         if branch.failed {
-            // Success, with the tag ROLLBACK.
+            // PostgreSQL reports success with the command tag ROLLBACK.
             self.branches.remove(&txn);
             return if tag_counts {
                 Err(Refusal::Statement)
@@ -436,7 +438,7 @@ impl Target {
         Ok(())
     }
 
-    /// XA COMMIT, or COMMIT of a held transaction.
+    /// Executes XA COMMIT, or COMMIT for a transaction that was held open.
     pub fn commit(&mut self, session: SessionId, txn: Txn) -> Answer<()> {
         self.end(session, txn)?;
         let branch = self.branches.remove(&txn).expect("end() found it");
@@ -465,7 +467,7 @@ impl Target {
         Ok(())
     }
 
-    /// Whether this session may end the transaction.
+    /// Checks that `session` is allowed to commit or roll back the transaction.
     fn end(&self, session: SessionId, txn: Txn) -> Answer<()> {
         self.check(session)?;
         let Some(branch) = self.branches.get(&txn) else {

@@ -1,5 +1,5 @@
-//! A model of a partition's unit: the steps of the worker's `copy` and of a connector's writer, one
-//! statement each, so that anything can happen between two of them.
+//! Model of the work unit that copies a partition. Each step of the worker's copy task and of the
+//! connector's writer is one statement, so that a fault can occur between any two.
 
 use common::code::{Code, ErrorClass, Failure};
 use common::directive::Outcome;
@@ -11,25 +11,25 @@ use crate::plant::Bug;
 use crate::target::{Answer, Refusal, SessionId, Txn};
 use crate::wire::Wire;
 
-/// How a unit ended.
+/// The final state of a work unit.
 #[derive(Clone, Debug)]
 pub enum Ended {
     Said(Outcome),
-    /// Prepared, and left as it is.
+    /// The work unit left its transaction prepared.
     Left,
 }
 
-/// What a unit does next.
+/// The result of a step, which determines when the work unit runs next.
 #[derive(Debug)]
 pub enum Step {
     In(u64),
-    /// `PrepareAck`, then it waits for a word.
+    /// The work unit sends `PrepareAck` and waits for a signal.
     Prepared,
     Waits,
     Ended(Ended),
 }
 
-/// What the runner told it.
+/// The signals that the runner has sent to a work unit.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Word {
     pub commit: bool,
@@ -65,7 +65,7 @@ pub struct Copy {
     claim: Option<(SessionId, u64)>,
     deadline: u64,
     nowhere: u32,
-    /// What is said once T is undone.
+    /// The outcome to report once the transaction is rolled back.
     after: Option<Outcome>,
 }
 
@@ -93,7 +93,8 @@ impl Copy {
         }
     }
 
-    /// A unit that finishes what an earlier run of the lease prepared.
+    /// Creates a work unit that commits the transaction prepared by an earlier run of the same
+    /// lease.
     pub fn finishing(no: PartitionNo, epoch: Epoch, now: u64) -> Copy {
         let mut copy = Copy::new(no, epoch, None, 0, now);
         copy.finish_from(now);
@@ -114,7 +115,7 @@ impl Copy {
         UnitId::Partition(self.txn.0)
     }
 
-    /// One statement, or one look at the word.
+    /// Executes one statement or checks the runner's signal.
     pub fn step(&mut self, wire: &mut Wire, word: Word) -> Step {
         let answer = match self.pc {
             Pc::Await => return self.wait(wire, word),
@@ -320,7 +321,8 @@ impl Copy {
         }
     }
 
-    /// The ledger, then the list, re-read until stable.
+    /// Resolves an uncertain commit by reading the ledger and then the list of prepared
+    /// transactions. Called repeatedly until the outcome is stable.
     fn finish(&mut self, wire: &mut Wire) -> Answer<bool> {
         let (txn, unit) = (self.txn, self.unit());
         let session = match self.session {
@@ -364,7 +366,8 @@ impl Copy {
         Step::In(1)
     }
 
-    /// Ends T on its own session, or from outside: best effort, the next owner does the rest.
+    /// Rolls back on the work unit's own session, or else from a new session. This is best effort,
+    /// since the next owner resolves any leftovers.
     fn undoing(&mut self, wire: &mut Wire) -> Step {
         let txn = self.txn;
         let here = match (self.pc, self.session) {
@@ -381,7 +384,7 @@ impl Copy {
             return Step::In(5);
         }
         if !here {
-            // An error here is the next owner's to deal with.
+            // If this fails, the next owner rolls back the transaction.
             let _ = self.undo_outside(wire);
         }
         let after = self.after.take().unwrap_or_else(released);

@@ -1,17 +1,17 @@
-//! What lies between a worker and the target: statements that never arrive, answers that get lost,
-//! connections whose end the server notices late, statements that fail.
+//! The unreliable connection between a worker and the target: lost statements, lost responses,
+//! half-open connections and failing statements.
 
 use crate::plant::Bug;
 use crate::rng::Rng;
 use crate::target::{Answer, Mishap, Refusal, SessionId, Target, Txn};
 
-/// Faults of one worker's connection, in thousandths of statements.
+/// Fault settings of one worker's connections to the target. Rates are per thousand statements.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Weather {
     pub cut: bool,
     pub lost_before: u64,
     pub lost_after: u64,
-    /// A server notices a broken connection only after this long.
+    /// Time that the server takes to detect a lost connection.
     pub half_open_ms: u64,
     pub statement_fails: u64,
     pub statement_warns: u64,
@@ -32,7 +32,7 @@ impl Wire<'_> {
         self.target.connect()
     }
 
-    /// One statement on `session`.
+    /// Executes one statement on `session`. The request or the response may be lost.
     pub fn ask<T>(
         &mut self,
         session: SessionId,
@@ -50,7 +50,7 @@ impl Wire<'_> {
         answer
     }
 
-    /// One batch, which may go wrong by itself.
+    /// Loads one batch, which may randomly fail or raise a warning.
     pub fn load(&mut self, session: SessionId, txn: Txn) -> Answer<u32> {
         let mishap = match (self.weather.statement_fails, self.weather.statement_warns) {
             (fails, _) if self.rng.chance(fails) => Mishap::Fails,
@@ -60,7 +60,7 @@ impl Wire<'_> {
         self.ask(session, |target| target.load(session, txn, mishap))
     }
 
-    /// The client is gone; the server notices sooner or later.
+    /// Disconnects the client. The server may detect this with a delay.
     pub fn hang_up(&mut self, session: SessionId) {
         if self.target.bugs.has(Bug::KeepsSessions) {
             return;

@@ -1,4 +1,5 @@
-//! Workers at work: the steps of their units, and workers that die, stop, come back and join.
+//! Schedules the steps of simulated work units, and simulates workers that crash, stop, restart and
+//! join.
 
 use common::epoch::Lease;
 
@@ -10,7 +11,7 @@ use crate::wire::{Weather, Wire};
 use crate::world::{Event, World};
 
 impl World {
-    /// Gives every unit that runs and waits for nothing its next step.
+    /// Schedules a step for every running work unit that has none in the event queue.
     pub fn schedule_units(&mut self, worker: usize) {
         let incarnation = self.processes[worker].incarnation;
         let mut due = Vec::new();
@@ -90,7 +91,7 @@ impl World {
         self.after_step(worker, incarnation, lease, step);
     }
 
-    /// One line of a run, when it is repeated with TRACE=1.
+    /// Prints a trace line if `TRACE=1` is set.
     pub fn trace(&self, line: impl FnOnce() -> String) {
         if self.traced {
             println!("{:>7} {}", self.now, line());
@@ -133,10 +134,10 @@ impl World {
                 );
                 self.say(worker);
             }
-            // It looks at its word again with the next report.
+            // The work unit checks its signal again at the next report.
             Step::Waits => {}
             Step::Ended(ended) => {
-                // Whatever it still held open ends with it.
+                // Close any session that the work unit left open.
                 self.cut_connections(worker, lease);
                 self.processes[worker].ended(lease, ended);
                 self.say(worker);
@@ -200,7 +201,7 @@ impl World {
         );
     }
 
-    /// Whatever it still did when it was told to end.
+    /// Restarts a worker, first killing it if its graceful shutdown is still in progress.
     pub fn start_again(&mut self, worker: usize) {
         if self.processes[worker].stopping.is_some() && self.processes[worker].up {
             self.kill_worker(worker);

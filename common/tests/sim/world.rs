@@ -1,5 +1,6 @@
-//! One run: a job, a cluster, workers, a target, and a seed that decides everything else. First
-//! faults happen and every step is checked; then they stop, and the job must end.
+//! The event loop of one seeded simulation run, with one job, coordinators, workers and a target.
+//! Faults are injected and invariants are checked after every step. Then faults stop and the job
+//! must finish.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
@@ -24,17 +25,17 @@ use crate::scene;
 use crate::target::{Dialect, Target};
 use crate::wire::Weather;
 
-/// Faults stop at this time at the latest, and the job has this long to end after it.
+/// Latest time at which all faults are cleared. The job must then finish within `LIVENESS_MS`.
 const HEAL_AT_MS: u64 = 90_000;
 const LIVENESS_MS: u64 = 400_000;
-/// Zombies have this long to wake up after the job's end.
+/// Time for which the run continues after the job ends, so that zombie workers can act.
 const AFTERMATH_MS: u64 = 20_000;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Event {
     Raft,
     Leader(usize),
-    /// A turn of a leader beside its ticks: something is new.
+    /// An additional leader tick, triggered by a state change.
     Turn(usize),
     Process {
         worker: usize,
@@ -69,7 +70,7 @@ pub enum Event {
     Heal,
 }
 
-/// What the network does to messages between workers and coordinators.
+/// Faults of the network between workers and coordinators.
 #[derive(Debug, Default)]
 pub struct Links {
     pub reports_cut: BTreeSet<usize>,
@@ -79,7 +80,7 @@ pub struct Links {
     pub late_ms: u64,
 }
 
-/// A fault that waits for its moment.
+/// A fault that is injected when the job reaches a given stage.
 #[derive(Clone, Copy, Debug)]
 struct Planned {
     fault: Fault,
@@ -89,10 +90,10 @@ struct Planned {
     begun: bool,
 }
 
-/// The faults of a run. The first ones go through all pairs of fault and moment in turn, so that
-/// every pair has its seeds; the others fall anywhere, two of them often at once.
+/// Plans the faults of a run. Across seeds, the first fault cycles through all combinations of
+/// fault and job stage. The other faults are random and often coincide with the first.
 fn plan_faults(seed: u64, rng: &mut Rng) -> Vec<Planned> {
-    // A prime: neighbouring seeds get different faults, and all cells have their turn.
+    // A prime stride gives consecutive seeds different faults and still visits every combination.
     let cell = seed as usize * 101 % (Fault::ALL.len() * Moment::ALL.len());
     let count = rng.between(1, 5);
     let mut planned: Vec<Planned> = Vec::new();
@@ -134,7 +135,7 @@ fn plan_faults(seed: u64, rng: &mut Rng) -> Vec<Planned> {
 
 pub struct World {
     pub bugs: Bugs,
-    /// The one checker that is asked, when it is tested itself.
+    /// The only checker whose violations count. Set when that checker is being tested.
     pub only: Option<&'static str>,
     pub now: u64,
     pub rng: Rng,
@@ -154,12 +155,12 @@ pub struct World {
     pub reports: Vec<Report>,
     pub directives: Vec<(Stream, Directives)>,
     pub deferred: Vec<(usize, Event)>,
-    /// Table and rows of each partition, once planned.
+    /// The table of each partition, once the job is planned.
     pub tables: Vec<u32>,
     pub rows: Vec<Vec<u32>>,
     pub memory: Memory,
     pub broken: Vec<String>,
-    /// Faults that have begun and not ended.
+    /// Faults that are currently active.
     present: Vec<Fault>,
     quiet_since: u64,
     pub steps: u64,
@@ -168,7 +169,7 @@ pub struct World {
     pub traced: bool,
 }
 
-/// Why a run is not right, with what repeats it.
+/// The invariant violations of a failed run, and the simulated time at which they occurred.
 #[derive(Debug)]
 pub struct Wrong {
     pub what: Vec<String>,
@@ -237,7 +238,8 @@ impl World {
             .push(Reverse((self.now + ms, self.order, event)));
     }
 
-    /// Runs until the job has ended and everybody who could still act has acted.
+    /// Runs until the job has ended and zombie workers have had time to act, or until an invariant
+    /// is violated.
     pub fn run(&mut self) -> Result<(), Wrong> {
         while let Some(Reverse((at, _, event))) = self.events.pop() {
             self.now = self.now.max(at);
@@ -339,7 +341,7 @@ impl World {
             };
             broken.extend(self.append(vec![command]));
         }
-        // As an operator would: a job that failed for a fault is resumed.
+        // Resume a job that failed because of a fault, as an operator would.
         let phase = self.cluster.state.jobs().next().map(|(_, job)| job.phase);
         if phase == Some(Phase::Failed) && self.rng.chance(30) {
             self.mend();
@@ -360,7 +362,7 @@ impl World {
         broken
     }
 
-    /// What the user wants in the end.
+    /// Returns the user's final intent for the job.
     fn wish(&self) -> Intent {
         if self.cancelled {
             Intent::Cancel
@@ -369,7 +371,7 @@ impl World {
         }
     }
 
-    /// The user's word, if anybody leads.
+    /// Sets the job's intent, provided that the cluster has a leader.
     pub fn intent(&mut self, intent: Intent) {
         let Some((job, _)) = self.cluster.state.jobs().next() else {
             return;
@@ -379,14 +381,14 @@ impl World {
         }
     }
 
-    /// Rows that are named as different are repaired.
+    /// Repairs the target if the job failed because verification found differences.
     fn mend(&mut self) {
         let job = self.cluster.state.jobs().next();
         let failure = job.and_then(|(_, job)| job.failure.as_ref());
         self.log.mended |= failure.is_some_and(|failure| failure.code == Code::Differences);
     }
 
-    /// The user lets a job that follows end.
+    /// Requests the completion of a CDC job.
     fn complete(&mut self) {
         let Some((job, _)) = self.cluster.state.jobs().next() else {
             return;
@@ -396,7 +398,8 @@ impl World {
         }
     }
 
-    /// After a change of the state: faults whose moment has come, and the job's end.
+    /// Handles a state change: triggers faults whose stage is reached, records the end of the job
+    /// and returns any invariant violations.
     pub fn changed(&mut self) -> Vec<String> {
         let Some((_, job)) = self.cluster.state.jobs().next() else {
             return Vec::new();

@@ -1,9 +1,12 @@
-//! Asks Linux who owns one TCP socket, see sock_diag(7). To print its table of all takes it milliseconds, on a
-//! database's machine a hundred, and a line may be passed over while others come and go.
+//! Looks up the owner of one TCP socket with Linux sock_diag(7).
+//!
+//! Reading `/proc/net/tcp` instead takes milliseconds, up to 100 on a database host, and can skip
+//! rows while other sockets open and close.
 
 use std::net::SocketAddrV4;
 
-/// Who owns the end at `own` of an open connection; None = there is none, or the kernel doesn't tell.
+/// Returns the uid that owns the socket `own` of an established connection, or `None` if there is
+/// no such connection or the lookup fails.
 #[cfg(target_os = "linux")]
 pub fn user(own: SocketAddrV4, other: SocketAddrV4) -> Option<u32> {
     use rustix::net::{
@@ -17,7 +20,7 @@ pub fn user(own: SocketAddrV4, other: SocketAddrV4) -> Option<u32> {
     const TCP: u8 = 6;
     const ESTABLISHED: u8 = 1;
     const LENGTH: u32 = 72;
-    // Places in the answer: a `struct nlmsghdr`, then a `struct inet_diag_msg`.
+    // Offsets in the response, which is a `struct nlmsghdr` followed by a `struct inet_diag_msg`.
     const KIND: usize = 4;
     const STATE: usize = 17;
     const USER: usize = 80;
@@ -44,7 +47,7 @@ pub fn user(own: SocketAddrV4, other: SocketAddrV4) -> Option<u32> {
     let (family, protocol) = (AddressFamily::NETLINK, Some(netlink::SOCK_DIAG));
     let kernel = socket_with(family, SocketType::DGRAM, SocketFlags::CLOEXEC, protocol).ok()?;
     send(&kernel, &question.concat(), SendFlags::empty()).ok()?;
-    // It has answered by now.
+    // The kernel responds synchronously, so this read need not block.
     let mut answer = [0; 512];
     let (length, _) = recv(&kernel, &mut answer[..], RecvFlags::DONTWAIT).ok()?;
     let user = answer[..length].get(USER..USER + 4)?.try_into().ok()?;
@@ -53,7 +56,7 @@ pub fn user(own: SocketAddrV4, other: SocketAddrV4) -> Option<u32> {
     is_open.then_some(u32::from_ne_bytes(user))
 }
 
-/// No other system tells.
+/// Returns `None`, because sock_diag exists only on Linux.
 #[cfg(not(target_os = "linux"))]
 pub fn user(_: SocketAddrV4, _: SocketAddrV4) -> Option<u32> {
     None

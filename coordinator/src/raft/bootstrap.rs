@@ -1,6 +1,7 @@
-//! How a cluster begins: every founder answers, none belongs to a cluster yet, and the one with the
-//! lowest name writes the first entry. Whoever finds a cluster that is there already waits to be
-//! added to it.
+//! Bootstraps a new Raft cluster.
+//!
+//! When all initial members respond and none belongs to a cluster, the member with the lowest name
+//! writes the first entry. A coordinator that finds an existing cluster waits to be added to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use super::service::Franchise;
 use super::timing::IDENTIFY_INTERVAL;
 use super::types::{Peer, Raft, id_of};
 
-/// Looks between two lines in the log: about five seconds.
+/// Number of discovery attempts between log messages, about five seconds.
 const LOOKS_PER_LINE: u32 = 20;
 
 pub(crate) struct Bootstrap {
@@ -27,21 +28,23 @@ pub(crate) struct Bootstrap {
     pub(crate) poison: Poison,
 }
 
-/// What one look around found.
+/// The result of contacting the coordinators listed in `--join`.
 enum Look {
-    /// Somebody belongs to a cluster.
+    /// At least one coordinator already belongs to a cluster.
     Cluster,
-    /// All founders are there, none has begun.
+    /// All initial members responded, and none belongs to a cluster.
     Founders(BTreeMap<u64, Peer>),
-    /// Not all have answered, or this member isn't among them: how many were seen.
+    /// Some initial members did not respond, or this coordinator is not one of them. Contains the
+    /// number of coordinators seen.
     Incomplete(usize),
 }
 
 impl Bootstrap {
-    /// Ends when this member has the first entry, wherever that came from.
+    /// Runs until this member has the first Raft log entry, written locally or received from a
+    /// leader.
     pub(crate) async fn run(self) {
-        // Asked of the disk: right after its start the library doesn't know its log yet, and a
-        // member taken for one that lost its directory may not vote.
+        // Use the state on disk: openraft does not report its log right after startup, and a member
+        // that is wrongly assumed to have lost its directory could not vote.
         if !self.franchise.is_unsettled() {
             return self.find_own_cluster().await;
         }
@@ -71,8 +74,9 @@ impl Bootstrap {
         }
     }
 
-    /// Ends when another member of the same cluster answers. If most of those it was told of belong
-    /// to another one, this directory was put in the wrong place: nobody would ever listen to it.
+    /// Waits until another member of the same cluster responds. Stops this coordinator if most
+    /// `--join` peers belong to a different cluster, which means that it has the wrong state
+    /// directory.
     async fn find_own_cluster(self) {
         let me = self.links.me();
         let others: BTreeSet<&String> = self.join.iter().filter(|a| **a != me.address).collect();
@@ -105,8 +109,8 @@ impl Bootstrap {
         metrics.last_log_index.is_some() || metrics.running_state.is_err()
     }
 
-    /// The founders are behind the first `expect` addresses, in order: everyone who was given the
-    /// same addresses comes to the same list, whoever happens to answer first.
+    /// Contacts all `--join` addresses. The initial members are the first `expect` addresses in
+    /// sorted order, so all coordinators derive the same list regardless of response order.
     async fn look(&self) -> Look {
         let me = self.links.me();
         let others: BTreeSet<&String> = self.join.iter().filter(|a| **a != me.address).collect();
@@ -154,7 +158,7 @@ impl Bootstrap {
                 cluster = self.links.cluster(),
                 "cluster initialized"
             ),
-            // Begun in the meantime.
+            // The cluster was initialized concurrently.
             Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
             Err(error) => return Err(DiskError::Io(error.to_string())),
         }

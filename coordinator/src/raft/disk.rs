@@ -1,6 +1,7 @@
-//! One redb file: opened by one process at a time, every record with its checksum, every error
-//! classified here. After a failed write nothing is written any more: the page cache no longer
-//! tells what is on the disk, and a later fsync may report success for pages it lost.
+//! A redb database file with exclusive access, checksummed records and classified errors.
+//!
+//! After a failed write, all further writes are refused: the page cache may no longer match the
+//! disk, and a later fsync can report success for lost pages.
 
 use std::io::{Read, Seek, Write};
 use std::path::{Path, PathBuf};
@@ -15,7 +16,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::ground::Ground;
 use super::types::{StorageError, StorageIoError};
 
-/// What can go wrong with the data directory.
+/// An error in accessing the coordinator's state directory.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum DiskError {
     #[error("the state directory is in use by another process")]
@@ -24,7 +25,7 @@ pub(crate) enum DiskError {
     Full(String),
     #[error("corrupt data: {0}")]
     Damaged(String),
-    /// Whole, and of the coordinator of this name.
+    /// The state directory is intact but belongs to the named coordinator.
     #[error("the state directory belongs to coordinator {0}")]
     Another(String),
     #[error("{0}")]
@@ -79,7 +80,7 @@ impl DiskError {
         DiskError::Damaged(what.to_string())
     }
 
-    /// Names the damaged file.
+    /// Adds the file path to a corruption error.
     pub(crate) fn in_file(self, path: &Path) -> Self {
         match self {
             DiskError::Damaged(what) => DiskError::Damaged(format!("{}: {what}", path.display())),
@@ -87,7 +88,7 @@ impl DiskError {
         }
     }
 
-    /// As the consensus library wants it; it stops the node on any of these.
+    /// Converts the error to openraft's storage error, which stops the Raft node.
     pub(crate) fn storage(self, write: bool) -> StorageError {
         let source = openraft::AnyError::new(&self);
         if write {
@@ -98,7 +99,8 @@ impl DiskError {
     }
 }
 
-/// The first error that made this node stop, shared by its files.
+/// The first disk error, which stops this coordinator. Shared by the log file and the snapshot
+/// file.
 #[derive(Clone, Default)]
 pub(crate) struct Poison(Arc<OnceLock<DiskError>>);
 
@@ -114,7 +116,7 @@ impl Poison {
     }
 }
 
-/// How long durable commits took.
+/// Count and duration of durable commits.
 #[derive(Debug, Default)]
 pub(crate) struct Fsyncs {
     count: AtomicU64,
@@ -130,7 +132,7 @@ impl Fsyncs {
         self.max_us.fetch_max(us, Ordering::Relaxed);
     }
 
-    /// Count, sum and maximum in seconds.
+    /// Returns the number of commits, and their total and maximum duration in seconds.
     pub(crate) fn figures(&self) -> (u64, f64, f64) {
         let seconds = |value: &AtomicU64| value.load(Ordering::Relaxed) as f64 / 1e6;
         (
@@ -141,7 +143,7 @@ impl Fsyncs {
     }
 }
 
-/// One file.
+/// One redb database file in the state directory.
 pub(crate) struct Disk {
     path: PathBuf,
     /// None once closed. The lock is held for one operation at a time and never across an await.
@@ -151,8 +153,8 @@ pub(crate) struct Disk {
     pub(crate) fsyncs: Fsyncs,
 }
 
-/// Makes a new file under a temporary name first: a process that is killed in the middle leaves
-/// nothing that could be taken for a damaged file later.
+/// Creates a database under a temporary name and then renames it, so that a crash cannot leave a
+/// partial file that looks corrupt.
 fn make(builder: &redb::Builder, path: &Path) -> Result<Database, DiskError> {
     let unfinished = path.with_extension("new");
     match std::fs::File::open(&unfinished).map(|file| file.try_lock()) {
@@ -169,10 +171,12 @@ fn make(builder: &redb::Builder, path: &Path) -> Result<Database, DiskError> {
     Ok(database)
 }
 
-/// After a crash the store believes the bit that says which of two commits is the last. That bit has
-/// no checksum. If the other commit is newer, the store is told to look for itself: it takes the
-/// newer one if every page of it is whole (nobody was told of it, or the bit was damaged), and the
-/// older one otherwise (the crash came while the newer was written).
+/// Makes redb check both of its commit slots after a crash.
+///
+/// redb normally trusts a header bit, which has no checksum, to select the latest commit. If the
+/// other slot is newer, this function clears the two-phase flag. redb then uses the newer commit if
+/// all its pages are intact (it was unacknowledged, or the bit was corrupted), and otherwise the
+/// older one (the crash interrupted the newer commit).
 fn trust_the_newer_commit(path: &Path) -> std::io::Result<()> {
     const FLAGS: usize = 9;
     const PRIMARY: u8 = 1;
@@ -183,7 +187,7 @@ fn trust_the_newer_commit(path: &Path) -> std::io::Result<()> {
     const TRANSACTION: usize = 104;
     let mut file = std::fs::File::options().read(true).write(true).open(path)?;
     if file.try_lock().is_err() {
-        // Another process works with it; the store will say so.
+        // Another process holds the file. redb reports that when it opens the file.
         return Ok(());
     }
     let mut header = [0; SLOT + 2 * SLOT_BYTES];
@@ -214,7 +218,7 @@ impl Disk {
     ) -> Result<Disk, DiskError> {
         let mut builder = Database::builder();
         builder.set_cache_size(cache_bytes);
-        // Every page, every time: a page that isn't what was written must not be believed later.
+        // Verify every page on every open, so that corrupt data is never used later.
         builder.set_check_integrity_on_open(true);
         let opened = caught(|| match &ground.open_file {
             Some(open) => Ok(open(path, &builder)?),
@@ -234,7 +238,7 @@ impl Disk {
         })
     }
 
-    /// Blocks; call through [`blocking`].
+    /// Runs a read transaction. Blocks the thread, so call it through [`blocking`].
     pub(crate) fn read<T>(
         &self,
         read: impl FnOnce(&ReadTransaction) -> Result<T, DiskError>,
@@ -255,7 +259,8 @@ impl Disk {
         read(&database.begin_read()?)
     }
 
-    /// One transaction, durable when this returns. Blocks; call through [`blocking`].
+    /// Runs a write transaction, which is durable on return. Blocks the thread, so call it through
+    /// [`blocking`].
     pub(crate) fn write<T>(
         &self,
         write: impl FnOnce(&WriteTransaction) -> Result<T, DiskError>,
@@ -278,9 +283,9 @@ impl Disk {
         let database = guard.as_ref().ok_or(DiskError::Closed)?;
         let mut transaction = database.begin_write()?;
         transaction.set_durability(Durability::Immediate)?;
-        // A second fsync. With one, a crash leaves it open whether the last commit is torn or was
-        // damaged later, and the store would go back to the one before: a vote or an acknowledged
-        // entry less, without a word (coordinator/tests/disk).
+        // Use a second fsync. With only one, redb cannot distinguish a torn commit from later
+        // corruption. It would fall back to the previous commit and silently lose a vote or an
+        // acknowledged entry.
         transaction.set_two_phase_commit(true);
         let value = write(&transaction)?;
         let started = Instant::now();
@@ -289,13 +294,13 @@ impl Disk {
         Ok(value)
     }
 
-    /// Why nothing is read or written any more.
+    /// Returns the disk error that stopped this coordinator, if any.
     pub(crate) fn failure(&self) -> Option<DiskError> {
         self.poison.get().cloned()
     }
 
-    /// Passes through a fault point of this file. An answer that is lost there is a failed disk:
-    /// whoever asked can't know what was written.
+    /// Runs a fault point for this file. An injected lost response counts as a disk failure,
+    /// because the caller cannot know what was written.
     pub(crate) async fn pass(&self, fault: Fault) -> Result<(), DiskError> {
         if !self.ground.point(fault).await {
             return Ok(());
@@ -305,17 +310,17 @@ impl Disk {
         Err(lost)
     }
 
-    /// The file, as errors name it.
+    /// Returns the file path for error messages.
     pub(crate) fn name(&self) -> std::path::Display<'_> {
         self.path.display()
     }
 
-    /// Bytes of the file.
+    /// Returns the file size in bytes.
     pub(crate) fn file_bytes(&self) -> u64 {
         std::fs::metadata(&self.path).map_or(0, |meta| meta.len())
     }
 
-    /// Waits for running operations, then lets the file go.
+    /// Waits for running operations, then closes the file and releases its lock.
     pub(crate) fn close(&self) {
         let mut guard = self
             .database
@@ -325,7 +330,8 @@ impl Disk {
     }
 }
 
-/// The store ends in a panic at some damage that its own check didn't see.
+/// Converts a panic into a corruption error. redb panics on some corruption that its integrity
+/// check misses.
 fn caught<T>(work: impl FnOnce() -> Result<T, DiskError>) -> Result<T, DiskError> {
     let done = std::panic::catch_unwind(std::panic::AssertUnwindSafe(work));
     done.unwrap_or_else(|panic| {
@@ -338,7 +344,7 @@ fn caught<T>(work: impl FnOnce() -> Result<T, DiskError>) -> Result<T, DiskError
     })
 }
 
-/// Runs disk work off the async threads.
+/// Runs disk I/O on the blocking thread pool.
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, DiskError> + Send + 'static,
 ) -> Result<T, DiskError> {
@@ -348,7 +354,7 @@ pub(crate) async fn blocking<T: Send + 'static>(
     }
 }
 
-/// A record with its checksum in front.
+/// Returns `body` prefixed with its checksum.
 pub(crate) fn seal(body: &[u8]) -> Vec<u8> {
     let mut record = Vec::with_capacity(body.len() + 8);
     record.extend_from_slice(&xxh3_64(body).to_le_bytes());
@@ -356,7 +362,7 @@ pub(crate) fn seal(body: &[u8]) -> Vec<u8> {
     record
 }
 
-/// The body of a sealed record; `what` names it if it is torn.
+/// Verifies a record's checksum and returns its body. `what` names the record in the error message.
 pub(crate) fn unseal<'a>(what: &str, record: &'a [u8]) -> Result<&'a [u8], DiskError> {
     match record.split_first_chunk::<8>() {
         Some((sum, body)) if u64::from_le_bytes(*sum) == xxh3_64(body) => Ok(body),

@@ -1,4 +1,4 @@
-//! What can't be done, as others are told it.
+//! Errors returned when a Raft node cannot start or a proposal fails.
 
 use std::path::PathBuf;
 
@@ -6,17 +6,18 @@ use super::RaftConfig;
 use super::disk::DiskError;
 use super::types::Peer;
 
-/// Why a proposal has no answer.
+/// An error from proposing a Raft entry or a membership change.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// Another one leads, if any is known. The entry may still be applied: look at the state.
+    /// This coordinator is not the leader; contains the leader, if known. The entry may still be
+    /// applied, so the caller must check the state.
     #[error("this coordinator is not the leader{}", known(.0))]
     NotLeader(Option<Peer>),
     #[error("the state directory is full: {0}")]
     StorageFull(String),
     #[error("this coordinator has stopped: {0}")]
     Stopped(String),
-    /// It can't be done as asked; nothing was changed unless the text says so.
+    /// The request was rejected. Nothing was changed unless the message says otherwise.
     #[error("{0}")]
     Refused(String),
 }
@@ -28,19 +29,20 @@ fn known(leader: &Option<Peer>) -> String {
         .unwrap_or_default()
 }
 
-/// Why a coordinator can't start.
+/// An error in opening the state directory, which prevents the Raft node from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error("state directory {0} is in use by another process")]
     DirBusy(PathBuf),
-    /// What it was acknowledged is not all here; nothing of it is served.
+    /// Acknowledged data is corrupt or missing, so none of the directory's data is used.
     #[error(
         "the state directory is damaged: {0}; if the other coordinators have a quorum, remove \
          the directory and restart this coordinator to resynchronize it; otherwise restore \
          the directory from a backup"
     )]
     Damaged(String),
-    /// A slip in the name or in the path: it is a healthy member's.
+    /// The directory is intact but belongs to another coordinator, probably because of a wrong name
+    /// or path.
     #[error(
         "state directory {dir} belongs to coordinator {owner}, but this coordinator is named \
          {name}"

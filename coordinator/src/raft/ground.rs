@@ -1,5 +1,5 @@
-//! What a member stands on: the network, its files, and faults that strike it alone. The real ones,
-//! unless a test brings its own; nothing here decides anything.
+//! Hooks with which tests replace the network, files and fault injection of a single Raft node.
+//! Production uses the defaults.
 
 use std::fmt;
 use std::path::Path;
@@ -11,14 +11,15 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::faults;
 
-/// Makes the way to another coordinator. It must not block: it connects when it is used.
+/// Creates a channel to another coordinator. It must not block; the channel connects on first use.
 pub type Connect = Arc<dyn Fn(&Endpoint) -> Channel + Send + Sync>;
-/// Opens the file of that path, or makes it.
+/// Opens or creates the redb database at the given path.
 pub type OpenFile = Arc<dyn Fn(&Path, &Builder) -> Result<Database, DatabaseError> + Send + Sync>;
-/// What happens now at a fault point of this member.
+/// Returns the action to inject at one of this node's fault points, if any.
 pub type Strike = Arc<dyn Fn(Fault) -> Option<Action> + Send + Sync>;
 
-/// The default is the operating system's network and files, and the process's fault points.
+/// I/O overrides for tests. The default uses the real network and file system, and the process-wide
+/// fault points.
 #[derive(Clone, Default)]
 pub struct Ground {
     pub connect: Option<Connect>,
@@ -44,7 +45,8 @@ impl Ground {
         }
     }
 
-    /// Passes through a fault point. True: the answer of what was just done is lost.
+    /// Runs the action configured for a fault point, if any. Returns true if the caller must
+    /// simulate a lost response.
     pub(crate) async fn point(&self, fault: Fault) -> bool {
         match self.strike.as_ref().and_then(|strike| strike(fault)) {
             Some(action) => faults::act(fault, action).await,

@@ -1,7 +1,8 @@
-//! The Raft log, the vote and what else must survive a crash before it is spoken of.
+//! Durable storage for the Raft log, the vote and node metadata.
 //!
-//! Vote and entries are durable before the answer. The commit index isn't worth an fsync: it rides
-//! along with the next append, and what it misses is committed again after a restart.
+//! Votes and entries are synced to disk before they are acknowledged. The commit index is written
+//! only with the next append, which saves an fsync; entries beyond the stored index are committed
+//! again after a restart.
 
 use std::fmt::Debug;
 use std::ops::{Bound, RangeBounds};
@@ -31,15 +32,16 @@ const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
 const VOTE: &str = "vote";
 const COMMITTED: &str = "committed";
 const PURGED: &str = "purged";
-/// The cluster this directory belongs to.
+/// Metadata key for the ID of the cluster to which this directory belongs.
 pub(crate) const CLUSTER: &str = "cluster";
-/// Set while a member whose directory was empty gets everything again: it may not vote.
+/// Metadata key that is set while a member that started with an empty directory catches up. The
+/// member must not vote during that time.
 pub(crate) const REJOINING: &str = "rejoining";
-/// Between two looks at whether the disk has failed while a snapshot is awaited.
+/// Interval between checks for a disk failure while waiting for a snapshot to be written.
 const COVERED_LOOK: Duration = Duration::from_millis(200);
 const CACHE_BYTES: usize = 16 << 20;
 
-/// The log's file. Cloning shares it.
+/// Handle to the Raft log file. Clones share the same file.
 #[derive(Clone)]
 pub(crate) struct LogStore {
     shared: Arc<Shared>,
@@ -47,18 +49,20 @@ pub(crate) struct LogStore {
 
 struct Shared {
     disk: Disk,
-    /// What was said to be committed, and what of that is on disk.
+    /// The last entry known to be committed. It is written to disk with the next append.
     committed: Mutex<Option<LogId>>,
     recent: Mutex<Recent>,
     entries: AtomicU64,
-    /// Up to which entry the snapshot on disk reaches. Not set: whoever purges knows.
+    /// Index of the last entry in the snapshot on disk. If unset, purging does not wait for a
+    /// snapshot.
     covered: OnceLock<watch::Receiver<u64>>,
-    /// Bytes appended since the last purge: a log of few, large entries is compacted by this.
+    /// Bytes appended since the last purge. Triggers compaction of a log that has few but large
+    /// entries.
     grown_bytes: AtomicU64,
 }
 
 impl LogStore {
-    /// Blocks: only used before the node runs.
+    /// Opens or creates the log file. Blocks the thread, so it is used only during startup.
     pub(crate) fn open(
         path: &Path,
         poison: Poison,
@@ -83,13 +87,14 @@ impl LogStore {
         Ok(store)
     }
 
-    /// From now on entries are kept until a snapshot on disk covers them.
+    /// Makes later purges wait until a snapshot on disk covers the purged entries.
     pub(crate) fn keep_until_covered(&self, covered: watch::Receiver<u64>) {
         self.shared.covered.get_or_init(|| covered);
     }
 
-    /// The library purges what a leader's snapshot covers while that is still being installed: a
-    /// crash in between would leave neither the entries nor the snapshot.
+    /// Waits until the snapshot on disk covers entry `upto`. openraft purges the log while a
+    /// leader's snapshot is still being installed, so a crash could otherwise lose both the entries
+    /// and the snapshot.
     async fn covered(&self, upto: u64) -> Result<(), DiskError> {
         let Some(mut covered) = self.shared.covered.get().cloned() else {
             return Ok(());
@@ -120,12 +125,12 @@ impl LogStore {
         self.shared.grown_bytes.load(Ordering::Relaxed)
     }
 
-    /// A compaction was asked for: the next one is due after as many bytes again.
+    /// Resets the count of appended bytes after a compaction has been requested.
     pub(crate) fn forget_growth(&self) {
         self.shared.grown_bytes.store(0, Ordering::Relaxed);
     }
 
-    /// The last entry, purged or not. Blocks.
+    /// Returns the ID of the last entry, even if it was purged. Blocks the thread.
     pub(crate) fn last(&self) -> Result<Option<LogId>, DiskError> {
         Ok(self.log_state()?.last_log_id)
     }
@@ -148,7 +153,7 @@ impl LogStore {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Reads a value of the meta table. Blocks.
+    /// Reads a value from the metadata table. Blocks the thread.
     pub(crate) fn meta<T: DeserializeOwned>(
         &self,
         key: &'static str,
@@ -163,7 +168,7 @@ impl LogStore {
         })
     }
 
-    /// Writes a value of the meta table, durably.
+    /// Durably writes a value to the metadata table.
     pub(crate) async fn set_meta<T: Serialize>(
         &self,
         key: &'static str,
@@ -214,7 +219,7 @@ impl LogStore {
         Ok(())
     }
 
-    /// Removes entries by index, and says how far the log begins.
+    /// Removes a range of entries and, if `purged` is given, records it as the last purged entry.
     fn remove(&self, range: impl RangeBounds<u64>, purged: Option<LogId>) -> Result<(), DiskError> {
         self.recent().clear();
         self.shared.disk.write(|transaction| {
@@ -229,7 +234,7 @@ impl LogStore {
         })
     }
 
-    /// Entries of the range, in order, until `bytes_max` is passed.
+    /// Returns the entries in `range` in order, stopping once their size reaches `bytes_max`.
     fn entries_in(
         &self,
         range: (Bound<u64>, Bound<u64>),
@@ -290,8 +295,8 @@ fn entry(index: u64, record: &[u8]) -> Result<LogEntry, DiskError> {
     }
 }
 
-/// Reads the whole log once: every record is whole and none is missing, and what stands beside the
-/// log fits it. `snapshot`: up to where the state on disk reaches. Blocks.
+/// Verifies that all log entries are intact and contiguous, and consistent with the vote, cluster
+/// ID and snapshot. `snapshot` is the last entry in the snapshot on disk. Blocks the thread.
 pub(crate) fn check(log: &LogStore, snapshot: Option<LogId>) -> Result<(), DiskError> {
     let damaged = |what: String| Err(DiskError::Damaged(format!("{}: {what}", log.disk().name())));
     let (purged, vote): (Option<LogId>, Option<Vote>) = (log.meta(PURGED)?, log.meta(VOTE)?);
@@ -317,7 +322,7 @@ pub(crate) fn check(log: &LogStore, snapshot: Option<LogId>) -> Result<(), DiskE
              up to {upto}"
         ));
     }
-    // A member that gets everything again has its snapshot before its first entry.
+    // A rejoining member receives a snapshot before its first entry.
     let begins_anew = log.meta(REJOINING)? == Some(true);
     if last.is_none() && snapshot.is_some() && !begins_anew {
         return damaged("the Raft log is empty although a snapshot exists".to_owned());
@@ -334,7 +339,7 @@ pub(crate) fn check(log: &LogStore, snapshot: Option<LogId>) -> Result<(), DiskE
     }
 }
 
-/// The range as owned bounds, so that it can go to another thread.
+/// Copies the bounds of a range, so that they can be sent to another thread.
 fn owned(range: &impl RangeBounds<u64>) -> (Bound<u64>, Bound<u64>) {
     (range.start_bound().cloned(), range.end_bound().cloned())
 }
@@ -349,7 +354,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
         read.map_err(|error| error.storage(false))
     }
 
-    /// What is replicated in one message: about a piece, so that a heartbeat isn't kept waiting.
+    /// Returns the entries for one replication message. Their size is limited to about one snapshot
+    /// chunk, so that heartbeats are not delayed.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<LogEntry>> {
         let store = self.clone();
         let read =

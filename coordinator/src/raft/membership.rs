@@ -1,4 +1,4 @@
-//! Who belongs to the cluster, and who leads it.
+//! Lists, adds and removes Raft members, and transfers leadership.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -14,9 +14,9 @@ use super::timing::{ASK_DEADLINE, CATCH_UP_DEADLINE, MEMBERSHIP_DEADLINE, TRANSF
 use super::types::{Metrics, Peer, Raft, id_of};
 use super::{Consensus, ProposeError};
 
-/// How many entries a new member may be behind when it gets a vote.
+/// Maximum number of entries by which a new member may lag when it is promoted to voter.
 const PROMOTE_LAG_MAX: u64 = 50;
-/// Between two looks at something that is awaited.
+/// Interval between checks while waiting for a member to catch up.
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A member of the cluster, as `sterna operator raft list-peers` shows it.
@@ -24,12 +24,13 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 pub struct PeerStatus {
     pub name: String,
     pub address: String,
-    /// `leader`, `follower`, `learner`, `unreachable` or `stopped`.
+    /// Raft role of the member: `leader`, `follower`, `learner`, `unreachable` or `stopped`.
     pub state: String,
     pub voter: bool,
     pub term: u64,
     pub last_log: u64,
-    /// The last entry it is known to hold (asked of the leader) or to have applied.
+    /// Index of the last entry that the leader has replicated to the member or, if that is unknown,
+    /// that the member has applied.
     pub matched: Option<u64>,
     pub last_contact_ms: Option<u64>,
     pub version: String,
@@ -44,7 +45,7 @@ pub(crate) fn state_text(state: ServerState) -> &'static str {
     }
 }
 
-/// Whether this member comes to lead within that time.
+/// Waits up to `time` for this member to become the leader. Returns true if it does.
 pub(crate) async fn leads_within(raft: &Raft, time: Duration) -> bool {
     let leads = |metrics: &Metrics| metrics.state == ServerState::Leader;
     raft.wait(Some(time))
@@ -58,7 +59,8 @@ fn refused(why: impl Into<String>) -> ProposeError {
 }
 
 impl Consensus {
-    /// Every member, asked at once; this one first if the cluster hasn't begun.
+    /// Queries all members concurrently and returns their status. Before the cluster is
+    /// initialized, returns only this member.
     pub async fn peers(&self) -> Vec<PeerStatus> {
         let metrics = self.metrics();
         let membership = metrics.membership_config.membership().clone();
@@ -139,8 +141,8 @@ impl Consensus {
         Some(reply.ok()?.into_inner())
     }
 
-    /// Adds a member. It becomes a voter once it has what the others have, unless it is to stay a
-    /// learner. Adding a member that is there already changes nothing.
+    /// Adds a member and, unless `learner` is set, promotes it to voter once it has caught up.
+    /// Adding an existing member has no effect.
     pub async fn add_peer(&self, peer: Peer, learner: bool) -> Result<(), ProposeError> {
         self.must_lead()?;
         let id = id_of(&peer.name);
@@ -188,7 +190,8 @@ impl Consensus {
         self.change(ChangeMembers::AddVoterIds([id].into())).await
     }
 
-    /// Removes a member. The leader hands over first and lets its successor do it.
+    /// Removes a member. To remove itself, the leader transfers leadership and returns `NotLeader`,
+    /// so that the request is retried on its successor.
     pub async fn remove_peer(&self, name: &str) -> Result<(), ProposeError> {
         self.must_lead()?;
         let id = id_of(name);
@@ -212,8 +215,8 @@ impl Consensus {
         self.change(ChangeMembers::RemoveVoters([id].into())).await
     }
 
-    /// Without that voter, those that answer now are still a quorum of the rest. It would be lost for
-    /// good: nobody could take the others out any more.
+    /// Checks that the reachable voters still form a quorum after `name` is removed. Without a
+    /// quorum, the unreachable members could never be removed.
     async fn check_quorum_without(&self, name: &str) -> Result<(), ProposeError> {
         let peers = self.peers().await.into_iter();
         let rest: Vec<PeerStatus> = peers
@@ -244,7 +247,7 @@ impl Consensus {
         }
     }
 
-    /// Waits until that member holds all but `lag` of this leader's entries.
+    /// Waits until member `id` is at most `lag` entries behind this leader.
     async fn caught_up(&self, id: u64, lag: u64, deadline: Duration) -> Result<(), ProposeError> {
         let until = tokio::time::Instant::now() + deadline;
         loop {
@@ -265,7 +268,7 @@ impl Consensus {
         }
     }
 
-    /// Makes another voter the leader: the named one, or the one that has the most.
+    /// Transfers leadership to the named voter or, by default, to the most up-to-date one.
     pub async fn transfer_leader(&self, to: Option<&str>) -> Result<(), ProposeError> {
         let metrics = self.must_lead()?;
         let (id, peer) = self.successor(&metrics, to)?;
@@ -298,8 +301,8 @@ impl Consensus {
         })
     }
 
-    /// New proposals are refused meanwhile, so that the successor can get everything there is; then
-    /// it stands, and this member's vote (which no lease withholds) makes it the leader.
+    /// Waits for the successor to catch up while new proposals are refused, then asks it to start
+    /// an election. No leader lease withholds this member's own vote, so the successor can win.
     async fn hand_over(&self, id: u64, peer: &Peer) -> Result<(), ProposeError> {
         self.caught_up(id, 0, TRANSFER_DEADLINE).await?;
         let mut client = self
@@ -318,7 +321,7 @@ impl Consensus {
         }
     }
 
-    /// The metrics of a leader.
+    /// Returns the Raft metrics, or an error if this member is not the leader.
     fn must_lead(&self) -> Result<Metrics, ProposeError> {
         self.check_running()?;
         let metrics = self.metrics();

@@ -1,16 +1,8 @@
-//! The replicated log: what `propose` has answered survives every crash a quorum survives.
+//! Raft consensus: orders entries, applies them to the replicated state, and tracks the leader.
 //!
-//! The only module that knows the consensus library. It decides nothing about jobs: it orders
-//! entries, applies them to [`common::state::State`] and says who leads. A coordinator whose disk
-//! fails stops answering; it never says that something is recorded when it may not be.
-//!
-//! | file | what |
-//! |---|---|
-//! | `disk`, `log_store`, `recent`, `state_machine` | what is durable, and when |
-//! | `network`, `service` | messages to and from the other coordinators |
-//! | `bootstrap`, `membership` | who belongs to the cluster, who leads |
-//! | `errors` | why a proposal has no answer, why a coordinator doesn't start |
-//! | `timing`, `watch_over` | elections, deadlines, and the tasks that watch over both |
+//! An entry that `propose` has acknowledged survives any crash that a quorum survives. A
+//! coordinator whose disk fails stops responding rather than acknowledge data that may not be
+//! durable. This is the only module that uses openraft, and it contains no job logic.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -56,40 +48,41 @@ use service::Franchise;
 use state_machine::Machine;
 use types::{Metrics, Raft};
 
-/// Key of the name a data directory belongs to.
+/// Metadata key for the name of the coordinator that owns the state directory.
 const NAME: &str = "name";
-/// Room in a message beside its one entry.
+/// Bytes reserved for the rest of a message that carries one entry of the maximum size.
 const ENVELOPE_BYTES: usize = 64 << 10;
 
-/// How a coordinator takes part.
+/// Configuration of one Raft member.
 #[derive(Clone, Debug)]
 pub struct RaftConfig {
-    /// Unique in the cluster, and for ever the same for this data directory.
+    /// Name of the member. It must be unique in the cluster and can never change for a given state
+    /// directory.
     pub name: String,
     pub data_dir: PathBuf,
-    /// `host:port` under which the others reach this one.
+    /// `host:port` at which other coordinators reach this one.
     pub advertise: String,
     /// Addresses of all coordinators.
     pub join: Vec<String>,
-    /// How many begin a new cluster together.
+    /// Number of coordinators that form a new cluster.
     pub bootstrap_expect: usize,
-    /// Entries between two snapshots; bounds the log.
+    /// Number of entries between snapshots, which bounds the size of the log.
     pub snapshot_every: u64,
-    /// What it stands on: [`Ground::default`] outside of tests.
+    /// I/O overrides for tests. Production uses the default.
     pub ground: Ground,
 }
 
-/// Who leads, as this coordinator sees it.
+/// The current leader and term, as known to this coordinator.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Role {
     pub term: u64,
-    /// This coordinator leads, a quorum has answered it lately, and it has applied everything
-    /// earlier leaders and its own earlier life may have acknowledged.
+    /// True if this coordinator is the leader, has recently reached a quorum, and has applied every
+    /// entry that may have been acknowledged by earlier leaders or before its own restart.
     pub leading: bool,
     pub leader: Option<Peer>,
 }
 
-/// For metrics.
+/// Raft statistics exported as metrics.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RaftFigures {
     pub term: u64,
@@ -97,7 +90,7 @@ pub struct RaftFigures {
     pub commit_index: u64,
     pub applied_index: u64,
     pub log_entries: u64,
-    /// Size of the log's file.
+    /// Size of the Raft log file.
     pub log_bytes: u64,
     pub snapshot_bytes: u64,
     pub leader_changes: u64,
@@ -106,7 +99,7 @@ pub struct RaftFigures {
     pub fsync_seconds_max: f64,
 }
 
-/// A running member. Cloning shares it.
+/// Handle to a running Raft member. Clones share the same member.
 #[derive(Clone)]
 pub struct Consensus {
     inner: Arc<Inner>,
@@ -122,13 +115,14 @@ struct Inner {
     role: watch::Sender<Role>,
     leader_changes: AtomicU64,
     handing_over: AtomicBool,
-    /// Last entry on disk when this process started. Any of them may have been acknowledged.
+    /// Index of the last entry on disk when this process started. Any entry up to it may have been
+    /// acknowledged.
     last_at_start: u64,
     stop: CancellationToken,
     tasks: Mutex<JoinSet<()>>,
 }
 
-/// What is on disk.
+/// The components that are loaded from the state directory.
 struct Stores {
     log: LogStore,
     machine: Machine,
@@ -162,8 +156,8 @@ fn open(config: &RaftConfig) -> Result<Stores, DiskError> {
 }
 
 impl Consensus {
-    /// Opens the data directory and takes part. Beginning a cluster, or being added to one, goes
-    /// on in the background.
+    /// Opens the state directory and starts the Raft member. Bootstrapping or joining a cluster
+    /// continues in the background.
     pub async fn start(config: RaftConfig) -> Result<Consensus, StartError> {
         let opened = config.clone();
         let stores = disk::blocking(move || open(&opened)).await;
@@ -173,7 +167,8 @@ impl Consensus {
         let inner = started.map_err(|error| {
             stores.log.disk().close();
             stores.machine.disk().close();
-            // The library's words for it don't tell a full disk from a damaged one.
+            // Prefer the recorded disk error: openraft's error does not distinguish a full disk
+            // from corruption.
             start_error(&config, poison.get().cloned().unwrap_or(error))
         })?;
         let consensus = Consensus {
@@ -238,7 +233,8 @@ impl Consensus {
         })
     }
 
-    /// Answers the other coordinators; to be served on the advertised address.
+    /// Returns the gRPC service for other coordinators, which must be served on the advertised
+    /// address.
     pub fn service(&self) -> RaftServer<RaftService> {
         let service = RaftService {
             raft: self.inner.raft.clone(),
@@ -250,8 +246,8 @@ impl Consensus {
             .max_encoding_message_size(MESSAGE_BYTES_MAX)
     }
 
-    /// Records commands and answers with what each did, once a quorum holds them and they are
-    /// applied here.
+    /// Appends commands to the Raft log. Returns the result of each once the entry is committed by
+    /// a quorum and applied locally.
     pub async fn propose(
         &self,
         commands: Vec<Command>,
@@ -281,28 +277,29 @@ impl Consensus {
             Ok(done) => done
                 .map(|done| done.data)
                 .map_err(|error| self.write_error(error)),
-            // No quorum: whether the entry will be applied is open.
+            // No quorum responded. The entry may or may not be applied later.
             Err(_) => Err(ProposeError::NotLeader(None)),
         }
     }
 
-    /// Reads the applied state. Entries wait meanwhile: keep it short.
+    /// Runs `read` on the applied state. New entries cannot be applied meanwhile, so `read` must be
+    /// fast.
     pub fn with_state<T>(&self, read: impl FnOnce(&State) -> T) -> T {
         self.inner.machine.with_state(read)
     }
 
-    /// Index of the last applied entry and a digest of the state it left: equal on all members
-    /// that have applied as much, or one of them is wrong.
+    /// Returns the last applied index and a digest of the state. Members at the same index must
+    /// have the same digest.
     pub fn state_digest(&self) -> (u64, u64) {
         self.inner.machine.digest()
     }
 
-    /// Bytes of the state as a snapshot holds it.
+    /// Returns the size of the serialized state in bytes.
     pub fn state_bytes(&self) -> u64 {
         self.with_state(|state| types::encoded_bytes(state) as u64)
     }
 
-    /// Index of the last applied entry.
+    /// Subscribes to the index of the last applied entry.
     pub fn applied(&self) -> watch::Receiver<u64> {
         self.inner.machine.applied()
     }
@@ -311,8 +308,8 @@ impl Consensus {
         self.inner.role.subscribe()
     }
 
-    /// Makes sure that this coordinator leads at this moment and that its state has everything
-    /// acknowledged before the call.
+    /// Confirms with a quorum that this coordinator is the leader, and waits until its state
+    /// includes everything acknowledged before the call.
     pub async fn confirm_leadership(&self) -> Result<(), ProposeError> {
         let confirm = async {
             loop {
@@ -321,7 +318,7 @@ impl Consensus {
                     Err(RaftError::APIError(CheckIsLeaderError::ForwardToLeader(to))) => {
                         return Err(ProposeError::NotLeader(to.leader_node));
                     }
-                    // An answer takes longer than a heartbeat on a busy machine.
+                    // On a busy machine, a response can take longer than one heartbeat.
                     Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_))) => {
                         tokio::time::sleep(timing::CONFIRM_PAUSE).await;
                     }
@@ -334,9 +331,9 @@ impl Consensus {
         confirmed.unwrap_or(Err(ProposeError::NotLeader(None)))
     }
 
-    /// Waits until everything is applied that was on disk at the start. A leader that was away for
-    /// less than its lease goes on leading in its old term, and doesn't know which of its entries
-    /// it had acknowledged: the commit index on disk is behind.
+    /// Waits until all entries that were on disk at startup are applied. A leader that restarts
+    /// within its lease resumes its old term, but the stored commit index lags, so it cannot know
+    /// which entries it acknowledged.
     async fn replayed(&self) -> Result<(), ProposeError> {
         let mut applied = self.applied();
         let enough = applied.wait_for(|index| *index >= self.inner.last_at_start);
@@ -365,7 +362,8 @@ impl Consensus {
         }
     }
 
-    /// Hands the leadership over if it is held, stops, and lets the files go.
+    /// Transfers leadership if this member is the leader, then stops the member and closes its
+    /// files.
     pub async fn shutdown(&self) {
         if self.metrics().state == openraft::ServerState::Leader {
             let handing = Box::pin(self.transfer_leader(None));
@@ -379,7 +377,7 @@ impl Consensus {
         self.halt().await;
     }
 
-    /// Stops at once, as a crash would.
+    /// Stops immediately without transferring leadership, as in a crash.
     pub(crate) async fn halt(&self) {
         self.inner.stop.cancel();
         if self.inner.raft.shutdown().await.is_err() {
@@ -409,8 +407,8 @@ impl Consensus {
         membership.get_node(&metrics.current_leader?).cloned()
     }
 
-    /// Whether this member can go on. A disk error ends the library's task; until it has, nothing
-    /// may be promised either. A task that ended by itself doesn't come back.
+    /// Returns an error if this member has stopped, which is permanent. A disk error counts
+    /// immediately, even before openraft's task has exited.
     pub fn check_running(&self) -> Result<(), ProposeError> {
         match self.inner.poison.get() {
             Some(DiskError::Full(what)) => Err(ProposeError::StorageFull(what.clone())),
@@ -427,7 +425,7 @@ impl Consensus {
         if let Err(error) = &metrics.borrow().running_state {
             return Err(ProposeError::Stopped(error.to_string()));
         }
-        // Its end of the channel goes with its task.
+        // The channel closes when openraft's task exits.
         metrics
             .has_changed()
             .map(drop)

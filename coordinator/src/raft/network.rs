@@ -1,4 +1,5 @@
-//! From this coordinator to the others: channels, and the library's messages over them.
+//! The client side of the Raft protocol: gRPC channels to other coordinators, and the requests sent
+//! over them.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -32,7 +33,7 @@ use super::types::{LogId, Peer, Snapshot, TypeConfig, Vote, decode, encode, id_o
 type Failed = RPCError<u64, Peer, RaftError<u64>>;
 type Appended = AppendEntriesResponse<u64>;
 
-/// Who this coordinator is, and what it knows of the way to the others. Cloning shares it.
+/// This coordinator's identity and its channels to other coordinators. Clones share the same state.
 #[derive(Clone)]
 pub(crate) struct Links {
     shared: Arc<Shared>,
@@ -43,15 +44,16 @@ struct Shared {
     id: u64,
     log: LogStore,
     ground: Ground,
-    /// Empty until this member belongs to a cluster.
+    /// Cluster ID. Empty until this member belongs to a cluster.
     cluster: RwLock<String>,
     channels: Mutex<BTreeMap<String, Channel>>,
-    /// When each member last answered or spoke.
+    /// Time of the last request or response received from each member.
     contacts: Mutex<BTreeMap<u64, Instant>>,
 }
 
 impl Links {
-    /// Blocks: only used before the node runs.
+    /// Loads the cluster ID from the log store. Blocks the thread, so it is used only during
+    /// startup.
     pub(crate) fn new(me: Peer, log: LogStore, ground: Ground) -> Result<Links, DiskError> {
         let cluster: Option<String> = log.meta(CLUSTER)?;
         Ok(Links {
@@ -83,7 +85,7 @@ impl Links {
             .clone()
     }
 
-    /// Belongs to that cluster from now on, durably.
+    /// Durably records the ID of the cluster to which this member belongs.
     pub(crate) async fn join_cluster(&self, cluster: &str) -> Result<(), DiskError> {
         self.shared.log.set_meta(CLUSTER, &cluster).await?;
         let mut ours = self
@@ -104,7 +106,7 @@ impl Links {
         contacts.insert(id, Instant::now());
     }
 
-    /// How long ago that member answered or spoke.
+    /// Returns the time since the last request or response from member `id`.
     pub(crate) fn silence(&self, id: u64) -> Option<Duration> {
         let contacts = self
             .shared
@@ -114,7 +116,7 @@ impl Links {
         contacts.get(&id).map(Instant::elapsed)
     }
 
-    /// A client for that address; it connects when it is used, again and again.
+    /// Returns a client for `address` that connects on first use and reconnects automatically.
     pub(crate) fn client(&self, address: &str) -> Result<RaftClient<Channel>, Status> {
         let mut channels = self
             .shared
@@ -134,7 +136,8 @@ impl Links {
             .max_encoding_message_size(MESSAGE_BYTES_MAX))
     }
 
-    /// Who is at that address, if anybody answers.
+    /// Returns the identity and Raft status of the coordinator at `address`, or `None` if it does
+    /// not respond.
     pub(crate) async fn identify(&self, address: &str) -> Option<IdentifyReply> {
         let request = IdentifyRequest {
             name: self.me().name.clone(),
@@ -166,7 +169,8 @@ fn endpoint(address: &str) -> Result<Endpoint, Status> {
         .keep_alive_while_idle(true))
 }
 
-/// The library backs off from an unreachable member, and asks any other again at once.
+/// Converts a gRPC error for openraft, which retries a timeout immediately and backs off from an
+/// unreachable member.
 fn failed(status: &Status) -> Failed {
     match status.code() {
         Code::DeadlineExceeded => RPCError::Network(NetworkError::new(status)),
@@ -178,7 +182,7 @@ fn body<T: DeserializeOwned>(message: &RaftMessage) -> Result<T, Status> {
     decode(&message.payload).map_err(|error| Status::data_loss(format!("cannot decode Raft response: {error}")))
 }
 
-/// Puts a deadline on a call.
+/// Awaits an RPC, and returns `DeadlineExceeded` if it takes longer than `deadline`.
 pub(crate) async fn within<T>(
     deadline: Duration,
     call: impl Future<Output = Result<T, Status>>,
@@ -204,7 +208,7 @@ impl RaftNetworkFactory<TypeConfig> for Links {
     }
 }
 
-/// To one member.
+/// The Raft client for one other member.
 pub(crate) struct Link {
     links: Links,
     target: u64,
@@ -212,8 +216,8 @@ pub(crate) struct Link {
     sending: Option<Sending>,
 }
 
-/// A message of entries on its way. It outlives the library's patience (one heartbeat): asked for
-/// the same entries again, the answer to this one is awaited instead of sending them twice.
+/// An AppendEntries request in flight. It outlives openraft's timeout of one heartbeat: a retry of
+/// the same entries waits for this response instead of sending them again.
 struct Sending {
     vote: Vote,
     prev: Option<LogId>,

@@ -1,5 +1,7 @@
-//! The newest log entries in memory: each is read back at once, to be applied and to be sent to
-//! every follower, and reading a large one takes longer than writing it.
+//! In-memory cache of the newest Raft log entries.
+//!
+//! Every new entry is read back immediately, to be applied and sent to each follower, and reading a
+//! large entry from disk takes longer than writing it.
 
 use std::collections::VecDeque;
 use std::ops::{Bound, RangeBounds};
@@ -9,10 +11,10 @@ use super::types::LogEntry;
 const ENTRIES_MAX: usize = 512;
 const BYTES_MAX: usize = 32 << 20;
 
-/// A run of entries without gaps, ending with the newest.
+/// A contiguous sequence of Raft log entries that ends with the newest.
 #[derive(Default)]
 pub(crate) struct Recent {
-    /// With their written size.
+    /// Cached entries with their encoded size in bytes.
     entries: VecDeque<(LogEntry, usize)>,
     bytes: usize,
 }
@@ -33,12 +35,13 @@ impl Recent {
         }
     }
 
-    /// Entries were removed or replaced.
+    /// Empties the cache. Must be called when log entries are removed or replaced.
     pub(crate) fn clear(&mut self) {
         *self = Recent::default();
     }
 
-    /// The range until `bytes_max` is passed, if all of it is here.
+    /// Returns the entries in `range`, stopping once their size reaches `bytes_max`. Returns `None`
+    /// unless the whole range is cached.
     pub(crate) fn get(
         &self,
         range: (Bound<u64>, Bound<u64>),

@@ -1,8 +1,8 @@
-//! From the other coordinators to this one.
+//! The server side of the Raft protocol: handles requests from other coordinators.
 //!
-//! Refused are messages of another cluster, for another member, and any vote this member has no
-//! right to give: one whose directory was empty when the cluster was already there may have voted
-//! and acknowledged entries in an earlier life, so it keeps silent until it has everything again.
+//! Requests for another cluster or member are rejected. A member that joins an existing cluster
+//! with an empty directory may have lost earlier votes and acknowledged entries, so it does not
+//! vote until it has caught up.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,22 +23,26 @@ use super::network::Links;
 use super::timing::{TAKE_LEAD_ATTEMPTS, TAKE_LEAD_WAIT};
 use super::types::{LogId, Raft, Snapshot, SnapshotMeta, TypeConfig, Vote, decode, encode};
 
-/// Whether this member may vote.
+/// Tracks whether this member may vote in Raft elections.
 pub(crate) struct Franchise {
     log: LogStore,
-    /// Set while it isn't known yet what an empty directory means.
+    /// True while it is unknown whether the empty state directory means a new cluster or lost data.
     unsettled: AtomicBool,
     rejoining: AtomicBool,
-    /// The addresses of the others, and how many of them must answer.
+    /// Addresses of the other members, and the number of them that must respond before this member
+    /// rejoins.
     others: Vec<String>,
     quorum: usize,
-    /// No older leader is listened to. None: not known yet.
+    /// The lowest leader term that this member accepts while rejoining. `None` until a quorum has
+    /// responded.
     floor: Mutex<Option<u64>>,
 }
 
 impl Franchise {
-    /// Blocks: only used before the node runs. `empty`: no vote and no entry was ever written.
-    /// `join`: the addresses of all members; this one's is `own`.
+    /// Loads the rejoining flag. Blocks the thread, so it is used only during startup.
+    ///
+    /// `empty` is true if no vote or entry was ever written. `join` lists the addresses of all
+    /// members, and `own` is this member's address.
     pub(crate) fn new(
         log: LogStore,
         empty: bool,
@@ -63,17 +67,20 @@ impl Franchise {
         !self.unsettled.load(Ordering::Acquire) && !self.rejoining.load(Ordering::Acquire)
     }
 
-    /// It began with an empty directory, and what that means isn't known yet.
+    /// Returns true if this member started with an empty directory and does not know yet whether
+    /// the cluster already exists.
     pub(crate) fn is_unsettled(&self) -> bool {
         self.unsettled.load(Ordering::Acquire)
     }
 
-    /// All founders are empty: there is nothing this member could have forgotten.
+    /// Clears the undetermined state. Called when all initial members are empty, so that this
+    /// member cannot have lost any data.
     pub(crate) fn founding(&self) {
         self.unsettled.store(false, Ordering::Release);
     }
 
-    /// The cluster was there before this directory.
+    /// Durably records that this member joins an existing cluster with an empty directory and must
+    /// not vote yet.
     pub(crate) async fn rejoining(&self) -> Result<(), DiskError> {
         if !self.rejoining.swap(true, Ordering::AcqRel) {
             self.log.set_meta(REJOINING, &true).await?;
@@ -82,11 +89,13 @@ impl Franchise {
         Ok(())
     }
 
-    /// Whether to listen to the leader of that term. What this member acknowledged or voted for in
-    /// an earlier life, a majority without it has heard of, too, or nobody has: so while it isn't
-    /// whole again it follows no leader older than any term such a majority knows. A leader that
-    /// was cut off and doesn't know yet that it was replaced could otherwise win with its help
-    /// (coordinator/tests/turmoil, WipeUnderOldLeader). `--join` must name the members for that.
+    /// Checks whether this member may accept a leader of `term`.
+    ///
+    /// Anything decided with this member's lost votes or acknowledgements is also known to a
+    /// majority that excludes this member. While rejoining, the member therefore rejects leaders
+    /// older than the highest term in such a majority. Otherwise a partitioned, deposed leader
+    /// could form a quorum with it (test scenario WipeUnderOldLeader). This requires `--join` to
+    /// list all members.
     async fn follows(&self, term: u64, links: &Links) -> Result<(), Status> {
         if self.may_vote() {
             return Ok(());
@@ -118,7 +127,7 @@ impl Franchise {
         }
     }
 
-    /// It has everything a leader called committed.
+    /// Allows voting again, once this member has every entry that the leader reported as committed.
     async fn caught_up(&self) -> Result<(), DiskError> {
         if self.rejoining.load(Ordering::Acquire) {
             self.log.set_meta(REJOINING, &false).await?;
@@ -129,7 +138,7 @@ impl Franchise {
     }
 }
 
-/// Answers the other coordinators.
+/// The gRPC service that handles Raft requests from other coordinators.
 pub struct RaftService {
     pub(crate) raft: Raft,
     pub(crate) links: Links,
@@ -145,7 +154,8 @@ fn stopped(error: impl std::fmt::Display) -> Status {
 }
 
 impl RaftService {
-    /// Refuses what isn't meant for this member; learns the cluster if it belongs to none yet.
+    /// Rejects a request addressed to another member or cluster. Adopts the request's cluster ID if
+    /// this member has none yet.
     async fn admit(&self, cluster: &str, target: u64) -> Result<(), Status> {
         if target != self.links.id() {
             let name = &self.links.me().name;
@@ -188,7 +198,8 @@ impl RaftRpc for RaftService {
         self.admit(&message.cluster, message.target).await?;
         let request: AppendEntriesRequest<TypeConfig> = body(&message.payload)?;
         let vote = request.vote;
-        // On arrival, too: this member may be busy writing for longer than its patience lasts.
+        // Record the contact on arrival as well, because writing the entries can take longer than
+        // the election timeout.
         self.heard(&vote);
         let term = vote.leader_id().get_term();
         self.franchise.follows(term, &self.links).await?;
@@ -269,7 +280,7 @@ impl RaftRpc for RaftService {
             name: me.name.clone(),
             id: self.links.id(),
             address: me.address.clone(),
-            // Entry 0 is the founders' list; only a leader writes the next one.
+            // Entry 0 is the initial membership. Only an elected leader writes the next entry.
             initialized: metrics.last_log_index.is_some_and(|index| index > 0)
                 || metrics.last_applied.index().is_some_and(|index| index > 0),
             cluster: self.links.cluster(),
@@ -292,8 +303,8 @@ impl RaftRpc for RaftService {
         if !self.franchise.may_vote() {
             return Ok(self.reply(&false));
         }
-        // The old leader votes for this member and steps down with that; in a larger cluster the
-        // others' leases must run out first.
+        // The old leader votes for this member and thereby steps down. In a larger cluster, the
+        // leader lease must first expire on the other members.
         for _ in 0..TAKE_LEAD_ATTEMPTS {
             self.raft.trigger().elect().await.map_err(stopped)?;
             if leads_within(&self.raft, TAKE_LEAD_WAIT).await {

@@ -1,7 +1,8 @@
-//! The replicated state in memory, and its snapshots on disk.
+//! The Raft state machine: the replicated state in memory, and its snapshots on disk.
 //!
-//! Nothing is written per entry: after a restart the last snapshot is loaded and the log replayed
-//! from there. A snapshot, its place in the log and its membership are one redb transaction.
+//! Applying an entry writes nothing to disk. After a restart, the latest snapshot is loaded and the
+//! log is replayed from there. A snapshot is stored with its log position and membership in one
+//! redb transaction.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,7 +24,7 @@ use super::types::{
     encode,
 };
 
-/// Row 0 is the header, the others are pieces of the image.
+/// The snapshot table. Row 0 is the header, and the other rows are chunks of the serialized state.
 const SNAPSHOT: TableDefinition<u64, &[u8]> = TableDefinition::new("snapshot");
 const CACHE_BYTES: usize = 4 << 20;
 
@@ -33,7 +34,7 @@ struct Header {
     bytes: u64,
 }
 
-/// The applied state and where it stands.
+/// The replicated state, with the last applied entry and the current membership.
 #[derive(Default)]
 struct Image {
     state: State,
@@ -41,14 +42,14 @@ struct Image {
     membership: StoredMembership,
 }
 
-/// Cloning shares it.
+/// Handle to the replicated state and its snapshot file. Clones share the same state.
 #[derive(Clone)]
 pub(crate) struct Machine {
     shared: Arc<Shared>,
 }
 
 struct Shared {
-    /// Never held across an await.
+    /// The applied state. This lock is never held across an await.
     image: RwLock<Image>,
     applied: watch::Sender<u64>,
     /// Index of the last entry that the snapshot on disk covers.
@@ -58,7 +59,8 @@ struct Shared {
 }
 
 impl Machine {
-    /// Loads the last snapshot. Blocks: only used before the node runs.
+    /// Opens the snapshot file and loads the latest snapshot. Blocks the thread, so it is used only
+    /// during startup.
     pub(crate) fn open(path: &Path, poison: Poison, ground: &Ground) -> Result<Machine, DiskError> {
         let disk = Disk::open(path, CACHE_BYTES, poison, ground)?;
         disk.write(|transaction| {
@@ -98,8 +100,8 @@ impl Machine {
         self.shared.applied.subscribe()
     }
 
-    /// Index of the last applied entry and a digest of the state it left: the same on every
-    /// member that has applied as much.
+    /// Returns the last applied index and a digest of the state. Members at the same index have the
+    /// same digest.
     pub(crate) fn digest(&self) -> (u64, u64) {
         let image = self
             .shared
@@ -119,7 +121,7 @@ impl Machine {
         read(&image.state)
     }
 
-    /// Replaces what is applied.
+    /// Replaces the applied state with the contents of a snapshot.
     fn show(&self, meta: &SnapshotMeta, state: State) {
         let mut image = self
             .shared
@@ -135,7 +137,7 @@ impl Machine {
         self.tell(meta.last_log_id);
     }
 
-    /// The last entry of the loaded snapshot or applied since.
+    /// Returns the ID of the last entry that the in-memory state includes.
     pub(crate) fn last_applied(&self) -> Option<LogId> {
         let image = self
             .shared
@@ -188,7 +190,8 @@ impl Machine {
         answers
     }
 
-    /// Writes down the applied state. Entries wait while it is serialized, readers don't.
+    /// Serializes the applied state and saves it as a snapshot. Serialization blocks new entries,
+    /// but not readers.
     fn build(&self) -> Result<(SnapshotMeta, Vec<u8>), DiskError> {
         let image = self
             .shared
@@ -216,7 +219,7 @@ impl Machine {
         };
         self.shared.disk.write(|transaction| {
             let mut table = transaction.open_table(SNAPSHOT)?;
-            // One may have been received while this one was built.
+            // A newer snapshot may have arrived from the leader while this one was being built.
             let held = table
                 .get(0)?
                 .map(|header| read_header(header.value()))

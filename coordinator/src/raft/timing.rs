@@ -1,10 +1,10 @@
-//! When a coordinator calls an election, and how long it waits for others.
+//! Election timeouts and RPC deadlines of the Raft cluster.
 //!
-//! The library draws its election timeout once and adds its leader lease (the band's upper end) to
-//! it while a leader was known; a voter refuses candidates for as long as its own lease. So bands
-//! are spaced by rank, to keep two members from standing at once, and close together, to keep the
-//! lease of the last from outliving the patience of the first. With three members the first
-//! candidate stands 0.95 to 1.4 s after the leader's last word.
+//! openraft picks its election timeout once. While a leader is known, it adds the leader lease,
+//! which is the upper end of the timeout range, and a voter rejects candidates during its own
+//! lease. Each member therefore gets its own range by rank. The ranges do not overlap, which avoids
+//! split votes, and are close enough that every lease expires before the first member starts an
+//! election. With three members, an election starts 0.95 to 1.4 s after the leader's last message.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,60 +14,66 @@ use openraft::{Config, SnapshotPolicy};
 
 use super::types::Metrics;
 
-/// The library ticks every one and a half of these.
+/// Raft heartbeat interval. openraft's timer ticks at 1.5 times this interval.
 pub(crate) const HEARTBEAT_MS: u64 = 150;
 const ELECTION_MS: u64 = 450;
 const BAND_MS: u64 = 40;
 const BAND_SPACING_MS: u64 = 90;
-/// More members than this share bands.
+/// Number of distinct election timeout ranges. In larger clusters, members share ranges.
 const RANKS: u64 = 7;
 
-/// A connection attempt to another coordinator.
+/// Timeout for connecting to another coordinator.
 pub(crate) const CONNECT_DEADLINE: Duration = Duration::from_millis(500);
-/// A question to another coordinator.
+/// Timeout for an Identify request to another coordinator.
 pub(crate) const ASK_DEADLINE: Duration = Duration::from_millis(500);
-/// One message of entries. The library gives up after a heartbeat and asks again; the message
-/// itself goes on, or a large one would never arrive.
+/// Timeout for an AppendEntries request. openraft retries after one heartbeat, but the original
+/// request continues, or a large one would never arrive.
 pub(crate) const APPEND_DEADLINE: Duration = Duration::from_secs(20);
-/// A whole snapshot, sent and installed.
+/// Timeout for sending and installing a snapshot.
 pub(crate) const SNAPSHOT_DEADLINE: Duration = Duration::from_secs(120);
-/// Until a proposal is applied.
+/// Timeout for a proposal to be committed and applied.
 pub(crate) const PROPOSE_DEADLINE: Duration = Duration::from_secs(10);
-/// Until a quorum has confirmed who leads.
+/// Timeout for a quorum to confirm the leader.
 pub(crate) const CONFIRM_DEADLINE: Duration = Duration::from_secs(2);
-/// Between two attempts at that.
+/// Delay between attempts to confirm leadership.
 pub(crate) const CONFIRM_PAUSE: Duration = Duration::from_millis(30);
-/// Until a change of the membership is applied.
+/// Timeout for a membership change to be applied.
 pub(crate) const MEMBERSHIP_DEADLINE: Duration = Duration::from_secs(10);
-/// Until a new member has what the others have.
+/// Timeout for a new member to catch up with the leader's log.
 pub(crate) const CATCH_UP_DEADLINE: Duration = Duration::from_secs(60);
-/// Until another member has taken over.
+/// Timeout for a leadership transfer.
 pub(crate) const TRANSFER_DEADLINE: Duration = Duration::from_secs(3);
-/// Attempts of the successor. A leader of long standing votes for it at once; its own lease, if it
-/// was elected just now, and those of the others have run out by the last.
+/// Number of elections that the successor starts in a leadership transfer. An established leader
+/// votes for it at once; the leases of a newly elected leader and of the other members expire by
+/// the last attempt.
 pub(crate) const TAKE_LEAD_ATTEMPTS: u32 = 9;
 pub(crate) const TAKE_LEAD_WAIT: Duration = Duration::from_millis(250);
-/// Between two looks at the addresses given to `--join`.
+/// Interval between attempts to contact the `--join` addresses.
 pub(crate) const IDENTIFY_INTERVAL: Duration = Duration::from_millis(REPORT_INTERVAL_MS);
-/// A leader that spoke this lately is there, however long its last entry takes to write.
+/// Elections are suppressed for this long after any contact from the leader, even if its last entry
+/// is still being written.
 pub(crate) const LEADER_NEAR: Duration = Duration::from_millis(600);
-/// A leader that no quorum has answered for this long no longer counts as leading.
+/// A leader that has not reached a quorum for this long stops acting as leader.
 pub(crate) const QUORUM_SILENCE_MS: u64 = 1_500;
-/// A member that the leader hasn't heard for this long is told of as lost.
+/// The leader logs a member as unreachable after this long without contact.
 pub(crate) const MEMBER_LOST_AFTER: Duration = Duration::from_millis(3_000);
-/// After this long without a leader the watchdog calls an election, whatever the timers say.
+/// After this long without a leader, the watchdog starts an election regardless of openraft's
+/// timers.
 pub(crate) const WATCHDOG_AFTER: Duration = Duration::from_millis(3_000);
-/// The watchdog waits up to this much more, at random, so that two don't bark together.
+/// Maximum random delay before the watchdog starts an election, so that two members do not start
+/// one at once.
 pub(crate) const WATCHDOG_JITTER_MS: u64 = 800;
-/// Between two looks of the watchdog.
+/// Interval between watchdog checks.
 pub(crate) const WATCHDOG_INTERVAL: Duration = Duration::from_millis(150);
 
-/// Bytes appended since the last compaction that call for the next one, however few entries.
+/// The log is compacted after this many bytes have been appended, regardless of the number of
+/// entries.
 pub(crate) const LOG_BYTES_MAX: u64 = 128 << 20;
-/// Entries kept behind a snapshot for members that are a little behind.
+/// Maximum number of entries retained after a snapshot, so that slightly lagging members can catch
+/// up from the log.
 const KEEP_MAX: u64 = 500;
 
-/// The library's configuration for the member of that rank.
+/// Returns the openraft configuration for the member with the given rank.
 pub(crate) fn config(rank: u64, snapshot_every: u64) -> Config {
     let every = snapshot_every.max(1);
     let election_timeout_min = ELECTION_MS + BAND_SPACING_MS * (rank % RANKS);
@@ -85,20 +91,20 @@ pub(crate) fn config(rank: u64, snapshot_every: u64) -> Config {
     }
 }
 
-/// The place of `own` among `all`: of its name among the members, or, before they are known, of its
-/// address among those it was told to join.
+/// Returns the position of `own` in the sorted list `all`. Callers pass member names or, before
+/// those are known, `--join` addresses.
 pub(crate) fn rank<'a>(own: &str, all: impl Iterator<Item = &'a str>) -> u64 {
     let before: BTreeSet<&str> = all.filter(|other| *other < own).collect();
     before.len() as u64
 }
 
-/// A number nobody can foresee, below `below`.
+/// Returns a random number less than `below`.
 pub(crate) fn random(below: u64) -> u64 {
     let (_, low) = uuid::Uuid::now_v7().as_u64_pair();
     low % below.max(1)
 }
 
-/// This node leads in the term of its vote, and a quorum has answered it lately.
+/// Returns true if this node is the Raft leader and has recently reached a quorum.
 pub(crate) fn is_leading(metrics: &Metrics) -> bool {
     metrics.running_state.is_ok()
         && metrics.state == openraft::ServerState::Leader

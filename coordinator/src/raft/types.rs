@@ -1,4 +1,4 @@
-//! The types this crate gives the consensus library, and how they are written down.
+//! The openraft type configuration, and the MessagePack encoding of Raft data.
 
 use std::fmt;
 
@@ -7,14 +7,14 @@ use openraft::storage::RaftStateMachine;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// Answers of one log entry: one per command, in order.
+/// Results of applying one log entry: one for each command, in order.
 pub(crate) type Answers = Vec<Result<Applied, Rejected>>;
 
-/// A coordinator: its name and where it is reached.
+/// The name and address of a coordinator.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Peer {
     pub name: String,
-    /// `host:port`.
+    /// gRPC address as `host:port`.
     pub address: String,
 }
 
@@ -25,7 +25,7 @@ impl fmt::Display for Peer {
 }
 
 openraft::declare_raft_types!(
-    /// What the log carries.
+    /// The entry, response, node and snapshot types that openraft uses.
     pub(crate) TypeConfig:
         D = Entry,
         R = Answers,
@@ -46,13 +46,14 @@ pub(crate) type StorageError = openraft::StorageError<u64>;
 pub(crate) type StorageIoError = openraft::StorageIOError<u64>;
 pub(crate) type Result<T, E = StorageError> = std::result::Result<T, E>;
 
-/// Names are unique in a cluster, so a member's number follows from its name: nobody has to hand
-/// numbers out before there is a leader. 0 means "none".
+/// Derives a member's Raft node ID from its unique name, so that no leader is needed to assign IDs.
+/// Never returns 0, which means "none".
 pub(crate) fn id_of(name: &str) -> u64 {
     xxhash_rust::xxh3::xxh3_64(name.as_bytes()).max(1)
 }
 
-/// Named fields, so that a newer binary reads what an older one wrote.
+/// Encodes a value as MessagePack with named fields, so that newer versions can read data written
+/// by older ones.
 pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     rmp_serde::to_vec_named(value)
         .expect("Raft types can always be encoded as MessagePack")
@@ -62,7 +63,7 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, rmp_serde::
     rmp_serde::from_slice(bytes)
 }
 
-/// How many bytes [`encode`] would make.
+/// Returns the length of the output of [`encode`] without allocating it.
 pub(crate) fn encoded_bytes<T: Serialize>(value: &T) -> usize {
     struct Counter(usize);
     impl std::io::Write for Counter {
@@ -80,7 +81,7 @@ pub(crate) fn encoded_bytes<T: Serialize>(value: &T) -> usize {
     counter.0
 }
 
-/// Proof at compile time that the state machine fits the configuration.
+/// Checks at compile time that the state machine matches the type configuration.
 const _: fn() = || {
     fn fits<T: RaftStateMachine<TypeConfig>>() {}
     fits::<super::state_machine::Machine>();

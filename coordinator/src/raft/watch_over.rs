@@ -1,5 +1,6 @@
-//! The tasks of a running member: who leads, whether somebody should, and whether the log is small
-//! enough. All end when the member stops.
+//! Background tasks of a Raft member. They publish the current role, start an election when there
+//! is no leader, log unreachable members, and trigger log compaction. All end when the member
+//! stops.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -16,7 +17,7 @@ use super::timing::{
 use super::types::Metrics;
 use super::{Consensus, RaftConfig, Role};
 
-/// Whom a leader misses.
+/// The members that the leader currently considers unreachable.
 #[derive(Default)]
 struct Roll {
     leads_since: Option<Instant>,
@@ -24,7 +25,7 @@ struct Roll {
 }
 
 impl Consensus {
-    /// Starts the tasks.
+    /// Spawns the bootstrap, role tracking and watchdog tasks.
     pub(super) async fn watch_over(&self, config: RaftConfig) {
         let mut tasks = self.inner.tasks.lock().await;
         let bootstrap = Bootstrap {
@@ -49,8 +50,8 @@ impl Consensus {
         });
     }
 
-    /// Keeps `role` true. The library reports at every tick, so a leader that hears no quorum
-    /// any more is noticed although nothing happens.
+    /// Keeps the published role up to date. openraft updates its metrics on every tick, so a lost
+    /// quorum is detected even when the cluster is idle.
     async fn watch_role(&self) {
         let mut metrics = self.inner.raft.metrics();
         loop {
@@ -69,7 +70,7 @@ impl Consensus {
                 break;
             }
         }
-        // However the library ended, by an error or a panic: nobody leads here any more.
+        // openraft has stopped with an error or a panic, so this member cannot be the leader.
         self.inner.role.send_modify(|role| {
             role.leading = false;
             role.leader = None;
@@ -103,7 +104,8 @@ impl Consensus {
             self.call(&mut roll);
             let handing_over = self.inner.handing_over.load(Ordering::Acquire);
             let may_stand = self.inner.franchise.may_vote() && !handing_over;
-            // The library counts from the start of the last write, which may have taken long.
+            // openraft measures the election timeout from the start of the last write, which may
+            // have been slow.
             let near = self
                 .leader_silence()
                 .is_some_and(|silence| silence < LEADER_NEAR);
@@ -132,7 +134,7 @@ impl Consensus {
         }
     }
 
-    /// The leader's log has a line when a member is lost, and another when it is back.
+    /// On the leader, logs a message when a member becomes unreachable and when it responds again.
     fn call(&self, roll: &mut Roll) {
         let metrics = self.metrics();
         if metrics.state != ServerState::Leader {
@@ -154,7 +156,8 @@ impl Consensus {
         }
     }
 
-    /// This member leads, has no vote, or heard its leader lately.
+    /// Returns true if this member is the leader, is not a voter, or had recent contact with the
+    /// leader.
     fn is_led(&self) -> bool {
         let metrics = self.metrics();
         let me = self.inner.links.id();
@@ -166,7 +169,7 @@ impl Consensus {
                 .is_some_and(|silence| silence < WATCHDOG_AFTER)
     }
 
-    /// How long ago the leader spoke; None if there is none.
+    /// Returns the time since the last contact with the leader, or `None` if there is no leader.
     fn leader_silence(&self) -> Option<Duration> {
         let leader = self.metrics().current_leader?;
         self.inner.links.silence(leader)

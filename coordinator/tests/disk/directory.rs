@@ -1,4 +1,5 @@
-//! A state directory with everything in it, and what a coordinator makes of a copy.
+//! Creates a populated state directory and classifies how a coordinator handles a corrupted copy of
+//! it.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -12,11 +13,11 @@ use crate::START_DEADLINE;
 const ENTRIES: u64 = 70;
 const SNAPSHOT_EVERY: u64 = 25;
 
-/// What was acknowledged, and where it is.
+/// An intact state directory and the entries that were acknowledged in it.
 pub struct Original {
     pub kind: &'static str,
     pub dir: PathBuf,
-    /// The same directory in the middle of its life.
+    /// A copy of the directory taken after half of the entries.
     pub older: PathBuf,
     names: Vec<String>,
     _held: tempfile::TempDir,
@@ -74,7 +75,7 @@ async fn register(consensus: &Consensus, number: u64) -> String {
 }
 
 impl Original {
-    /// As an orderly stop leaves it.
+    /// Creates the directory that a clean shutdown leaves.
     pub async fn stopped() -> Original {
         let (consensus, mut original) = Original::fill().await;
         consensus.shutdown().await;
@@ -82,7 +83,7 @@ impl Original {
         original
     }
 
-    /// As a crash leaves it.
+    /// Creates the directory that a crash leaves.
     pub async fn running() -> Original {
         let (consensus, mut original) = Original::fill().await;
         let image = original._held.path().join("image");
@@ -117,7 +118,8 @@ impl Original {
     }
 }
 
-/// What a coordinator makes of that directory.
+/// Starts a coordinator on `dir` and reports whether it refuses the directory, serves the original
+/// state or misbehaves.
 pub async fn classify(original: &Original, dir: &Path) -> Outcome {
     let started = tokio::time::timeout(START_DEADLINE, Consensus::start(config(dir))).await;
     let consensus = match started {
@@ -142,7 +144,7 @@ pub async fn classify(original: &Original, dir: &Path) -> Outcome {
     }
     let led = role.borrow().leading;
     let outcome = match (led, consensus.check_running()) {
-        // Found later, and nothing was served before.
+        // The corruption was detected after startup, but before any request was served.
         (_, Err(error)) if error.to_string().contains(".redb") => {
             Outcome::Refused(error.to_string())
         }

@@ -1,8 +1,9 @@
-//! Damaged state directories: bits that flipped, files that were cut, zeroed, swapped or lost. A
-//! coordinator that starts on one either refuses by name, or has exactly what was acknowledged.
+//! Tests corrupted state directories: flipped bits, and truncated, zeroed, mismatched or missing
+//! files. A coordinator must either refuse to start and name the file, or recover exactly the
+//! acknowledged entries.
 //!
-//! `FLIPS=2000 cargo test --workspace --test disk` tries more places. The directories are those of a
-//! stopped coordinator and of a running one (as a crash leaves them, with everything synced).
+//! The directories come from a cleanly stopped coordinator and from a running one, as after a crash
+//! with all data synced. Set `FLIPS=2000` to test more positions.
 
 mod directory;
 
@@ -13,9 +14,9 @@ use std::time::Duration;
 use directory::{Original, Outcome, classify, copy, rng};
 use tokio::sync::Semaphore;
 
-/// Of each of the four files.
+/// Default number of bit flips tested in each of the four files.
 const FLIPS: u64 = 60;
-/// Most of their time they wait for an election.
+/// Number of cases that run concurrently. Each spends most of its time waiting for an election.
 const AT_ONCE: usize = 24;
 
 fn flips() -> u64 {
@@ -23,7 +24,8 @@ fn flips() -> u64 {
     given.and_then(|text| text.parse().ok()).unwrap_or(FLIPS)
 }
 
-/// Applies `damage` to a copy, for every number, and returns what became of each.
+/// Applies `damage` to a fresh copy of the directory for each number. Returns the description and
+/// outcome of each case.
 async fn each(
     original: &Arc<Original>,
     numbers: std::ops::Range<u64>,
@@ -49,7 +51,8 @@ async fn each(
     outcomes
 }
 
-/// Prints how many were refused, and fails for any that was served although it is not the same.
+/// Asserts that each corrupted directory was refused or fully recovered. Prints the counts and
+/// returns the number refused.
 fn judge(name: &str, outcomes: &[(String, Outcome)]) -> u64 {
     let count = |wanted: &dyn Fn(&Outcome) -> bool| {
         outcomes
@@ -79,7 +82,7 @@ fn flip(file: &Path, bit: u64) -> String {
     format!("{} bit {} of byte {}", file.display(), bit % 8, bit / 8)
 }
 
-/// A place that holds something: most of a file of this store is zeros.
+/// Picks a random bit in a nonzero byte, because most of a redb file is zeros.
 fn used_bit(file: &Path, number: u64) -> u64 {
     let bytes = std::fs::read(file).expect("read");
     let mut random = rng(number);
@@ -110,13 +113,13 @@ async fn no_flipped_bit_is_served() {
     }
 }
 
-/// The first bytes say where everything is, and which of two commits is the last.
+/// The header locates all data and identifies the newer of two commits.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn no_flipped_bit_of_a_header_is_served() {
     for original in [Original::stopped().await, Original::running().await] {
         let original = Arc::new(original);
         for file in FILES {
-            // The flags' byte whole, of the others every eleventh bit.
+            // Flip every bit of the flags byte, and every eleventh bit elsewhere.
             let damage = |dir: &Path, number: u64| {
                 let bit = if number < 8 {
                     72 + number
@@ -164,7 +167,7 @@ async fn no_cut_or_zeroed_file_is_served() {
     }
 }
 
-/// Files that are whole, and don't belong together.
+/// Each remaining file is intact, but the set of files is inconsistent.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn files_that_do_not_belong_together_are_named() {
     let original = Arc::new(Original::stopped().await);
@@ -199,7 +202,7 @@ async fn files_that_do_not_belong_together_are_named() {
     }
 }
 
-/// What a refusal says: the file, what is wrong with it, and what to do.
+/// The error must state the file, the problem and the remedy.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refusal_names_the_file_and_the_way_out() {
     let original = Original::stopped().await;
@@ -215,5 +218,5 @@ async fn a_refusal_names_the_file_and_the_way_out() {
     assert!(why.contains("remove the directory"), "{why}");
 }
 
-/// Room for a slow machine; an election of one takes 0.3 s.
+/// Startup timeout, generous enough for slow machines. A single-node election takes 0.3 s.
 pub const START_DEADLINE: Duration = Duration::from_secs(120);

@@ -1,5 +1,5 @@
-//! A coordinator in this process, and workers that move no rows: they answer every order at once,
-//! as a real one would at the end of it.
+//! Test support: an in-process coordinator, and fake workers that report every directive as
+//! completed immediately without copying rows.
 #![allow(dead_code)]
 
 use std::time::Duration;
@@ -27,7 +27,7 @@ use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
-/// Nothing in these tests takes longer, on a machine that is busy with others.
+/// Timeout for all waits in these tests, generous enough for a busy machine.
 pub const DEADLINE: Duration = Duration::from_secs(120);
 
 pub fn limits() -> Limits {
@@ -96,7 +96,7 @@ pub async fn status(admin: &mut AdminClient<Channel>, job: &str) -> JobStatus {
     proto::from_json("status", &reply.into_inner().json).expect("a JobStatus")
 }
 
-/// Asks until `done` says so.
+/// Polls the job's status until `done` returns true.
 pub async fn wait_status(
     admin: &mut AdminClient<Channel>,
     job: &str,
@@ -146,7 +146,8 @@ fn column(name: &str) -> Column {
     }
 }
 
-/// Two tables, the first cut into `buckets` buckets of one partition's size each.
+/// Returns a catalog of two tables. The first has `buckets` buckets, each the size of one
+/// partition.
 pub fn catalog(buckets: u32) -> Catalog {
     let facts = EndpointFacts {
         archive: None,
@@ -196,14 +197,14 @@ pub fn catalog(buckets: u32) -> Catalog {
     }
 }
 
-/// How a fake worker behaves.
+/// The configuration of a fake worker.
 #[derive(Clone)]
 pub struct Manner {
     pub name: String,
     pub incarnation: u64,
     pub slots: u32,
     pub buckets: u32,
-    /// It loads for ever.
+    /// Whether the worker never finishes loading a partition.
     pub never_prepares: bool,
 }
 
@@ -219,7 +220,7 @@ impl Manner {
     }
 }
 
-/// A worker; dropping it drops its stream without a goodbye.
+/// A fake worker. Dropping it closes its stream abruptly, as a crash would.
 pub struct FakeWorker {
     pub wanted: watch::Receiver<Vec<Directive>>,
     task: JoinHandle<()>,
@@ -232,12 +233,13 @@ impl Drop for FakeWorker {
 }
 
 impl FakeWorker {
-    /// Attends at one coordinator; again, where that one didn't lead for a moment.
+    /// Starts a worker that connects to one coordinator, and reconnects if that coordinator
+    /// temporarily loses leadership.
     pub fn start(address: String, manner: Manner) -> FakeWorker {
         FakeWorker::follow(vec![address], manner)
     }
 
-    /// Attends at whichever of the coordinators leads.
+    /// Starts a worker that connects to whichever coordinator is the leader.
     pub fn follow(addresses: Vec<String>, manner: Manner) -> FakeWorker {
         let (tell, wanted) = watch::channel(Vec::new());
         let task = tokio::spawn(async move {
@@ -263,7 +265,7 @@ async fn attend(address: &str, manner: &Manner, tell: &watch::Sender<Vec<Directi
     };
     let mut stream = stream.into_inner();
     let mut beat = tokio::time::interval(Duration::from_millis(100));
-    // What it holds outlives the connection.
+    // The worker keeps its leases across reconnects.
     let mut wanted: Vec<Directive> = tell.borrow().clone();
     loop {
         tokio::select! {
@@ -347,7 +349,7 @@ fn outcome(manner: &Manner, directive: &Directive) -> Option<Outcome> {
     })
 }
 
-/// Ten rows a partition, with a digest of their own.
+/// Returns a load result with ten rows and a digest that is unique to the partition.
 fn loaded(unit: Unit) -> Loaded {
     let Unit::Partition(no) = unit else {
         return Loaded::default();

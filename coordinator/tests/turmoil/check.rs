@@ -1,4 +1,4 @@
-//! What must hold: looked at all the time, and once more when everything has healed.
+//! Raft safety checks. Some run continuously, and the others run after all faults are cleared.
 
 use std::collections::BTreeMap;
 
@@ -10,16 +10,16 @@ use crate::member::{Member, World, lock};
 
 #[derive(Default)]
 pub struct Checker {
-    /// Who led in each term.
+    /// The leader of each term.
     terms: BTreeMap<u64, String>,
-    /// The digest first seen at each applied index, and where.
+    /// The first state digest seen at each applied index, and the member that had it.
     digests: BTreeMap<u64, (u64, String)>,
-    /// What each member has applied in its present life.
+    /// The last applied index of each member since its last start.
     applied: BTreeMap<String, u64>,
 }
 
 impl Checker {
-    /// At most one leader per term; what is applied only grows.
+    /// Checks that each term has at most one leader and that applied indexes never decrease.
     pub fn look(&mut self, world: &World) {
         for (name, member) in world.members() {
             let role = member.consensus.role().borrow().clone();
@@ -38,7 +38,7 @@ impl Checker {
         }
     }
 
-    /// Equal states at an equal index.
+    /// Checks that members have identical states at the same applied index.
     pub fn compare(&mut self, world: &World) {
         for (name, member) in world.members() {
             let (index, digest) = member.consensus.state_digest();
@@ -50,7 +50,8 @@ impl Checker {
         }
     }
 
-    /// A crashed member may apply again what its snapshot lacks.
+    /// Resets the applied index of a crashed member, which may reapply the entries after its
+    /// snapshot.
     pub fn forget(&mut self, name: &str) {
         self.applied.remove(name);
     }
@@ -60,7 +61,7 @@ impl Checker {
     }
 }
 
-/// The names in the order in which they were applied; an error if one was applied twice, or half.
+/// Returns the registered workers in apply order. Fails if an entry was applied twice or partially.
 fn order(state: &State) -> Result<Vec<(String, WorkerId)>, String> {
     let mut order: Vec<(String, WorkerId)> = Vec::new();
     let mut drained = 2;
@@ -80,8 +81,8 @@ fn order(state: &State) -> Result<Vec<(String, WorkerId)>, String> {
     Ok(order)
 }
 
-/// Every acknowledged entry is in the state once, as it was acknowledged, and in an order that no
-/// pair of question and answer contradicts.
+/// Checks that every acknowledged entry is in the state exactly once, with the acknowledged result
+/// and in a linearizable order. Returns the violations.
 pub fn acknowledged(who: &str, state: &State, acks: &[Ack]) -> Vec<String> {
     let order = match order(state) {
         Ok(order) => order,
@@ -120,7 +121,8 @@ pub fn acknowledged(who: &str, state: &State, acks: &[Ack]) -> Vec<String> {
     wrong
 }
 
-/// All of these members have the same, and all that was acknowledged.
+/// Returns true if all members have the same state and at least as many entries as were
+/// acknowledged.
 pub fn converged(members: &[(String, Member)], history: &History) -> bool {
     let digests = members
         .iter()

@@ -1,4 +1,5 @@
-//! Clients that never say a thing twice, and remember what they were told.
+//! Simulated clients that propose unique entries, perform linearizable reads and record all
+//! acknowledgements.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -11,12 +12,12 @@ use common::state::{Applied, Command, WorkerHello};
 use crate::member::{World, lock};
 use crate::rng::Rng;
 
-/// An entry whose proposal was answered: it must never be lost.
+/// An acknowledged proposal, which must never be lost.
 #[derive(Clone, Debug)]
 pub struct Ack {
     pub name: String,
     pub worker: WorkerId,
-    /// Simulated time of question and answer.
+    /// Simulated time of the request.
     pub asked: Duration,
     pub answered: Duration,
 }
@@ -30,8 +31,8 @@ pub struct History {
     pub stop: AtomicBool,
 }
 
-/// Registers a worker of a name never used before, and puts the first worker to rest and back: two
-/// more events, every time the entry is applied.
+/// Returns commands that register a uniquely named worker, then drain and undrain the first worker.
+/// The two drain events recur on every application, which exposes duplicates.
 fn entry(name: &str) -> Vec<Command> {
     let drain = |drain| Command::DrainWorker {
         worker: WorkerId(1),
@@ -46,7 +47,8 @@ fn entry(name: &str) -> Vec<Command> {
     vec![Command::RegisterWorker(hello), drain(true), drain(false)]
 }
 
-/// Until it is told to stop: mostly proposes where somebody leads, sometimes reads anywhere.
+/// Runs a client until it is stopped. It mostly proposes to the leader and occasionally reads from
+/// a random member.
 pub async fn run(world: Arc<World>, history: Arc<History>, mut rng: Rng) {
     while !history.stop.load(Ordering::Relaxed) {
         tokio::time::sleep(rng.ms(40, 160)).await;
@@ -85,7 +87,7 @@ async fn propose(world: &World, history: &History) {
     }
 }
 
-/// A read that a quorum has confirmed has everything acknowledged before it was asked for.
+/// Checks that a quorum-confirmed read contains every entry acknowledged before the read started.
 async fn read(world: &World, history: &History, rng: &mut Rng) {
     let before: Vec<String> = {
         let acks = lock(&history.acks);

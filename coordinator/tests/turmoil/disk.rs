@@ -1,5 +1,6 @@
-//! Files that forget what was not synced: a crash keeps a random part of the writes since the last
-//! sync, some of them torn at a sector. What a dead process still writes goes nowhere.
+//! A simulated redb storage backend that loses unsynced data. A crash keeps a random subset of the
+//! writes since the last sync, some torn at a sector boundary. Later writes by the crashed process
+//! fail.
 
 use std::collections::BTreeMap;
 use std::io::{Error, ErrorKind, Result};
@@ -19,14 +20,14 @@ pub struct Disks {
 
 #[derive(Default, Debug)]
 struct File {
-    /// What a crash leaves for certain.
+    /// The content that is guaranteed to survive a crash.
     durable: Vec<u8>,
-    /// What the process sees.
+    /// The content visible to the process, including unsynced writes.
     seen: Vec<u8>,
     unsynced: Vec<Op>,
-    /// Counts the lives of the process.
+    /// Incremented on each crash to invalidate open handles.
     life: u64,
-    /// The next sync fails, and by the rules of fsync nobody knows what it wrote.
+    /// Whether the next sync fails. As with fsync, the durable content is then undefined.
     sync_fails: bool,
 }
 
@@ -75,7 +76,7 @@ impl Disks {
         here.map(|(_, file)| file.clone()).collect()
     }
 
-    /// The process that had these files open is no more.
+    /// Simulates a crash of the process that has the files in `dir` open.
     pub fn crash(&self, dir: &Path, rng: &mut Rng) {
         for file in self.of(dir) {
             let mut file = lock(&file);
@@ -96,7 +97,7 @@ impl Disks {
         }
     }
 
-    /// The disk was replaced by an empty one.
+    /// Simulates replacing the disk with an empty one.
     pub fn wipe(&self, dir: &Path) {
         lock(&self.files).retain(|path, _| !path.starts_with(dir));
     }

@@ -1,11 +1,12 @@
-//! The Raft layer under faults: real coordinators' consensus, redb and tonic, on simulated hosts with
-//! simulated time, network and disks (turmoil). Clients propose and read all the while; after every
-//! run nothing acknowledged may be missing, doubled or out of order, and all members are the same.
+//! Tests the Raft layer under faults. The real consensus code, redb and tonic run on turmoil hosts
+//! with simulated time, network and disks. Clients propose and read continuously. After each run,
+//! no acknowledged entry may be missing, duplicated or reordered, and all members must have the
+//! same state.
 //!
-//! `SEEDS=500 cargo test --workspace --test turmoil` runs more than CI; `SEED=17 …` runs that one again. A seed fixes
-//! what happens to whom, message delays and what a crash leaves of unsynced writes. It does *not* fix every
-//! bit of a run: the consensus library draws its election timeouts itself, and blocking disk work runs
-//! on real threads. A failing seed usually, not always, fails again.
+//! `SEEDS=500 cargo test --workspace --test turmoil` runs more seeds than CI, and `SEED=17` replays
+//! one. A seed determines the faults, the message delays and which unsynced writes survive a crash.
+//! Runs are not fully deterministic, because the consensus library randomizes its election timeouts
+//! and blocking disk I/O uses real threads. A failing seed usually fails again, but not always.
 
 mod check;
 mod client;
@@ -25,7 +26,7 @@ use member::lock;
 use run::Run;
 use scenario::{POINTS, Scenario};
 
-/// Without SEEDS: every scenario has its turn, as the first or the second of a run.
+/// The default seeds, chosen so that every scenario runs at least once.
 const USUAL: [u64; 9] = [0, 1, 4, 8, 9, 11, 13, 14, 20];
 const THREADS: usize = 2;
 
@@ -42,7 +43,8 @@ fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
-/// Two scenarios; the second may begin before the first is mended.
+/// Runs the two scenarios of a seed. The second may start before the cluster has recovered from the
+/// first.
 fn one(seed: u64, total: &Mutex<Total>) {
     let started = Instant::now();
     let mut run = Run::new(seed);

@@ -1,4 +1,4 @@
-//! A coordinator's Raft layer on a simulated host: the real one, over simulated files and network.
+//! Runs the real Raft layer of a coordinator on a simulated host, with simulated files and network.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,12 +19,12 @@ use turmoil::net::{TcpListener, TcpStream};
 use crate::disk::Disks;
 
 pub const PORT: u16 = 7000;
-/// So small that every run compacts its log many times.
+/// Entries between snapshots. Small enough that every run compacts the Raft log many times.
 const SNAPSHOT_EVERY: u64 = 25;
-/// Longer than any run: the member is crashed while it waits.
+/// A stall that outlasts any run. The member is crashed during the stall.
 const FOR_EVER_MS: u64 = 3_600_000;
 
-/// What the test does at a fault point of a member.
+/// The action to inject when a member reaches a fault point.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Trap {
     Stall(u64),
@@ -32,23 +32,23 @@ pub enum Trap {
     Crash,
 }
 
-/// A running member, and the runtime of its host: what is asked of it runs there.
+/// A running member and its host's runtime, on which all calls to the member must run.
 #[derive(Clone)]
 pub struct Member {
     pub consensus: Consensus,
     pub handle: Handle,
 }
 
-/// What the members and the test share.
+/// State shared between the members and the test driver.
 pub struct World {
     pub dir: PathBuf,
     pub founders: Vec<String>,
     pub disks: Disks,
     pub running: Mutex<BTreeMap<String, Member>>,
     pub traps: Mutex<Vec<(String, Fault, Trap)>>,
-    /// Members that passed a point at which they are to crash.
+    /// Members that have reached a fault point at which they must crash.
     pub doomed: Mutex<Vec<String>>,
-    /// Points passed, for the coverage.
+    /// Number of times each fault point was reached, for coverage.
     pub passed: Mutex<BTreeMap<Fault, u64>>,
     pub struck: Mutex<Vec<(Fault, Trap)>>,
     pub wrong: Mutex<Vec<String>>,
@@ -116,7 +116,7 @@ impl World {
     }
 }
 
-/// The host's software, from start to crash.
+/// Runs a member on its host until the host crashes.
 pub async fn run(world: Arc<World>, name: String) -> turmoil::Result {
     let listener = TcpListener::bind(("0.0.0.0", PORT)).await?;
     let address = |name: &String| format!("{name}:{PORT}");

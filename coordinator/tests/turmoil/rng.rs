@@ -1,4 +1,4 @@
-//! Numbers from a seed (splitmix64).
+//! A seeded random number generator (SplitMix64).
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! One run: a cluster, its clients, a supervisor that starts again what ended, and the passing of
-//! simulated time.
+//! The driver of one simulation run. It creates the cluster and clients, advances simulated time,
+//! injects faults and restarts crashed members.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +18,8 @@ use crate::rng::Rng;
 
 const TICK: Duration = Duration::from_millis(2);
 const CLIENTS: u64 = 4;
-/// After a heal: leader leases, elections, keepalives of dead connections and a snapshot.
+/// Time allowed for recovery after faults stop. It covers leader leases, elections, keepalive
+/// timeouts and a snapshot transfer.
 const HEAL_DEADLINE: Duration = Duration::from_secs(40);
 
 pub struct Run {
@@ -27,9 +28,9 @@ pub struct Run {
     pub history: Arc<History>,
     pub rng: Rng,
     checker: Checker,
-    /// Every host there is.
+    /// Names of all coordinator hosts.
     pub hosts: Vec<String>,
-    /// Crashed ones, and when they start again (None: when told).
+    /// Crashed hosts and their restart times. `None` means that no restart is scheduled.
     down: BTreeMap<String, Option<Duration>>,
     steps: u64,
     pub restarts: u64,
@@ -101,7 +102,7 @@ impl Run {
         self.sim.elapsed()
     }
 
-    /// Lets time pass. Returns whether all clients have ended.
+    /// Advances simulated time. Returns true if all clients have finished.
     pub fn pass(&mut self, time: Duration) -> bool {
         let until = self.now() + time;
         let mut ended = false;
@@ -119,7 +120,7 @@ impl Run {
         ended
     }
 
-    /// Lets time pass until something is so.
+    /// Advances simulated time until the condition holds. Returns false on timeout.
     pub fn pass_until(
         &mut self,
         deadline: Duration,
@@ -135,7 +136,8 @@ impl Run {
         look(self)
     }
 
-    /// Ends who is doomed or has failed, and starts whoever's time has come.
+    /// Crashes members that have failed or reached a crash point, and restarts members that are
+    /// due.
     fn supervise(&mut self) {
         let doomed = std::mem::take(&mut *lock(&self.world.doomed));
         let failed = self.world.members().into_iter();
@@ -158,7 +160,7 @@ impl Run {
         }
     }
 
-    /// As by kill -9 and, for what wasn't synced, a power failure.
+    /// Crashes a host as in a power failure, so that unsynced writes may be lost.
     pub fn crash(&mut self, name: &str) {
         if self.down.contains_key(name) {
             return;
@@ -187,7 +189,7 @@ impl Run {
         }
     }
 
-    /// Its disk is replaced by an empty one. Only of a crashed member.
+    /// Replaces the disk of a crashed member with an empty one.
     pub fn wipe(&mut self, name: &str) {
         assert!(self.down.contains_key(name), "{name} runs");
         self.world.disks.wipe(&self.world.dir(name));
@@ -202,28 +204,28 @@ impl Run {
         all.filter(|host| *host != name).cloned().collect()
     }
 
-    /// Between one and all others: nothing gets through, either way.
+    /// Blocks all traffic to and from a host.
     pub fn cut(&mut self, name: &str) {
         for other in self.others(name) {
             self.sim.partition(name, other.as_str());
         }
     }
 
-    /// Nobody hears it.
+    /// Blocks all traffic from a host.
     pub fn mute(&mut self, name: &str) {
         for other in self.others(name) {
             self.sim.partition_oneway(name, other.as_str());
         }
     }
 
-    /// It hears nobody.
+    /// Blocks all traffic to a host.
     pub fn deafen(&mut self, name: &str) {
         for other in self.others(name) {
             self.sim.partition_oneway(other.as_str(), name);
         }
     }
 
-    /// Messages wait, and arrive late.
+    /// Buffers the messages of a host until they are released.
     pub fn hold(&mut self, name: &str) {
         for other in self.others(name) {
             self.sim.hold(name, other.as_str());
@@ -244,7 +246,7 @@ impl Run {
         }
     }
 
-    /// The name of the one that leads, or of anybody if nobody comes to.
+    /// Returns the leader's name, or a random host if no leader is elected within eight seconds.
     pub fn leader(&mut self) -> String {
         self.pass_until(Duration::from_secs(8), |run| run.world.leading().is_some());
         match self.world.leading() {
@@ -264,7 +266,7 @@ impl Run {
         self.rng.pick(&others).cloned().expect("the cluster has more than one host")
     }
 
-    /// Asks the leader for a change of the membership until it is done, for a while.
+    /// Requests a membership change from the leader, with retries. Returns false on timeout.
     pub fn change(&mut self, add: Option<&str>, remove: Option<&str>) -> bool {
         let until = self.now() + Duration::from_secs(15);
         while self.now() < until {
@@ -302,7 +304,8 @@ impl Run {
         false
     }
 
-    /// Everybody who belongs to the cluster, as its leader knows it.
+    /// Returns the cluster's members according to the leader, or `None` if there is no leader or a
+    /// member is down.
     fn belonging(&mut self) -> Option<Vec<(String, Member)>> {
         let (_, leader) = self.world.leading()?;
         let consensus = leader.consensus.clone();
@@ -323,8 +326,8 @@ impl Run {
         members.collect()
     }
 
-    /// Mends everything and waits until every member has what the leader has: no more than one disk
-    /// of three may be lost at a time.
+    /// Repairs the network, restarts all hosts and waits until every member has caught up. Required
+    /// before wiping a disk, because only one of three disks may be lost at a time.
     pub fn settle(&mut self) -> bool {
         self.mend_network();
         for name in self.down.keys().cloned().collect::<Vec<_>>() {
@@ -339,7 +342,8 @@ impl Run {
         })
     }
 
-    /// Faults end; everything must go on, come to the same, and have lost nothing.
+    /// Clears all faults and checks that the cluster makes progress, converges and has lost no
+    /// acknowledged entry.
     pub fn heal(&mut self) {
         lock(&self.world.traps).clear();
         for host in self.hosts.clone() {

@@ -1,4 +1,5 @@
-//! What befalls the cluster, one after the other.
+//! Fault scenarios of the Raft simulation: crashes, network partitions, disk faults and membership
+//! changes.
 
 use std::time::Duration;
 
@@ -114,7 +115,7 @@ fn late_messages(run: &mut Run) {
     wait(run, 200, 1_000);
 }
 
-/// The leader's disk stands still, for longer than the others are patient.
+/// Stalls the leader's disk, possibly beyond the election timeout.
 fn disk_stalls(run: &mut Run) {
     let leader = run.leader();
     for _ in 0..3 {
@@ -131,7 +132,7 @@ fn disk_stalls(run: &mut Run) {
     wait(run, 1_000, 3_000);
 }
 
-/// A point of the store, at someone who passes it.
+/// Arms a random storage fault point on a member and makes that member reach it.
 fn at_a_point(run: &mut Run, trap: Trap) {
     let point = *run.rng.pick(&POINTS).expect("there are points");
     let votes = matches!(point, Fault::RaftBeforeVote | Fault::RaftAfterVote);
@@ -165,7 +166,8 @@ fn sync_fails(run: &mut Run) {
     wait(run, 1_500, 3_000);
 }
 
-/// Away until its place in the log is gone: it needs a snapshot.
+/// Crashes a follower and waits until the entries that it lacks are purged, so that it needs a
+/// snapshot.
 fn fall_behind(run: &mut Run) -> String {
     let follower = run.follower();
     run.crash(&follower);
@@ -194,7 +196,7 @@ fn install_fails(run: &mut Run) {
     install(run, point, trap);
 }
 
-/// A member's disk is replaced; it is away meanwhile, shortly or long.
+/// Replaces a follower's disk with an empty one during an outage of random length.
 fn wipe(run: &mut Run) {
     if !run.settle() {
         return;
@@ -212,9 +214,9 @@ fn wipe(run: &mut Run) {
     wait(run, 1_000, 4_000);
 }
 
-/// A leader is cut off; its successor's entries are acknowledged by one other, which then loses its
-/// disk, and the successor goes. The old leader, which knows of nothing, finds the one that has
-/// forgotten everything.
+/// Isolates the leader and lets its successor commit entries with one follower. That follower then
+/// loses its disk and the successor crashes, so the outdated leader can reach only the wiped
+/// follower.
 fn wipe_under_old_leader(run: &mut Run) {
     if !run.settle() {
         return;
@@ -266,7 +268,7 @@ fn add_and_remove(run: &mut Run) {
     wait(run, 500, 1_500);
 }
 
-/// One that will not come back gives its place to another.
+/// Replaces a permanently failed member with a new one.
 fn replace(run: &mut Run) {
     let dead = run.follower();
     run.crash(&dead);

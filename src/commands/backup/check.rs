@@ -1,4 +1,5 @@
-//! `sterna backup check`: what of an archive is damaged, and what of it can still be restored.
+//! `sterna backup check`: reports damaged backups and the tables that can still be restored from
+//! them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -17,7 +18,7 @@ use crate::cli::{BackupCheckArgs, Global, Output};
 use crate::error::{self, Result};
 use crate::output;
 
-/// One backup and what was found.
+/// The result of checking one backup.
 struct Looked {
     name: String,
     parent: Option<String>,
@@ -58,12 +59,12 @@ pub async fn run(args: BackupCheckArgs, global: &Global) -> Result<u8> {
     let Some(failure) = refusal(&all, &args.archive) else {
         return Ok(0);
     };
-    // On stderr alone: the report on stdout holds it already.
+    // Print to stderr only, because the report on stdout already describes the damage.
     error::lines(&failure, crate::telemetry::color(global));
     Ok(failure.code.exit())
 }
 
-/// Every backup that has a manifest, readable or not.
+/// Returns the names of all backups that have a manifest, whether or not it is readable.
 async fn whole(archive: &Bucket) -> Result<Vec<String>> {
     let found = shelf::backups(archive)
         .await
@@ -78,7 +79,8 @@ async fn whole(archive: &Bucket) -> Result<Vec<String>> {
     Ok(found.map(|found| found.name).collect())
 }
 
-/// The backup and all that it goes on from, as far as they can be read; the full one first.
+/// Returns the names of a backup and its ancestors, oldest first, as far as their manifests are
+/// readable.
 async fn needed(archive: &Bucket, name: &str) -> Result<Vec<String>> {
     let mut names = vec![name.to_owned()];
     while let Some(last) = names.last()
@@ -107,7 +109,7 @@ async fn look(archive: &Bucket, name: String, depth: Depth) -> Result<Looked> {
     let found = check(&archive.within(&name), &manifest, depth).await;
     let found = found.map_err(|error| error.failure)?;
     let misfit = match &manifest.parent {
-        // What is wrong with that one itself is told beside it.
+        // An unreadable parent is reported in its own result.
         Some(parent) => { shelf::manifest(archive, parent).await.ok() }
             .and_then(|before| Some(format!("{name} {}", manifest.misfit(&before)?))),
         None => None,
@@ -127,7 +129,8 @@ async fn look(archive: &Bucket, name: String, depth: Depth) -> Result<Looked> {
     })
 }
 
-/// Another one may be well, so it is told of and the check goes on.
+/// Returns true if an error affects only one backup, so that the other backups can still be
+/// checked.
 fn is_of_the_backup(code: Code) -> bool {
     matches!(
         code,
@@ -136,12 +139,12 @@ fn is_of_the_backup(code: Code) -> bool {
 }
 
 impl Looked {
-    /// The tables that can still be restored, all of them where nothing is damaged.
+    /// Returns the tables that can still be restored from this backup.
     fn usable(&self) -> Vec<&str> {
         let Ok(checked) = &self.found else {
             return Vec::new();
         };
-        // The list of transactions is for moments between two backups alone.
+        // The transaction list is needed only for a point-in-time restore between two backups.
         let lost: BTreeSet<Option<&str>> = { checked.damages.iter() }
             .filter(|damage| !is_list(damage))
             .map(|damage| damage.table.as_deref())
@@ -153,7 +156,7 @@ impl Looked {
         names.filter(|name| !lost.contains(&Some(*name))).collect()
     }
 
-    /// What is wrong, in a line.
+    /// Summarizes the damage in one line.
     fn what(&self) -> String {
         let checked = match &self.found {
             Ok(checked) => checked,
@@ -170,7 +173,7 @@ impl Looked {
     }
 }
 
-/// Changes are worth nothing without what they are based on: what is lost of that is lost of them.
+/// Adds each backup's damage to the incremental backups that are based on it.
 fn spread(all: &mut [Looked]) {
     let mut before: BTreeMap<String, std::result::Result<Vec<Damage>, ()>> = BTreeMap::new();
     for looked in all.iter_mut() {
@@ -178,7 +181,7 @@ fn spread(all: &mut [Looked]) {
         if let Some((parent, checked)) = parent {
             match before.get(&parent) {
                 Some(Ok(damages)) => {
-                    // Each has a schema of its own.
+                    // Schema damage is not inherited, because each backup stores its own schema.
                     let rows = damages.iter().filter(|damage| damage.table.is_some());
                     checked.damages.extend(rows.cloned());
                 }
@@ -211,7 +214,7 @@ fn is_list(damage: &Damage) -> bool {
     damage.table.is_none() && damage.path.contains("changes/")
 }
 
-/// What an object was a part of.
+/// Names the table or other part of the backup to which a damaged file belongs.
 fn spoiled(damage: &Damage) -> &str {
     let of_all = if is_list(damage) {
         "the transaction list"
@@ -277,7 +280,8 @@ fn line(looked: &Looked) -> Value {
     line
 }
 
-/// Everything that is damaged in one error, with the ways that are left.
+/// Returns one error that lists all damage and the restore commands that still work, or `None` if
+/// there are backups and all are intact.
 fn refusal(all: &[Looked], url: &str) -> Option<Failure> {
     if all.is_empty() {
         let what = format!(
@@ -293,7 +297,7 @@ fn refusal(all: &[Looked], url: &str) -> Option<Failure> {
         Ok(_) => Code::ArchiveDamaged,
         Err(failure) => failure.code,
     };
-    // Damage weighs more than a backup that another version reads.
+    // Damage takes precedence over a backup that only needs a newer version of Sterna.
     let is_damage = |looked: &&&Looked| code_of(looked) == Code::ArchiveDamaged;
     let code = code_of(damaged.iter().find(is_damage).unwrap_or(first));
     let what: Vec<String> = damaged.iter().map(|looked| looked.what()).collect();
@@ -365,7 +369,7 @@ mod tests {
     fn without_its_schema_nothing_of_a_backup_is_left() {
         let mut all = [looked("a", None, &[None]), looked("b", Some("a"), &[None])];
         assert!(all[0].usable().is_empty());
-        // All but the moments in it.
+        // A damaged transaction list prevents only point-in-time restores.
         let Ok(found) = &mut all[1].found else {
             panic!("the backup has a check result");
         };

@@ -1,4 +1,5 @@
-//! `sterna backup list` and `show`.
+//! `sterna backup list` and `sterna backup show`: print the backups in an archive and the contents
+//! of one backup.
 
 use common::status::API_VERSION;
 use serde_json::{Value, json};
@@ -83,7 +84,7 @@ fn row(found: &Shelved) -> Vec<String> {
     cells
 }
 
-/// One word for people and scripts.
+/// Returns the name of a backup's state, as used in table and JSON output.
 fn state(state: &State) -> &'static str {
     match state {
         State::Whole(summary) if summary.parent.is_some() => "incremental",

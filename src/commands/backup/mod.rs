@@ -1,5 +1,7 @@
-//! `sterna backup`: the backups of an archive. Making one is a copy like any other; what is done with
-//! those that are there needs no job and no cluster.
+//! `sterna backup`: dispatches the backup subcommands.
+//!
+//! Creating a backup runs an ordinary copy job. The other subcommands access the archive directly
+//! and need no job or cluster.
 
 mod check;
 mod list;
@@ -22,12 +24,13 @@ use crate::error::Result;
 use crate::signals::Signals;
 use crate::{endpoint, job};
 
-/// What may be dropped at any moment: the next run goes on.
+/// A running subcommand that is safe to cancel at any point, because the next run completes its
+/// work.
 type Asked<'a> = Pin<Box<dyn Future<Output = Result<u8>> + 'a>>;
 
 pub async fn run(command: BackupCommand, global: &Global, mut signals: Signals) -> Result<u8> {
     let asked: Asked<'_> = match command {
-        // A job of its own, which stops cleanly.
+        // This runs a job, which handles signals itself in order to stop cleanly.
         BackupCommand::Create(args) => return create(*args, global, signals).await,
         BackupCommand::List(args) => Box::pin(list::list(args, global)),
         BackupCommand::Show(args) => Box::pin(list::show(args, global)),
@@ -47,7 +50,7 @@ async fn create(args: BackupCreateArgs, global: &Global, signals: Signals) -> Re
     Box::pin(clone::copy(args.clone, (spec, secrets), global, signals)).await
 }
 
-/// A URL that was given has to be an archive's.
+/// Returns a usage error if `url` is given but is not an archive URL.
 pub fn checked_archive(url: Option<&str>) -> Result<()> {
     let Some(url) = url.filter(|url| !is_archive(url)) else {
         return Ok(());
@@ -58,13 +61,14 @@ pub fn checked_archive(url: Option<&str>) -> Result<()> {
     Err(Failure::new(Code::Usage, what).fix(fix))
 }
 
-/// An archive that is read here.
+/// Opens an archive for direct access from this process.
 fn open(url: &str) -> Result<Bucket> {
     let (endpoint, secrets) = job::archive(url)?;
     Bucket::open(&endpoint, &secrets).map_err(|error| error.failure)
 }
 
-/// The manifest of the backup that is asked for, else of the newest whole one; with its folder and name.
+/// Returns the directory, name and manifest of the named backup or, by default, of the newest
+/// complete backup.
 async fn choose(archive: &Bucket, name: Option<&str>) -> Result<(Bucket, String, Manifest)> {
     let Some(name) = name else {
         let chosen = shelf::choose(archive).await;
@@ -76,7 +80,7 @@ async fn choose(archive: &Bucket, name: Option<&str>) -> Result<(Bucket, String,
     Ok((archive.within(name), name.to_owned(), manifest))
 }
 
-/// What can't be a backup's name is refused before anything is asked.
+/// Checks the syntax of a backup name without accessing the archive.
 pub fn checked_name(name: &str) -> Result<()> {
     if is_backup_name(name) {
         return Ok(());
@@ -86,7 +90,7 @@ pub fn checked_name(name: &str) -> Result<()> {
     Err(Failure::new(Code::NoSuchBackup, what))
 }
 
-/// The name of the backup that a job has made; None = it can't be found out.
+/// Returns the name of the backup that job `uid` created, or `None` if it cannot be determined.
 pub async fn made_by(target: &Endpoint, secrets: &Secrets, uid: &str) -> Option<String> {
     let archive = Bucket::open(target, secrets).ok()?;
     let names = archive.folders().await.ok()?;

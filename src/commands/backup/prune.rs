@@ -1,5 +1,7 @@
-//! `sterna backup prune`: which backups go by the rules, and what of unfinished ones nobody needs any
-//! more. Whole ones go the newest first, so that a chain is never without its beginning.
+//! `sterna backup prune`: removes expired backups, abandoned unfinished backups and stray files.
+//!
+//! Backups are removed newest first, so an interruption never leaves an incremental backup without
+//! its parent.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -22,18 +24,18 @@ use crate::error::Result;
 use crate::run::consent;
 use crate::{output, state_dir};
 
-/// The note that a backup was given up stays for so long, for a job that may still know of it.
+/// Time for which the marker of an abandoned backup is kept, in case its job still tries to resume.
 const NOTE_KEPT: Duration = Duration::from_secs(30 * 86_400);
 
-/// What is done with a backup.
+/// The action that pruning takes for one backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fate {
     Stays,
-    /// A whole one.
+    /// Delete a complete backup, or the expired marker of an abandoned one.
     Goes,
-    /// An unfinished one: nobody may finish it any more, and its objects go.
+    /// Mark an unfinished backup as abandoned, so that no job can finish it, and delete its files.
     GivenUp,
-    /// The rest of one that was given up before.
+    /// Delete the remaining files of a backup that was abandoned earlier.
     Swept,
 }
 
@@ -42,7 +44,7 @@ struct Decided {
     fate: Fate,
     why: String,
     bytes: u64,
-    /// Files that go from the folder of a whole one that stays.
+    /// Files to delete from a retained backup's directory because its manifest does not list them.
     strays: Vec<String>,
 }
 
@@ -85,7 +87,7 @@ pub async fn run(args: PruneArgs, global: &Global) -> Result<u8> {
     }
     confirm_minutes(&args, &decided).await?;
     if !args.dry_run {
-        // The newest first; the notes of those that were given up stay.
+        // Process the newest backup first. Newly abandoned backups keep their marker.
         for one in decided.iter().rev() {
             act(&archive, one, now).await?;
         }
@@ -128,7 +130,7 @@ fn keep(args: &PruneArgs) -> Keep {
     }
 }
 
-/// Jobs that can still finish a backup, by its name.
+/// Describes the jobs that can still resume an unfinished backup, keyed by backup name.
 async fn owners(found: &[Shelved], global: &Global) -> Result<BTreeMap<String, String>> {
     let is_open = |found: &&Shelved| matches!(found.state, State::Unfinished(_));
     let open: Vec<&str> = found
@@ -151,7 +153,7 @@ async fn owners(found: &[Shelved], global: &Global) -> Result<BTreeMap<String, S
         }
     }
     if global.cluster == [CLUSTER] {
-        // Nobody has named it.
+        // The user did not specify a cluster.
         return Ok(owners);
     }
     let client = Client::new(&global.cluster)?;
@@ -178,7 +180,7 @@ fn decide(
     now: Millis,
     unfinished_after: Duration,
 ) -> Vec<Decided> {
-    // One that can't be read may be based on any that is older.
+    // A backup with an unreadable manifest may be based on any older backup.
     let is_unreadable = |found: &&Shelved| matches!(found.state, State::Unreadable(_));
     let unreadable = found
         .iter()
@@ -229,7 +231,8 @@ fn decide(
     found.iter().map(one).collect()
 }
 
-/// One that no job is known of: whether it is written to is all there is to go by.
+/// Chooses the action for an unfinished backup without a known job, from the time of its last
+/// write.
 fn unfinished(name: &str, rest: &Remnant, now: Millis, patience_ms: u64) -> (Fate, String) {
     let written = rest.written.or_else(|| taken_at(name)).unwrap_or(now);
     let still = Duration::from_millis(now.since(written));
@@ -247,7 +250,8 @@ fn unfinished(name: &str, rest: &Remnant, now: Millis, patience_ms: u64) -> (Fat
     }
 }
 
-/// Whoever still writes to a whole backup, or tidies it, is left alone.
+/// Finds files in a complete backup's directory that its manifest does not list. Skips recent
+/// files, which another process may still be writing or cleaning up.
 async fn find_strays(
     archive: &Bucket,
     one: &mut Decided,
@@ -284,7 +288,7 @@ async fn act(archive: &Bucket, one: &Decided, now: Millis) -> Result<()> {
             Fate::Stays => archive.within(name).remove(one.strays.clone()).await,
             Fate::Goes => shelf::delete(archive, name).await,
             Fate::Swept => shelf::sweep(archive, name).await,
-            // Whoever finishes it in this moment has won.
+            // If a job finishes the backup concurrently, the backup is kept.
             Fate::GivenUp => {
                 if shelf::give_up(archive, name, now).await? {
                     shelf::sweep(archive, name).await

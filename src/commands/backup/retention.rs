@@ -1,7 +1,7 @@
-//! Which finished backups `prune` keeps.
+//! Determines which finished backups `sterna backup prune` keeps.
 //!
-//! The rules apply to each series (one source, one table selection) separately. Only intact backups count
-//! towards a rule, so neither a partial nor a damaged backup displaces a good one.
+//! The rules apply to each series (one source, one table selection) separately. Only intact backups
+//! count towards a rule, so neither a partial nor a damaged backup displaces a good one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,10 +14,10 @@ use worker::connector::archive::shelf::{self, Shelved, State, Summary};
 
 use crate::error::Result;
 
-/// Why each kept backup is kept, by name.
+/// The reasons for keeping each retained backup, by backup name.
 pub type Reasons = BTreeMap<String, Vec<String>>;
 
-/// Backups that replace each other.
+/// A group of backups of the same source and tables, in which newer backups replace older ones.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Series<'a> {
     Scoped(&'a Scope),
@@ -25,7 +25,7 @@ enum Series<'a> {
     Unscoped(&'a Option<String>, Option<&'a BTreeSet<String>>),
 }
 
-/// What is known about the backups of an archive.
+/// The backups in an archive, with the results of their integrity checks.
 pub struct Inventory<'a> {
     all: &'a [Shelved],
     finished: BTreeMap<&'a str, &'a Summary>,
@@ -88,7 +88,8 @@ impl<'a> Inventory<'a> {
         Ok(manifest)
     }
 
-    /// Backups that cannot be restored in full, because of their own files or those of their chain.
+    /// Returns the backups that cannot be fully restored, because they or their ancestors are
+    /// damaged or missing.
     pub fn unrestorable(&self) -> Vec<&'a str> {
         self.finished
             .keys()
@@ -158,7 +159,8 @@ impl<'a> Inventory<'a> {
         reasons
     }
 
-    /// For each backup to be removed, the chains of the next and the latest kept backup, or of `all` kept ones.
+    /// Returns the backups to verify before pruning: for each backup to be removed, the chains of
+    /// the next and the latest kept backup, or of every kept backup if `all` is set.
     fn replacements(&self, keep: &Keep, all: bool) -> BTreeSet<&'a str> {
         let reasons = self.reasons(keep);
         let mut replacements: BTreeSet<&'a str> = BTreeSet::new();
@@ -194,7 +196,8 @@ impl<'a> Inventory<'a> {
         all
     }
 
-    /// The backups that may displace a member of `series`, oldest first. Includes the members.
+    /// Returns the backups that may displace a member of `series`, oldest first. Includes the
+    /// members.
     fn rivals(&self, series: &Series<'_>) -> Vec<&'a str> {
         let covers = |name: &&str| {
             let source = &self.finished[name].source;
@@ -212,7 +215,7 @@ impl<'a> Inventory<'a> {
         self.finished.keys().copied().filter(covers).collect()
     }
 
-    /// The backup and its ancestors, up to the first missing one. A cycle is cut off.
+    /// Returns the backup and its ancestors, up to the first missing one. A cycle is cut off.
     fn chain(&self, name: &'a str) -> Vec<&'a str> {
         let parent = |name: &&'a str| self.finished.get(name).copied()?.parent.as_deref();
         std::iter::successors(Some(name), parent)

@@ -1,4 +1,5 @@
-//! `sterna backup create --since` and `--keep-log`: backups that go on from another, and those from which others do.
+//! Incremental backups: turns `--since` and `--keep-log` of `sterna backup create` into job
+//! options, and reports the result.
 
 use common::archive::{DataObject, Manifest};
 use common::change::{DriftMode, FollowMode};
@@ -12,13 +13,14 @@ use crate::cli::BackupCreateArgs;
 use crate::error::Result;
 use crate::{job, output};
 
-/// Makes what was asked for a part of the job.
+/// Applies `--since` or `--keep-log` to the job, resolving the parent backup in the archive.
 pub async fn add(args: &BackupCreateArgs, spec: &mut JobSpec, secrets: &Secrets) -> Result<()> {
     spec.chain = match &args.since {
         None if !args.keep_log => return Ok(()),
         None => Some(Chain::Begins),
         Some(asked) => {
-            // There are no rows to compare with: they are those of the backup before and the source's log.
+            // An incremental backup stores only changes from the source's change log, so it has no
+            // table rows to verify.
             spec.verify = VerifyMode::None;
             spec.drift = DriftMode::Stop;
             Some(Chain::Since(since(asked, spec, secrets).await?))
@@ -34,7 +36,7 @@ async fn since(asked: &str, spec: &JobSpec, secrets: &Secrets) -> Result<Since> 
     let found = async {
         let archive = Bucket::open(&spec.target, secrets)?;
         let name = match asked {
-            // As restic has it.
+            // The same keyword as in restic.
             "latest" => shelf::choice::in_series(&archive, &spec.backup_scope()).await?,
             name => name.to_owned(),
         };
@@ -64,13 +66,14 @@ async fn since(asked: &str, spec: &JobSpec, secrets: &Secrets) -> Result<Since> 
     })
 }
 
-/// What an incremental backup has come to, for people and for scripts.
+/// Summary of a finished incremental backup, as text and as JSON.
 pub struct Told {
     pub text: String,
     pub json: serde_json::Value,
 }
 
-/// None = it is no incremental one, or can't be read now.
+/// Builds the summary of the backup `name`. Returns `None` if the backup is not incremental or its
+/// manifest cannot be read.
 pub async fn told(spec: &JobSpec, secrets: &Secrets, name: &str) -> Option<Told> {
     let since = spec.since()?;
     let archive = Bucket::open(&spec.target, secrets).ok()?;

@@ -1,5 +1,6 @@
-//! The demo's cluster: coordinators and workers as child processes of this one, on the loopback.
-//! They end with this process, whatever ends it: their stdin is a pipe that it holds.
+//! Runs the demo's coordinators and workers as child processes on the loopback interface.
+//!
+//! The children exit when their stdin pipe closes, so they never outlive this process.
 
 use std::fs::File;
 use std::net::TcpListener;
@@ -16,19 +17,19 @@ use crate::error::{Result, io};
 
 const START_DEADLINE: Duration = Duration::from_secs(20);
 
-/// One child process.
+/// A coordinator or worker process of the demo.
 pub struct Member {
     pub name: String,
     child: Child,
-    /// Kept open: a child that writes into a closed pipe would end.
+    /// The child's stdout, kept open because writing to a closed pipe would terminate the child.
     _stdout: BufReader<ChildStdout>,
 }
 
-/// The processes that are still alive.
+/// The demo's running coordinator and worker processes.
 pub struct Cluster {
     pub coordinators: Vec<Member>,
     pub workers: Vec<Member>,
-    /// Of all coordinators, the dead ones too.
+    /// Addresses of all coordinators, including killed ones.
     pub addresses: Vec<String>,
 }
 
@@ -46,7 +47,7 @@ impl Cluster {
             let name = format!("c{}", at + 1);
             let data = dir.join(&name);
             let data = data.display().to_string();
-            // A lease of a second: on one machine nothing is slow enough to need more.
+            // A short lease is sufficient on a single machine.
             let args = [
                 "coordinator",
                 "--name",
@@ -77,7 +78,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// kill -9.
+    /// Kills the named process with SIGKILL.
     pub async fn kill(&mut self, name: &str) -> Result<()> {
         for members in [&mut self.coordinators, &mut self.workers] {
             let Some(at) = members.iter().position(|member| member.name == name) else {
@@ -90,7 +91,7 @@ impl Cluster {
         Err(Failure::new(Code::Internal, what))
     }
 
-    /// Kills what is left and waits for it.
+    /// Kills all remaining processes and waits for them to exit.
     pub async fn end(&mut self) {
         for member in self.workers.iter_mut().chain(&mut self.coordinators) {
             if let Err(error) = member.child.kill().await {
@@ -112,7 +113,8 @@ fn spawn(name: &str, args: &[&str], dir: &Path) -> Result<Member> {
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(log)
-        // Ctrl-C in the terminal is for the demo, which then ends its children.
+        // Use a separate process group, so that Ctrl-C reaches only the demo, which then kills its
+        // children.
         .process_group(0)
         .kill_on_drop(true)
         .spawn()
@@ -143,7 +145,8 @@ fn log_of(dir: &Path, name: &str) -> PathBuf {
     dir.join(format!("{name}.log"))
 }
 
-/// Ports that were free a moment ago. Held together, so that they differ.
+/// Returns `n` loopback addresses with currently free ports. All are bound at once, so that they
+/// are distinct.
 fn free_addresses(n: usize) -> Result<Vec<String>> {
     let failed = |error| io(Code::Internal, "no free port on 127.0.0.1", &error);
     let listeners: std::io::Result<Vec<TcpListener>> =

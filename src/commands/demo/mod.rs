@@ -1,5 +1,8 @@
-//! `sterna demo`: sample data, a cluster of processes, two kills in the middle of the copy, and a
-//! proof of the result that shares no code with the copier. Exit 0 only if source = target.
+//! `sterna demo`: copies sample data on a local cluster, and kills a worker and the leader during
+//! the copy.
+//!
+//! The result is verified by code that is independent of the copy code. The exit status is 0 only
+//! if source and target match.
 
 mod cluster;
 
@@ -25,10 +28,10 @@ use cluster::Cluster;
 const JOB: &str = "demo";
 const POLL: Duration = Duration::from_millis(40);
 const DEADLINE: Duration = Duration::from_secs(600);
-/// Of the partitions, in percent, when each kill happens.
+/// Percentage of committed partitions at which the worker and the leader are killed.
 const KILL_WORKER_AT: u32 = 15;
 const KILL_LEADER_AT: u32 = 45;
-/// The exit status of a proof that failed.
+/// Exit status when source and target differ.
 const NOT_EQUAL: u8 = 22;
 
 pub async fn run(args: DemoArgs, global: &Global, mut signals: Signals) -> Result<u8> {
@@ -50,7 +53,7 @@ pub async fn run(args: DemoArgs, global: &Global, mut signals: Signals) -> Resul
             &format!("databases and logs are in {}", dir.display()),
         );
     } else {
-        // What can't be removed is in the system's folder for such things.
+        // Ignore errors: any leftovers are in the system's temporary directory.
         drop(std::fs::remove_dir_all(&dir));
     }
     result
@@ -62,7 +65,7 @@ struct Demo {
     quiet: bool,
 }
 
-/// What happened on the way.
+/// The processes that the demo killed, and the time that the leader failover took.
 #[derive(Default)]
 struct Story {
     worker: Option<String>,
@@ -108,7 +111,7 @@ impl Demo {
             password: None,
         };
         let mut spec = JobSpec::new(JOB, endpoint(source), endpoint(target));
-        // Small, so that there is something to lose and to find again.
+        // Use small partitions, so that some are in flight when a process is killed.
         spec.partition_bytes = 256 << 10;
         spec.bucket_bytes = 64 << 10;
         spec.split_bytes_min = 128 << 10;
@@ -137,7 +140,7 @@ impl Demo {
         Err(Failure::new(Code::TimedOut, what))
     }
 
-    /// Kills what is next to be killed, if its moment has come.
+    /// Kills a busy worker or the leader once the copy has progressed far enough.
     async fn disturb(
         &self,
         client: &Client,
@@ -244,7 +247,8 @@ fn phase_line(status: &JobStatus) -> String {
     }
 }
 
-/// Who leads now; not `dead`, which others may still take for the leader.
+/// Waits for a leader and returns its name. Ignores the killed coordinator `dead`, which may still
+/// be listed as the leader.
 async fn leader(client: &Client, dead: Option<&str>) -> Result<String> {
     let deadline = Instant::now() + Duration::from_secs(30);
     loop {

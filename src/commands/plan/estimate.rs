@@ -1,4 +1,4 @@
-//! How long a job may take: a guess, and said to be one.
+//! A rough estimate of a job's size and duration, for `sterna plan`.
 
 use std::time::Duration;
 
@@ -6,16 +6,16 @@ use common::plan::Plan;
 
 use crate::output;
 
-/// Bytes moved in a second, everything included (reading, loading, indexes, reading back), on a busy
-/// machine of two cores that ran both databases too: 44 bytes a row from MariaDB to MariaDB, and 4 kB a
-/// row from SQLite to SQLite (release build, 22 November 2026).
+/// Lowest and highest end-to-end throughput, including indexing and verification. Measured on a
+/// busy two-core machine that also ran both databases: 44-byte rows between MariaDB servers, and 4
+/// kB rows between SQLite files (release build, 22 November 2026).
 const SLOW_BYTES: f64 = 3e6;
 const FAST_BYTES: f64 = 50e6;
-/// Connecting, creating, looking at both ends; each table costs a few statements more.
+/// Fixed overhead of connecting, inspecting and creating, per job and per table.
 const START_SECONDS: f64 = 0.5;
 const TABLE_SECONDS: f64 = 0.02;
 
-/// The guess.
+/// The estimated size of a job and the range of its expected duration.
 pub struct Estimate {
     pub rows: u64,
     pub bytes: u64,
@@ -41,7 +41,7 @@ impl Estimate {
         }
     }
 
-    /// What the guess rests on.
+    /// Describes the assumptions behind the estimate.
     pub fn assumption() -> String {
         format!(
             "rough estimate: assumes {} to {} per second, as measured with narrow and wide \

@@ -1,5 +1,7 @@
-//! A plan, and everything that is in its way at once. Where the job would be refused, as much as
-//! can be planned is planned all the same: first as if every loss were accepted, then table by table.
+//! Builds the result of `sterna plan`: the plan and all of its blocking problems.
+//!
+//! If the job would be refused, a partial plan is built instead, first by assuming that every loss
+//! is accepted, then by leaving out the tables that cannot be planned.
 
 use common::change::FollowMode;
 use common::check::Check;
@@ -11,24 +13,23 @@ use common::plan::{Plan, TablePlan, not_carried, plan};
 use common::schema::{Catalog, InspectedTable};
 use worker::preview::Preview;
 
-/// Plans are compared by nobody: any seed shows the same cuts.
+/// Seed for planning. The displayed table splits are the same for any seed.
 const SEED: u64 = 0;
 
-/// What a plan came to.
+/// A plan with its problems, warnings and DDL, ready to be printed.
 pub struct Outcome {
-    /// What could be planned; with `problems` it is not what a job would do, because a job would
-    /// be refused.
+    /// The plan. If there are `problems`, it may be partial, and a real job would be refused.
     pub plan: Option<Plan>,
     pub problems: Vec<Failure>,
-    /// The checks that warn.
+    /// Preflight checks that produced a warning.
     pub warnings: Vec<Check>,
-    /// Of the source, left behind: a line each.
+    /// One note for each source object or property that will not be migrated.
     pub not_carried: Vec<String>,
-    /// Acceptances of the job that no column needs: a name may be wrong.
+    /// Notes about `--accept` entries that no column needs, which may be misspelled.
     pub idle: Vec<String>,
-    /// Tables of the source that can't be planned, for whatever the problems say.
+    /// Source tables that could not be planned because of the `problems`.
     pub unplanned: Vec<String>,
-    /// What should be known before applications are led to the target, and perhaps back.
+    /// The check of whether reverse replication will work after a cutover.
     pub way_back: Option<Check>,
     pub ddl: Vec<String>,
 }
@@ -74,14 +75,15 @@ impl Outcome {
         }
     }
 
-    /// Notes of the plan that don't say that something is left behind.
+    /// Returns the plan's notes, except those about objects that are not migrated.
     pub fn notes(&self) -> Vec<&str> {
         let notes = self.plan.iter().flat_map(|plan| &plan.notes);
         let others = notes.filter(|note| !self.not_carried.contains(note));
         others.chain(&self.idle).map(String::as_str).collect()
     }
 
-    /// All problems as one error; the first one's code.
+    /// Combines all problems into one error with the code of the first. Returns `None` if there are
+    /// no problems.
     pub fn refusal(&self) -> Option<Failure> {
         let (first, others) = self.problems.split_first()?;
         if others.is_empty() {
@@ -102,7 +104,8 @@ impl Outcome {
     }
 }
 
-/// Where rows travel as they are there is nothing to say.
+/// Checks reverse replication for a CDC job that converts or transforms rows. Returns `None` if
+/// rows are copied unchanged.
 fn way_back_of(plan: &Plan, spec: &JobSpec) -> Option<Check> {
     let asked = plan.follow == FollowMode::Live && spec.cutover.reverse;
     let ends = [&plan.source, &plan.target];
@@ -131,8 +134,8 @@ fn idle(plan: Option<&Plan>, spec: &JobSpec) -> Vec<String> {
     .collect()
 }
 
-/// As much of the plan as there would be if every loss were accepted, with the acceptances that
-/// there really are.
+/// Plans as much as possible by assuming that every loss is accepted, then marks only the losses
+/// that the job really accepts.
 fn what_can_be(catalog: Catalog, spec: &JobSpec, slots: u32) -> Option<Plan> {
     let lenient = spec.accepting_all();
     let all = plan(catalog.clone(), &lenient, SEED, slots).ok();
@@ -150,7 +153,8 @@ fn what_can_be(catalog: Catalog, spec: &JobSpec, slots: u32) -> Option<Plan> {
     Some(found)
 }
 
-/// The source's names of the columns that the verdicts are about; a computed column's own.
+/// Returns the source column name for each of the table's column mappings. Computed columns keep
+/// their own name.
 pub fn source_names(table: &TablePlan) -> Vec<String> {
     let source = |name: &String| {
         let behind = table.rule.as_ref().and_then(|rule| rule.behind(name));
@@ -160,7 +164,7 @@ pub fn source_names(table: &TablePlan) -> Vec<String> {
     columns.map(|verdict| source(&verdict.column)).collect()
 }
 
-/// The tables that can be planned by themselves, each under its own rule.
+/// Plans only the tables that can be planned individually, each with its own transformation rule.
 fn table_by_table(mut catalog: Catalog, spec: &JobSpec, slots: u32) -> Option<Plan> {
     let tables = std::mem::take(&mut catalog.tables);
     let ruled = |tables: &[InspectedTable]| {

@@ -1,4 +1,4 @@
-//! A plan as JSON. The shape is stable within one `api_version`: keys are added, never taken away.
+//! JSON output of `sterna plan`. Within one `api_version`, keys may be added but are never removed.
 
 use common::cut::Cut;
 use common::fidelity::ColumnVerdict;

@@ -1,4 +1,5 @@
-//! A plan for people: as wide as the terminal, what needs attention in full, the rest in numbers.
+//! Text output of `sterna plan`, wrapped to the terminal width. Items that need attention are
+//! listed in full, and the rest are counted.
 
 use common::change::FollowMode;
 use common::check::Check;
@@ -13,10 +14,10 @@ use super::outcome::{Outcome, source_names};
 use crate::notes;
 use crate::output;
 
-/// Names and types wider than this don't widen their column of the list.
+/// Maximum padded width of the name and type columns. Longer values do not widen the list.
 const COLUMN_MAX: usize = 36;
 
-/// Everything there is to say.
+/// Renders the complete plan as text.
 pub fn text(outcome: &Outcome, spec: &JobSpec, all_columns: bool) -> String {
     let mut page = Page::new(output::width());
     match &outcome.plan {
@@ -72,7 +73,7 @@ pub fn text(outcome: &Outcome, spec: &JobSpec, all_columns: bool) -> String {
     page.lines.join("\n")
 }
 
-/// The statements as a script.
+/// Renders the plan's DDL statements as an SQL script.
 pub fn ddl(outcome: &Outcome) -> String {
     let ended = |statement: &String| match statement.trim_end() {
         done if done.ends_with(';') => done.to_owned(),
@@ -87,7 +88,7 @@ fn end(endpoint: &Endpoint, facts: &EndpointFacts) -> String {
     format!("{}  ({engine} {})", endpoint.url, facts.version)
 }
 
-/// What becomes of rows that are written while the job runs.
+/// Describes how the job handles changes made on the source during the copy.
 fn changes(plan: &Plan) -> &'static str {
     match plan.follow {
         _ if plan.snapshot => "snapshot mode: the copy is consistent but does not include later changes",
@@ -97,7 +98,7 @@ fn changes(plan: &Plan) -> &'static str {
     }
 }
 
-/// What two-phase commit means at this target.
+/// Describes how two-phase commit works on this target.
 fn transactions(target: &EndpointFacts) -> String {
     if target.durable_prepare {
         return "prepared transactions survive a worker crash or a server restart".to_owned();
@@ -135,7 +136,8 @@ fn tables(plan: &Plan, spec: &JobSpec) -> String {
     output::table(&headers, rows.collect())
 }
 
-/// How many columns are how well kept, the ones that are worth a look, and what may be lost.
+/// Appends the column section: counts by mapping class, the columns that are not exact (or all),
+/// and the possible losses.
 fn columns(plan: &Plan, all: bool, page: &mut Page) {
     let verdicts = || plan.tables.iter().flat_map(|table| &table.columns);
     let total = verdicts().count();
@@ -199,7 +201,7 @@ fn columns(plan: &Plan, all: bool, page: &mut Page) {
     }
 }
 
-/// One column as it is listed.
+/// The formatted type mapping of one column.
 struct Line {
     name: String,
     types: String,
@@ -260,7 +262,7 @@ fn estimate(estimate: &Estimate, page: &mut Page) {
     page.item("estimate", &text);
 }
 
-/// Lines no wider than the terminal, as far as words allow.
+/// Text output that is word-wrapped to the terminal width.
 struct Page {
     width: usize,
     lines: Vec<String>,
@@ -299,7 +301,8 @@ impl Page {
         self.fill(" ".repeat(indent), indent + 2, text);
     }
 
-    /// Words after `line`, what doesn't fit below and indented. Spaces within a line are kept.
+    /// Appends `text` after the prefix `line`, wrapping onto lines indented by `indent`. Preserves
+    /// spaces within a line.
     fn fill(&mut self, mut line: String, indent: usize, text: &str) {
         let mut is_empty = true;
         for word in text.split(' ') {

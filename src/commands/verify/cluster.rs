@@ -1,4 +1,5 @@
-//! `sterna verify -j JOB`: what a job of the cluster copied, compared by the cluster's workers.
+//! `sterna verify -j JOB`: submits a verification of a cluster job's tables and waits for the
+//! result.
 
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ use crate::progress::Progress;
 use crate::signals::{Signals, Stop};
 
 const POLL: Duration = Duration::from_millis(200);
-/// Names that others take at the same moment.
+/// Number of job names to try, in case other clients submit verifications concurrently.
 const NAMES_TRIED: usize = 8;
 const NAME_MAX: usize = 64;
 
@@ -42,7 +43,7 @@ pub async fn run(args: &VerifyArgs, global: &Global, mut signals: Signals) -> Re
     }
 }
 
-/// Begins the comparison, or finds the one that is going on, and waits for its end.
+/// Submits the verification job, or finds the one already running, and waits for it to end.
 async fn compare(
     client: &Client,
     name: &str,
@@ -52,7 +53,7 @@ async fn compare(
 ) -> Result<(JobStatus, JobSpec)> {
     let (of, spec) = (client.job(name).await?, client.spec(name).await?);
     let spec = match &spec.purpose {
-        // Its report once more.
+        // The named job is itself a verification, so show its report again.
         Purpose::Verify(_) => spec,
         Purpose::Migrate | Purpose::Repair(_) => {
             let led = of.phase == Phase::CutOver;
@@ -70,7 +71,8 @@ async fn compare(
     Ok((status, spec))
 }
 
-/// Of a job that was cut over: the stream that goes from where applications write to the other side.
+/// Returns the status of the reverse replication job of a job that was cut over, and the options
+/// for comparing the active side with the inactive side.
 async fn side_that_is_fed(client: &Client, of: &JobStatus) -> Result<(JobStatus, JobSpec)> {
     let cutover = of.cutover.as_ref();
     let Some(stream) = cutover.and_then(|cutover| cutover.reverse.as_ref()) else {
@@ -92,7 +94,8 @@ async fn side_that_is_fed(client: &Client, of: &JobStatus) -> Result<(JobStatus,
     Ok((fed, spec))
 }
 
-/// The comparison of what the job `of` copied.
+/// Builds the verification job for the tables of job `of`. Fails if that job is still copying or
+/// its replication is paused.
 fn derived(of: &JobStatus, spec: JobSpec, args: &VerifyArgs, led: bool) -> Result<JobSpec> {
     let following = of.phase == Phase::Following;
     if !following && !of.phase.is_ended() {
@@ -117,7 +120,7 @@ fn derived(of: &JobStatus, spec: JobSpec, args: &VerifyArgs, led: bool) -> Resul
     Ok(spec)
 }
 
-/// Submits it as NAME-verify-N; the same command again finds what it has begun.
+/// Submits the verification as `NAME-verify-N`, unless an identical one is already running.
 async fn begin(
     client: &Client,
     of: &str,
@@ -153,7 +156,7 @@ async fn begin(
     Err(Failure::new(Code::JobExists, what))
 }
 
-/// `shop-verify-3`, within what a name may have.
+/// Returns a name such as `shop-verify-3`, shortening the job name to fit the length limit.
 fn numbered(of: &str, number: u64) -> String {
     let tail = format!("-verify-{number}");
     // Names are ASCII.
@@ -161,7 +164,8 @@ fn numbered(of: &str, number: u64) -> String {
     format!("{head}{tail}")
 }
 
-/// The highest number among `names`; 0 = none.
+/// Returns the highest N among the names of the form `NAME-verify-N` for job `of`, or 0 if there is
+/// none.
 fn last_number(of: &str, names: &[&str]) -> u64 {
     let number = |name: &&str| {
         let number = name.rsplit_once("-verify-")?.1.parse::<u64>().ok()?;
@@ -186,7 +190,7 @@ async fn watch(
                     return Ok(status);
                 }
             }
-            // A cluster that was there may be electing a leader or restarting.
+            // The cluster was reachable before, so it may be electing a leader or restarting.
             Err(failure) if lost(&failure) => {}
             Err(failure) => return Err(failure),
         }
@@ -199,7 +203,8 @@ async fn watch(
     }
 }
 
-/// The cluster goes on: says how to see its end, and how to end it.
+/// Reports, after a signal, that the job continues on the cluster and how to wait for it or cancel
+/// it. Returns the exit status.
 fn left(name: &str, stop: Stop, global: &Global) -> u8 {
     let failure = Failure::new(Code::Interrupted, format!("job {name} continues to run on the cluster"))
         .fix(format!("to wait for the result: sterna verify -j {name}"))

@@ -1,4 +1,4 @@
-//! What verify makes of its arguments.
+//! Tests of the argument handling of `sterna verify`.
 
 use clap::Parser;
 

@@ -1,4 +1,4 @@
-//! What a second run does about the first one's job.
+//! Tests of how a new run handles the job of a previous run.
 
 use common::change::DriftMode;
 use common::id::{JobId, Millis};
@@ -119,7 +119,7 @@ fn other_options_never_touch_a_half_done_target_unasked() {
     assert_eq!(anew, Next::Replace);
 }
 
-/// The command of the first time once more.
+/// Returns the action chosen when the original command is run again unchanged.
 fn again(before: &JobStatus, mode: TargetMode) -> Next {
     decide(Some(before), Some(&spec(mode)), &spec(mode))
 }
@@ -131,10 +131,10 @@ fn options_that_changed_are_given_to_the_job() {
     let mut now = spec(TargetMode::Recreate);
     now.drift = DriftMode::Apply;
     assert_eq!(decide(Some(&half), Some(&first), &now), Next::Amend);
-    // What was done to tables that were there needn't be said again.
+    // `--target-mode` does not have to be repeated.
     let short = spec(TargetMode::RequireEmpty);
     assert_eq!(decide(Some(&half), Some(&first), &short), Next::Resume);
-    // To drop them is only now asked for.
+    // Adding `--target-mode recreate` starts over.
     assert_eq!(decide(Some(&half), Some(&short), &now), Next::Replace);
 }
 

@@ -1,5 +1,5 @@
-//! An application that writes at one side all the time, whoever has the authority. What it was allowed to
-//! do, and when, is all that the judgement knows.
+//! A simulated application that keeps writing to one side, whether or not that side is active. The
+//! tests rely only on its record of accepted and rejected writes and their times.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
@@ -12,48 +12,48 @@ use crate::harness::lab::Database;
 use crate::harness::wait::{pause, secs, until};
 
 const PACE: Duration = Duration::from_millis(15);
-/// The words of a closed gate.
+/// Text of the error that a write block raises.
 const REFUSAL: &str = "Sterna moves this database";
 
-/// What it does.
+/// Current activity of a simulated application.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Does {
     Nothing,
-    /// Takes back what it wrote: of a side that isn't guarded yet only Sterna may make something.
+    /// Writes and rolls back, because only Sterna may change a target that has no write block yet.
     Tries,
     Writes,
 }
 
-/// A transaction that was committed, or taken back.
+/// Timing of an accepted write transaction, whether committed or rolled back.
 #[derive(Clone, Copy, Debug)]
 pub struct Written {
-    /// Its first change was accepted.
+    /// Time when the first write was accepted.
     pub allowed: Instant,
-    /// Its end was asked for: till then the change stood.
+    /// Time when COMMIT or ROLLBACK was requested. The write was pending at least until then.
     pub ending: Instant,
 }
 
 #[derive(Default)]
 struct Seen {
     written: Vec<Written>,
-    /// Began then, and was refused.
+    /// Start times of the transactions that the write block rejected.
     refused: Vec<Instant>,
-    /// Numbers of rows that are committed.
+    /// Sequence numbers of the committed rows.
     rows: Vec<u64>,
-    /// Errors that no cutover may bring about.
+    /// Errors that a cutover must never cause.
     wrong: Vec<String>,
 }
 
 struct Shared {
     does: AtomicU8,
-    /// It is between two transactions, and has nothing to do.
+    /// Whether the application is idle, with no open transaction.
     rests: AtomicBool,
     next: AtomicU64,
     seen: Mutex<Seen>,
 }
 
-/// See the module.
+/// Handle to a background task that writes to one database.
 pub struct Application {
     shared: Arc<Shared>,
     task: JoinHandle<()>,
@@ -66,7 +66,8 @@ impl Drop for Application {
 }
 
 impl Application {
-    /// `side` tells its rows from the other one's.
+    /// Starts an idle application. `side` tags its rows to distinguish them from the other
+    /// application's.
     pub fn start(side: char, database: &Database) -> Application {
         let shared = Arc::new(Shared {
             does: AtomicU8::new(Does::Nothing as u8),
@@ -78,7 +79,7 @@ impl Application {
         Application { shared, task }
     }
 
-    /// Returns when it does that, and nothing else any more.
+    /// Changes the write mode. For `Nothing`, waits until the application is idle.
     pub async fn set(&self, does: Does) {
         self.shared.rests.store(false, SeqCst);
         self.shared.does.store(does as u8, SeqCst);
@@ -90,7 +91,7 @@ impl Application {
         }
     }
 
-    /// Until it was refused, or (`may`) has written, by an attempt that began after now.
+    /// Waits for a new write to be accepted (if `may` is true) or rejected (if it is false).
     pub async fn until_told(&self, may: bool) {
         let now = Instant::now();
         let what = if may {
@@ -110,7 +111,8 @@ impl Application {
         .await;
     }
 
-    /// What it wrote since then. `guarded` = only after it was refused once.
+    /// Returns the writes accepted after `since`. With `guarded`, returns only those after the
+    /// first rejection.
     pub fn written_since(&self, since: Instant, guarded: bool) -> Vec<Written> {
         let seen = self.shared.seen.lock().expect("never held across a panic");
         let refused = seen.refused.iter().find(|began| **began >= since);
@@ -123,7 +125,7 @@ impl Application {
         all.copied().collect()
     }
 
-    /// Its rows that are committed, in their order.
+    /// Returns the numbers of the committed rows in order. Panics if an unexpected error occurred.
     pub fn rows(&self) -> Vec<u64> {
         let seen = self.shared.seen.lock().expect("never held across a panic");
         assert!(seen.wrong.is_empty(), "{:#?}", seen.wrong);
@@ -160,7 +162,7 @@ async fn work(side: char, database: Database, shared: Arc<Shared>) {
 }
 
 impl Shared {
-    /// False: it came to nothing.
+    /// Records the result of a transaction and returns whether it succeeded.
     fn note(&self, began: Instant, told: Result<Written, String>, row: Option<u64>) -> bool {
         let mut seen = self.seen.lock().expect("never held across a panic");
         let is_written = told.is_ok();
@@ -170,18 +172,18 @@ impl Shared {
                 seen.rows.extend(row);
             }
             Err(said) if said.contains(REFUSAL) => seen.refused.push(began),
-            // A number that was given out already, or a table that isn't there.
+            // A generated id was reused, or a table is missing.
             Err(said) if said.contains("uplicate") || said.contains("exist") => {
                 seen.wrong.push(said);
             }
-            // The server is gone, or gave it up for another.
+            // The server is down, or aborted the transaction in favor of another.
             Err(_) => {}
         }
         is_written
     }
 }
 
-/// A row of its own, whose number the database gives, and a change of one that all have in common.
+/// Commits a transaction that inserts a row with a generated id and increments a shared counter.
 async fn write(session: &mut Holder, side: char, n: u64) -> Result<Written, String> {
     session.run("BEGIN").await?;
     let row = format!("INSERT INTO entry (side, n) VALUES ('{side}', {n})");

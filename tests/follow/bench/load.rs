@@ -1,6 +1,6 @@
-//! The write load of the figures: transactions of four row changes (an update that changes an
-//! index, one that doesn't, a delete and an insert of the same key), as sysbench's oltp_write_only
-//! makes them, by a few sessions at once; and a beat that says when it was made.
+//! Write load for the CDC benchmarks, modeled on sysbench's `oltp_write_only`. Several sessions run
+//! transactions of four row changes: an indexed update, a non-indexed update, and a delete and
+//! insert of one key. Timestamped heartbeat rows measure lag.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -16,7 +16,8 @@ const SESSIONS: u64 = 8;
 const FILL: &str = "INSERT INTO sbtest1 SELECT a.id * 1000 + b.id + 1, a.id * 7 + b.id, \
                     lpad('', 119, 'c'), lpad('', 59, 'p') FROM acct a, acct b WHERE a.id < 100";
 
-/// Beside the workload's own, of which one is needed to fill them.
+/// Returns the statements that create the benchmark tables. They are filled from the standard
+/// workload's `acct` table, which must exist.
 pub fn tables(_: &Database) -> Vec<&'static str> {
     vec![
         "CREATE TABLE sbtest1 (id int PRIMARY KEY, k int NOT NULL, c char(120) NOT NULL, \
@@ -30,7 +31,7 @@ pub fn tables(_: &Database) -> Vec<&'static str> {
 
 pub struct Load {
     source: Database,
-    /// Begun so far; what a run's sessions are known by.
+    /// Number of runs started, used to give each run's sessions unique numbers.
     runs: AtomicU64,
 }
 
@@ -40,7 +41,7 @@ fn now_ms() -> i64 {
 }
 
 impl Load {
-    /// `first_run` is the number of runs that its tables have seen.
+    /// Creates a load for tables on which `first_run` runs have already been made.
     pub fn new(source: &Database, first_run: u64) -> Load {
         Load {
             source: source.clone(),
@@ -48,7 +49,8 @@ impl Load {
         }
     }
 
-    /// Writes so many transactions, at most `rate` a second in all; how long it took.
+    /// Runs `transactions` transactions, at most `rate` per second in total, and returns the
+    /// elapsed time.
     pub async fn run(&self, transactions: u64, rate: Option<f64>) -> Duration {
         let started = Instant::now();
         let run = self.runs.fetch_add(1, Ordering::SeqCst);
@@ -65,7 +67,8 @@ impl Load {
         started.elapsed()
     }
 
-    /// Transactions of the load that a database has; None = it doesn't answer.
+    /// Returns the number of load transactions recorded in `database`, or `None` if the query
+    /// fails.
     pub async fn seen_at(&self, database: &Database) -> Option<u64> {
         let mut link = Link::open(database).await.ok()?;
         let sum = link
@@ -76,7 +79,7 @@ impl Load {
         u64::try_from(sum[0][0]).ok()
     }
 
-    /// The load at `rate` for so long, with beats beside it.
+    /// Runs the load at `rate` for `time` while also inserting heartbeat rows.
     pub async fn beats(&self, rate: f64, time: Duration) {
         let transactions = (rate * time.as_secs_f64()) as u64;
         let mut beats = JoinSet::new();
@@ -94,7 +97,7 @@ impl Load {
     }
 }
 
-/// How old the newest beat is that the target shows, in milliseconds.
+/// Returns the age of the target's newest heartbeat row, in milliseconds.
 pub async fn behind(target: &mut Link) -> Option<f64> {
     crate::harness::wait::pause(Duration::from_millis(25)).await;
     let newest = target
@@ -104,7 +107,7 @@ pub async fn behind(target: &mut Link) -> Option<f64> {
     (newest > 0).then(|| (now_ms() - newest) as f64)
 }
 
-/// The session's number says in `done` how many transactions it made, with the last one.
+/// Runs one session's share of the transactions, then records their count in the `done` table.
 async fn write(source: Database, (number, share): (u64, u64), pace: Option<Duration>) {
     let session = number % SESSIONS;
     let mut link = Link::open(&source).await.expect("the source answers");
@@ -118,7 +121,7 @@ async fn write(source: Database, (number, share): (u64, u64), pace: Option<Durat
     let started = Instant::now();
     let mut done = 0;
     while done < share {
-        // Each session has rows of its own: nobody waits for another's lock.
+        // Sessions use disjoint rows to avoid lock waits.
         let own = |id: u64| (id / SESSIONS * SESSIONS + session) % ROWS + 1;
         let (a, b, c) = (own(die(ROWS)), own(die(ROWS)), own(die(ROWS)));
         let (k, fresh) = (die(ROWS), die(1 << 30));

@@ -1,6 +1,6 @@
-//! What the engines' own replication takes for the same transactions, on servers with the same
-//! settings: a MariaDB replica with four optimistic threads whose relay log is complete before it
-//! begins, a PostgreSQL subscription that was disabled meanwhile.
+//! Catch-up time of native replication for the same transactions and server settings: a MariaDB
+//! replica with four optimistic threads and a complete relay log, and a PostgreSQL subscription
+//! that was disabled during the writes.
 
 use std::time::{Duration, Instant};
 

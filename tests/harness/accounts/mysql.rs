@@ -14,7 +14,7 @@ pub enum Flavor {
     Mysql,
 }
 
-/// Stands for the database of the URL.
+/// Placeholder for the database named in the URL.
 const DATABASE: &str = "DATABASE";
 const READERS: &[Account] = &[Reader, Source, Cutover];
 const CDC: &[Account] = &[Source, Cutover];
@@ -22,7 +22,8 @@ const WRITERS: &[Account] = &[Target, Cutover];
 const WRITE: &str =
     "CREATE, DROP, ALTER, INDEX, REFERENCES, SELECT, INSERT, UPDATE, DELETE, LOCK TABLES";
 
-/// Accounts, servers, privileges and object. `tests/privileges.rs` checks that the manual lists each privilege.
+/// Grants as (accounts, server flavor, privileges, object). A test checks that the manual lists
+/// each privilege.
 pub const GRANTS: &[(&[Account], Flavor, &str, &str)] = &[
     (READERS, Flavor::Any, "REPLICATION CLIENT", "*.*"),
     (READERS, Flavor::Mariadb, "SELECT", "mysql.proc"),

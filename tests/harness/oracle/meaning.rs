@@ -1,34 +1,35 @@
-//! When two cells of different engines hold the same value: what a column's type means, and the
-//! one text for each value under that meaning. The judge's own rules; knows nothing of the product.
+//! Normalizes values for comparison across engines. Each column type maps to a logical type, in
+//! which equal values have one canonical text. These rules are independent of Sterna's own.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// What the cells of a column are.
+/// The engine-independent type of a column's values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Meaning {
     Bool,
-    /// Integers, decimals, years: any number of digits; trailing zeros don't count.
+    /// Integers, decimals and years of any precision. Trailing fractional zeros are ignored.
     Number,
-    /// Binary floating point of 4 or 8 bytes: equal only if the bits are.
+    /// Floating-point numbers of 4 or 8 bytes, compared bit by bit.
     Real,
     Text,
-    /// Upper-case hexadecimal.
+    /// Binary data, as upper-case hex.
     Bytes,
-    /// Dates, with or without a time; an instant in UTC.
+    /// Dates and timestamps. Timestamps with a time zone are in UTC.
     Moment,
     Time,
     Json,
     Uuid,
     Inet,
-    /// As an unsigned number.
+    /// A bit string, compared as an unsigned number.
     Bits,
 }
 
-/// A cell as its engine has it: by its own type, in the plainest text.
+/// A value as plain text, read according to its native type.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Cell {
-    /// `number`, `real`, `text`, `bytes`: only told apart where the column doesn't say it.
+    /// The storage class: "number", "real", "text" or "bytes". Empty if the column type determines
+    /// it.
     pub class: &'static str,
     pub text: String,
 }
@@ -42,7 +43,7 @@ impl Cell {
     }
 }
 
-/// The one text of a value, whichever engine it came from.
+/// Returns the engine-independent canonical text of a value.
 pub fn canonical(meaning: Meaning, cell: &Cell) -> String {
     let text = cell.text.as_str();
     match meaning {
@@ -92,7 +93,7 @@ fn real(text: &str) -> String {
     }
 }
 
-/// `2024-01-01 00:00:00.500+00` as `2024-01-01 00:00:00.5`, with ` BC` left where it is.
+/// Normalizes `2024-01-01 00:00:00.500+00` to `2024-01-01 00:00:00.5`, keeping any ` BC` suffix.
 fn moment(text: &str) -> String {
     let (text, era) = match text.strip_suffix(" BC") {
         Some(text) => (text, " BC"),
@@ -123,8 +124,8 @@ fn inet(text: &str) -> String {
     }
 }
 
-/// A document with sorted keys and without white space; numbers and strings as they are written,
-/// but for escapes. Keys that occur twice are kept twice.
+/// Normalizes a JSON document: sorts keys, removes white space and normalizes string escapes.
+/// Number literals and duplicate keys are preserved.
 fn json(text: &str) -> String {
     let bytes = text.as_bytes();
     let mut at = 0;
@@ -157,7 +158,7 @@ fn json_value(bytes: &[u8], at: &mut usize) -> String {
     }
 }
 
-/// The members of an object or array; a key is empty in an array.
+/// Parses the members of an object or array. Array elements have an empty key.
 fn json_members(bytes: &[u8], at: &mut usize, close: u8) -> Vec<(String, String)> {
     *at += 1;
     let mut members = Vec::new();
@@ -183,7 +184,7 @@ fn json_members(bytes: &[u8], at: &mut usize, close: u8) -> Vec<(String, String)
     }
 }
 
-/// A string with its escapes undone, in quotes.
+/// Parses a JSON string and returns it quoted, with normalized escapes.
 fn json_string(bytes: &[u8], at: &mut usize) -> String {
     let start = *at;
     *at += 1;

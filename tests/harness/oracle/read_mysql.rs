@@ -1,4 +1,5 @@
-//! The judge's reader of MariaDB and MySQL: each cell by an expression of its type. Text as UTF-8, bytes as hex: no character set is in the way.
+//! The oracle's reader for MariaDB and MySQL. Text is read as UTF-8 and binary data as hex, so that
+//! character sets do not affect the comparison.
 
 use mysql_async::prelude::Queryable;
 
@@ -62,8 +63,9 @@ fn meaning(data_type: &str) -> Meaning {
     }
 }
 
-/// Text as UTF-8, bytes as hex, so that no charset is in the way; a FLOAT as the double it is; an
-/// enumeration with its index where the view is exact (an invalid value is '' at index 0).
+/// Returns the SQL expression that reads a column: text as UTF-8, binary data as hex and floats at
+/// full precision. An exact comparison also includes the ENUM index, because an invalid value is ''
+/// with index 0.
 pub fn expression(column: &Column, view: View) -> String {
     let name = ticked(&column.name);
     match column.meaning {
@@ -72,7 +74,8 @@ pub fn expression(column: &Column, view: View) -> String {
         }
         Meaning::Text => format!("CONVERT({name} USING utf8mb4)"),
         Meaning::Bytes => format!("HEX({name})"),
-        // In the binary protocol: MySQL's CAST to characters drops digits of long numbers.
+        // Read through the binary protocol, because MySQL's CAST to CHAR drops digits of long
+        // numbers.
         Meaning::Real => name,
         Meaning::Bits => format!("CAST({name} + 0 AS CHAR)"),
         _ => format!("CAST({name} AS CHAR CHARACTER SET utf8mb4)"),

@@ -1,4 +1,5 @@
-//! The judge's reader of PostgreSQL: each cell as the server prints it, bytes as hex.
+//! The oracle's reader for PostgreSQL. Values are read in the server's text format, and binary data
+//! as hex.
 
 use sqlx::{Connection, Row as _};
 
@@ -22,8 +23,8 @@ pub async fn session(database: &Database) -> sqlx::PgConnection {
     conn
 }
 
-/// Ordinary tables and filled materialised views; for their meaning, partitioned tables as a whole
-/// instead of their partitions.
+/// Lists the tables to compare. An exact comparison covers ordinary tables, table partitions and
+/// populated materialized views. A logical comparison treats each partitioned table as one table.
 pub async fn tables(database: &Database, view: View) -> Vec<Table> {
     let kinds = match view {
         View::Exact => "c.relkind = 'r' OR (c.relkind = 'm' AND c.relispopulated)",
@@ -81,7 +82,7 @@ pub async fn tables(database: &Database, view: View) -> Vec<Table> {
     tables
 }
 
-/// As `?schema=` of the URL says.
+/// Returns the URL's `schema` parameter, or `public`.
 fn default_schema(database: &Database) -> &str {
     let schema = database.url.split("schema=").nth(1);
     schema.map_or("public", |rest| rest.split('&').next().unwrap_or(rest))
@@ -106,14 +107,15 @@ fn meaning(base: &str) -> Meaning {
 pub fn expression(column: &Column, view: View) -> String {
     let name = quoted(&column.name);
     match column.meaning {
-        // Lossless: a real is a double, and its shortest text as a real isn't that double's.
+        // Widening to float8 is lossless. The shortest float4 text would parse as a different
+        // float8.
         Meaning::Real => format!("({name}::float8)::text"),
         Meaning::Bytes => format!("upper(encode({name}, 'hex'))"),
         Meaning::Number if column.declared == "money" && view == View::Meaning => {
             format!("({name}::numeric)::text")
         }
         Meaning::Bits if view == View::Meaning => match column.declared.as_str() {
-            // A bit string as an unsigned number; beyond 64 bits as its digits.
+            // Read a bit string as an unsigned number, or as binary digits if it exceeds 64 bits.
             declared if width(declared) <= 64 => format!(
                 "(CASE WHEN get_bit(lpad({name}::text, 64, '0')::bit(64), 0) = 1 \
                  THEN 18446744073709551616 ELSE 0 END \
@@ -125,7 +127,7 @@ pub fn expression(column: &Column, view: View) -> String {
     }
 }
 
-/// n of `bit(n)`.
+/// Returns n for the type `bit(n)`.
 fn width(declared: &str) -> u32 {
     let inner = declared.trim_start_matches("bit(").trim_end_matches(')');
     inner.parse().unwrap_or(1)

@@ -1,4 +1,4 @@
-//! The judge's reader of SQLite: every cell with its storage class.
+//! The oracle's reader for SQLite. Each value is read with its storage class.
 
 use sqlx::{Connection, Row as _, TypeInfo, ValueRef};
 
@@ -44,7 +44,7 @@ pub async fn tables(database: &Database) -> Vec<Table> {
     tables
 }
 
-/// By the declared type's words; what says nothing is text.
+/// Derives the logical type from keywords in the declared type. The default is text.
 fn meaning(declared: &str) -> Meaning {
     let declared = declared.to_ascii_uppercase();
     let has = |words: &[&str]| words.iter().any(|word| declared.contains(word));
@@ -97,13 +97,13 @@ fn cells(row: &sqlx::sqlite::SqliteRow, columns: &[Column]) -> Row {
                 "real",
                 row.get_unchecked::<f64, _>(i).to_string(),
             )),
-            // More digits than SQLite's numbers have.
+            // Numbers beyond SQLite's precision are stored as BLOBs of digits.
             (_, "BLOB") if columns[i].meaning == Meaning::Number => {
                 let digits = row.get_unchecked::<Vec<u8>, _>(i);
                 Some(Cell::new("number", String::from_utf8_lossy(&digits)))
             }
             (_, "BLOB") => Some(Cell::new("bytes", hex(&row.get_unchecked::<Vec<u8>, _>(i)))),
-            // As bytes: SQLite holds text that isn't UTF-8.
+            // Read text as bytes, because SQLite can store invalid UTF-8.
             _ => Some(
                 match String::from_utf8(row.get_unchecked::<Vec<u8>, _>(i)) {
                     Ok(text) => Cell::new("text", text),

@@ -1,6 +1,6 @@
-//! Are two tables equal, as their own engine tells? Both ends fold every cell of every row into sums,
-//! or SQLite compares them itself, in a moment where reading all rows takes seconds. Only a yes says
-//! something: after a no, or none, the rows are read.
+//! A fast equality check for two tables on the same engine. Servers compute a checksum over all
+//! values, and SQLite compares the attached files directly. Only a match is conclusive; otherwise
+//! the caller compares the rows.
 
 use mysql_async::prelude::Queryable;
 use sqlx::Connection;
@@ -10,7 +10,7 @@ use super::values::{Column, Table, View};
 use super::{read_mysql, read_postgres, sqlite};
 use crate::harness::lab::{Database, Kind, mysql};
 
-/// Whether both tables hold the same cells, as [`View::Exact`] tells them apart.
+/// Returns true if both tables are known to be equal under [`View::Exact`].
 pub async fn are_equal(left: (&Database, &Table), right: (&Database, &Table)) -> bool {
     if left.0.kind == Kind::Sqlite && right.0.kind == Kind::Sqlite {
         return in_files(left, right).await.unwrap_or(false);
@@ -21,7 +21,8 @@ pub async fn are_equal(left: (&Database, &Table), right: (&Database, &Table)) ->
     }
 }
 
-/// Rows, and the sums of two halves of their hashes; None = this engine can't tell.
+/// Returns the row count and the sums of two 64-bit parts of the row hashes, or `None` if the
+/// engine cannot compute them.
 async fn sum((database, table): (&Database, &Table)) -> Option<String> {
     match database.kind {
         Kind::Sqlite => None,
@@ -56,7 +57,7 @@ async fn in_mysql(database: &Database, table: &Table) -> Option<String> {
         let number = format!("CONV(SUBSTR(h, {from}, 16), 16, 10)");
         format!("COALESCE(SUM(CAST({number} AS DECIMAL(20, 0))), 0)")
     };
-    // A row that can't be put together has no hash, and then there is no sum.
+    // A row whose concatenation is NULL has no hash, so the checksum is NULL as well.
     let query = format!(
         "SELECT IF(COUNT(*) = COUNT(h), CONCAT_WS(' ', COUNT(*), {}, {}), NULL) FROM \
          (SELECT SHA2(CONCAT({}), 256) AS h FROM {}) AS hashed",
@@ -71,11 +72,12 @@ async fn in_mysql(database: &Database, table: &Table) -> Option<String> {
     sum.ok()?.flatten()
 }
 
-/// A cell's text without a comma; NULL = it isn't the whole of the value.
+/// Returns a SQL expression for a value's text without commas. It evaluates to NULL if the text
+/// would be lossy.
 fn cell_in_mysql(column: &Column) -> String {
     let value = read_mysql::expression(column, View::Exact);
     let text = match column.meaning {
-        // Its shortest text may have lost digits: then it reads back as another number.
+        // The text form may drop digits, so check that it parses back to the same number.
         Meaning::Real => {
             let real = format!("CAST({value} AS DOUBLE)");
             let text = format!("CAST({real} AS CHAR)");
@@ -88,7 +90,8 @@ fn cell_in_mysql(column: &Column) -> String {
     format!("IF({name} IS NULL, 'NULL', {text})")
 }
 
-/// As many rows at both ends, and none that is there more often at the left.
+/// Checks that two SQLite tables have the same row count and that each row of the left table occurs
+/// equally often in the right one.
 async fn in_files(left: (&Database, &Table), right: (&Database, &Table)) -> Option<bool> {
     let mut conn = sqlite(&left.0.name).await;
     let attach = format!("ATTACH '{}' AS other", right.0.name.replace('\'', "''"));
@@ -113,7 +116,7 @@ async fn in_files(left: (&Database, &Table), right: (&Database, &Table)) -> Opti
     same.map(|same| same == 1)
 }
 
-/// A cell with its storage class and all of its digits or bytes.
+/// Returns a SQL expression for a value's storage class and its full digits or bytes.
 fn cell_in_sqlite(column: &Column) -> String {
     let name = super::read_sqlite::quoted(&column.name);
     let text = format!(

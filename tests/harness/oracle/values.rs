@@ -1,6 +1,6 @@
-//! Is every value of the source at the target? Reads both sides table by table through the
-//! readers beside this file and compares rows as multisets. On one engine cells must be the same
-//! to the last bit and type; across engines they must mean the same. Doesn't compare schemas.
+//! Compares the rows of a source and a target as multisets, table by table. On the same engine,
+//! values must be identical in type and bits. Across engines, they must be logically equal. Schemas
+//! are not compared.
 
 use std::collections::BTreeMap;
 
@@ -8,12 +8,12 @@ use super::meaning::{Cell, Meaning, canonical};
 use super::{read_mysql, read_postgres, read_sqlite, sums};
 use crate::harness::lab::Database;
 
-/// How cells are read and compared.
+/// The strictness with which values are read and compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum View {
-    /// The engine's own text, with everything it tells apart; partitions are tables.
+    /// Compares the engine's native text exactly. Each table partition is a separate table.
     Exact,
-    /// What the value means; a partitioned table is one.
+    /// Compares logical values. A partitioned table is one table.
     Meaning,
 }
 
@@ -21,26 +21,26 @@ pub enum View {
 pub struct Column {
     pub name: String,
     pub meaning: Meaning,
-    /// The engine's spelling of the type.
+    /// The type as declared in the engine.
     pub declared: String,
 }
 
 #[derive(Clone, Debug)]
 pub struct Table {
-    /// `schema.name`, or the name alone in the default schema.
+    /// `schema.name`, or only the name for a table in the default schema.
     pub name: String,
-    /// Quoted, as the engine's FROM takes it.
+    /// The quoted table reference for a FROM clause.
     pub from: String,
     pub columns: Vec<Column>,
 }
 
-/// NULL is None.
+/// The values of a row, with `None` for NULL.
 pub type Row = Vec<Option<Cell>>;
 type Plain = Vec<Option<String>>;
 
 const SHOWN_MAX: usize = 3;
 
-/// Every table, without its rows.
+/// Lists all tables with their columns.
 pub async fn tables(database: &Database, view: View) -> Vec<Table> {
     use crate::harness::lab::Kind;
     match database.kind {
@@ -73,7 +73,8 @@ pub async fn assert_same(source: &Database, target: &Database, left_out: &[&str]
     );
 }
 
-/// What the target has otherwise, a line each.
+/// Returns one line for each difference between source and target. The comparison is exact if both
+/// use the same engine.
 pub async fn differences(source: &Database, target: &Database, left_out: &[&str]) -> Vec<String> {
     let view = if source.kind.same_engine(target.kind) {
         View::Exact
@@ -83,7 +84,8 @@ pub async fn differences(source: &Database, target: &Database, left_out: &[&str]
     compare(source, target, left_out, view).await
 }
 
-/// The same under a view of the caller's choice (a copy that came back through another engine).
+/// Returns the differences under an explicit comparison mode, for example after a round trip
+/// through another engine.
 pub async fn compare(
     source: &Database,
     target: &Database,
@@ -149,7 +151,7 @@ fn differences_of_rows(
     };
     let (missing, extra) = unmatched(plain(left), plain(right));
     for row in missing.iter().take(SHOWN_MAX) {
-        // The same key at the target: then only its other cells are worth showing.
+        // If the target has a row with the same key, report only the values that differ.
         let twin = extra.iter().find(|other| other.first() == row.first());
         found.push(match twin {
             Some(twin) => described(table, row, twin),
@@ -182,7 +184,7 @@ fn plain_row(table: &Table, row: Row, view: View) -> Plain {
     plain.collect()
 }
 
-/// What is only on the left and only on the right, of two sorted lists.
+/// Returns the rows that occur only in the left and only in the right of two sorted lists.
 fn unmatched(left: Vec<Plain>, right: Vec<Plain>) -> (Vec<Plain>, Vec<Plain>) {
     let (mut missing, mut extra) = (Vec::new(), Vec::new());
     let mut left = left.into_iter().peekable();

@@ -1,12 +1,11 @@
-//! Does a database show whole transactions of the workload, and nothing else? Every look is one
-//! consistent read. The auditor looks again and again until it is stopped, and keeps what it saw.
+//! Checks that a database exposes only complete transactions of the workload. Each check is one
+//! consistent read. The auditor repeats the check until it is stopped and records all violations.
 //!
-//! - I1: money is neither made nor lost (`acct`);
-//! - I2: each account is what `ledger` says;
-//! - I3: as many moved rows as the counters say;
-//! - I4: each session's transactions are 1..n, none lost, doubled or out of order, and n never falls;
-//! - I5: nothing that existed only inside a transaction (temporary rows and unique values, half of
-//!   the big transaction).
+//! - I1: the total balance in `acct` is constant.
+//! - I2: each account's balance matches the ledger table.
+//! - I3: the number of rows with changed keys matches the counters.
+//! - I4: each session's transactions are numbered 1..n without gaps, and n never decreases.
+//! - I5: no temporary rows, temporary unique values or parts of the big transaction are visible.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,9 +19,9 @@ use super::{ACCOUNTS, UNIQUES};
 use crate::harness::lab::{Database, Kind};
 use crate::harness::wait::{LEAST, until};
 
-/// Between two looks: the target has other work to do.
+/// Pause between checks, which limits the load on the target.
 const PAUSE: Duration = Duration::from_millis(100);
-/// A violation that stays is seen again and again.
+/// Maximum number of recorded violations. A persistent violation is found by every check.
 const VIOLATIONS_MAX: usize = 20;
 
 const MONEY: &str = "SELECT count(*), sum(bal) FROM acct";
@@ -37,14 +36,14 @@ const TEMPORARY: &str = "SELECT count(*) FROM bulk WHERE u LIKE 'tmp-%'";
 const UNIQUE: &str = "SELECT count(*), count(DISTINCT u), min(u), max(u) FROM wl_uniq";
 const HALF_BIG: &str = "SELECT count(*) FROM bulk WHERE u LIKE 'lg-%' AND k <> 3";
 
-/// What one look saw.
+/// The result of one consistency check.
 pub struct Look {
-    /// Of each session, its last transaction.
+    /// Sequence number of each session's last visible transaction.
     pub last: BTreeMap<i64, i64>,
     pub violations: Vec<String>,
 }
 
-/// One consistent read of everything; Err = the server didn't answer.
+/// Checks all invariants in one consistent read. Returns an error if a query fails.
 pub async fn look(link: &mut Link) -> Result<Look, String> {
     link.run(match link.kind() {
         Kind::Mariadb | Kind::Mysql9 => "START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY",
@@ -98,7 +97,7 @@ async fn read(link: &mut Link) -> Result<Look, String> {
     Ok(Look { last, violations })
 }
 
-/// Asserts that one look finds nothing wrong; what it saw.
+/// Runs one check, asserts that it finds no violation and returns its result.
 pub async fn assert_whole(database: &Database) -> Look {
     let mut link = Link::open(database).await.expect("the database accepts connections");
     let looked = look(&mut link)
@@ -110,24 +109,24 @@ pub async fn assert_whole(database: &Database) -> Look {
     looked
 }
 
-/// Looks in the background.
+/// A background task that checks the workload invariants continuously.
 pub struct Auditor {
     stop: Arc<AtomicBool>,
     looks: Arc<AtomicU64>,
     task: JoinSet<Findings>,
 }
 
-/// What it found.
+/// The accumulated results of an auditor.
 #[derive(Debug, Default)]
 pub struct Findings {
     pub looks: u64,
-    /// The server was away.
+    /// Number of checks that could not run because the server was unavailable.
     pub unanswered: u64,
     pub violations: Vec<String>,
 }
 
 impl Auditor {
-    /// From now on every look must find whole transactions.
+    /// Starts checking `database`, which must expose only complete transactions from now on.
     pub fn start(database: &Database) -> Auditor {
         let stop = Arc::new(AtomicBool::new(false));
         let looks = Arc::new(AtomicU64::new(0));
@@ -140,7 +139,8 @@ impl Auditor {
         Auditor { stop, looks, task }
     }
 
-    /// Looks at least `looks_min` times, however fast the test was, stops, and asserts that nothing was found.
+    /// Waits for at least `looks_min` checks, stops the auditor and asserts that it found no
+    /// violation.
     pub async fn assert_clean(self, looks_min: u64) -> Findings {
         until("the auditor to finish enough checks", LEAST, || async {
             (self.looks.load(Ordering::SeqCst) >= looks_min).then_some(())

@@ -1,13 +1,13 @@
-//! The workload's tables as they are at the start, in the words of each engine.
+//! The table definitions and initial rows of the write workload for each engine.
 
 use super::{ACCOUNTS, Options, UNIQUES};
 use crate::harness::lab::{Database, Kind};
 
 const ROWS_AT_ONCE: i64 = 1_000;
 
-/// Makes and fills the tables. A PostgreSQL table without a key says whole old rows, as following it
-/// needs; [`Kind::Sqlite`] gets a write-ahead log, so that readers and the writer don't wait for
-/// each other.
+/// Creates and populates the workload tables. On PostgreSQL, the table without a key gets REPLICA
+/// IDENTITY FULL, which CDC requires. SQLite uses WAL mode, so that readers and the writer do not
+/// block each other.
 pub async fn fill(database: &Database, options: Options) {
     let mut statements: Vec<String> = tables(database.kind).iter().map(|t| (*t).into()).collect();
     let accounts = (0..ACCOUNTS).map(|id| format!("({id},1000)"));
@@ -65,7 +65,8 @@ fn tables(kind: Kind) -> &'static [&'static str] {
     }
 }
 
-/// A row of `bulk`: gaps in its key, case that matters to some collations only.
+/// Returns row `n` of `bulk`. Keys have gaps, and unique values use mixed case, which only some
+/// collations distinguish.
 fn row(kind: Kind, n: i64) -> String {
     let (id, k) = (n * 3 + 1, n * 7919 % 1000);
     let u = format!("{}{n:08}", if n % 2 == 1 { 'U' } else { 'u' });

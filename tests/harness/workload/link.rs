@@ -1,5 +1,5 @@
-//! A session of the workload's own with a database of any kind. Tells errors instead of panicking:
-//! sessions get into each other's way, and servers are killed.
+//! An engine-independent database connection for the workload. It returns errors instead of
+//! panicking, because sessions conflict and tests kill servers.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use sqlx::{Connection, Row, ValueRef};
 
 use crate::harness::lab::{Database, Kind};
 
-/// How long a statement may take: longer than any lock is held, on a machine that is busy with other tests.
+/// Statement timeout. It exceeds the longest lock wait on a busy test machine.
 const STATEMENT: Duration = Duration::from_secs(180);
 
 enum Session {
@@ -62,7 +62,7 @@ impl Link {
         }
     }
 
-    /// The rows of a query whose columns are whole numbers; NULL is 0.
+    /// Runs a query with integer columns and returns its rows. NULL is returned as 0.
     pub async fn numbers(&mut self, sql: &str) -> Result<Vec<Vec<i64>>, String> {
         let read = tokio::time::timeout(STATEMENT, self.query(sql)).await;
         read.unwrap_or_else(|_| Err("no answer".to_owned()))
@@ -119,7 +119,7 @@ impl Link {
                 Session::Sqlite(conn) => drop(conn.close().await),
             }
         };
-        // One that is gone already needs no farewell.
+        // The connection may already be closed.
         let _ = tokio::time::timeout(STATEMENT, close).await;
     }
 }

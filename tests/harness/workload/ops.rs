@@ -1,11 +1,11 @@
-//! The operations, each one transaction, chosen by a seeded die: the same seed gives the same
-//! session, as far as what it reads is the same.
+//! Generates the workload's transactions from a seed. The same seed produces the same statements,
+//! provided that the values read from the database are the same.
 
 use super::link::Link;
 use super::{ACCOUNTS, Options, UNIQUES};
 use crate::harness::lab::Kind;
 
-/// Numbers that look like chance, the same for the same seed.
+/// A seeded random number generator (SplitMix64).
 pub struct Dice(u64);
 
 impl Dice {
@@ -22,7 +22,7 @@ impl Dice {
     }
 }
 
-/// (operation, how often).
+/// The relative frequency of each operation.
 const WEIGHTS: [(Op, u64); 9] = [
     (Op::Transfer, 6),
     (Op::Swap, 3),
@@ -48,7 +48,7 @@ enum Op {
     Duplicate,
 }
 
-/// How a transaction begins.
+/// Returns the statement that starts a write transaction.
 pub fn begin(kind: Kind) -> &'static str {
     match kind {
         Kind::Sqlite => "BEGIN IMMEDIATE",
@@ -56,7 +56,7 @@ pub fn begin(kind: Kind) -> &'static str {
     }
 }
 
-/// What one session does.
+/// The transaction generator of one session.
 pub struct Ops {
     pub session: u32,
     pub dice: Dice,
@@ -65,7 +65,7 @@ pub struct Ops {
 }
 
 impl Ops {
-    /// `most` is the highest key in `bulk`.
+    /// Creates the generator for a session. `most` is the highest key in `bulk`.
     pub fn new(session: u32, options: Options, most: i64) -> Ops {
         Ops {
             session,
@@ -80,7 +80,8 @@ impl Ops {
         self.last_id
     }
 
-    /// The next transaction: its name and its statements. Some look first.
+    /// Returns the name and statements of the next transaction. Some operations first read current
+    /// values.
     pub async fn next(&mut self, link: &mut Link) -> Result<(&'static str, Vec<String>), String> {
         let all = WEIGHTS.iter().map(|(_, weight)| weight).sum();
         let mut left = self.dice.below(all);
@@ -116,7 +117,8 @@ impl Ops {
         ]
     }
 
-    /// Two rows exchange a unique value, by way of one that nobody else uses.
+    /// Swaps the unique values of two rows through a temporary value that is specific to the
+    /// session.
     async fn swap(&mut self, link: &mut Link) -> Result<Vec<String>, String> {
         let i = self.dice.of(UNIQUES);
         let j = (i + 1 + self.dice.of(UNIQUES - 1)) % UNIQUES;
@@ -186,7 +188,7 @@ impl Ops {
         vec![format!("UPDATE bulk SET {set} WHERE id={id}")]
     }
 
-    /// A unique value changes its case only.
+    /// Changes only the letter case of a unique value.
     fn case(&mut self) -> Vec<String> {
         let id = self.some_row();
         let function = ["upper", "lower"][usize::from(self.dice.below(2) == 1)];
@@ -194,7 +196,7 @@ impl Ops {
         vec![format!("UPDATE bulk SET u={function}(u) WHERE {row}")]
     }
 
-    /// Rows that nothing tells apart.
+    /// Inserts identical rows into the table without a key.
     fn duplicate(&mut self) -> Vec<String> {
         let (a, b, c) = (self.dice.of(3), self.dice.of(3), self.dice.of(3));
         let copy = format!("SELECT a,b FROM wl_dup WHERE a={c} LIMIT 1");

@@ -34,7 +34,8 @@ impl Run<'_> {
         Ok(timed("judging", self.compared(&said)).await)
     }
 
-    /// Makes an incremental backup, or else begins a new chain. False if Sterna refuses both.
+    /// Takes an incremental backup, or starts a new chain if that is not possible. Returns false if
+    /// Sterna rejects both.
     async fn extend_chain(&mut self, has_parent: bool) -> Result<bool, Verdict> {
         let attempts: [&[&str]; 2] = [&["--since", "latest"], &["--keep-log"]];
         for options in attempts.into_iter().skip(usize::from(!has_parent)) {

@@ -12,7 +12,8 @@ use crate::storm::script::When;
 use crate::storm::tally::timed;
 
 impl Run<'_> {
-    /// `initial` is an empty database on the source's server.
+    /// Runs a snapshot copy under writes and compares the result. `initial` is an empty database on
+    /// the source's server.
     pub(super) async fn snapshot_copied(
         &mut self,
         player: &mut Player,
@@ -21,7 +22,7 @@ impl Run<'_> {
         let mut second = Player::new(initial);
         second.all(&self.script.steps, When::Before).await;
         second.end().await;
-        // Defaults such as the current time differ between the two.
+        // Defaults such as the current time differ between the two databases.
         let is_repeatable = dump::compare(&self.source, initial, &[], &self.dir)
             .await
             .rows
@@ -52,8 +53,9 @@ impl Run<'_> {
         })
     }
 
-    /// False if the job may take a snapshot between two statements: concurrently with the creation of the target's
-    /// tables, or after DDL has invalidated the first snapshot.
+    /// Returns whether the job's snapshot must precede or follow all writes. A snapshot can fall
+    /// between two statements if it is taken while the target's tables are created, or after DDL
+    /// has invalidated the first snapshot.
     fn has_two_moments(&self) -> bool {
         const DDL: [&str; 6] = ["ALTER", "CREATE", "DROP", "OPTIMIZE", "RENAME", "TRUNCATE"];
         let mut steps = self

@@ -1,7 +1,8 @@
-//! Refuses `recreate` and `truncate` where a cutover made the target the active side.
+//! Refuses the target modes `recreate` and `truncate` if a cutover made the target the active side.
 //!
-//! The evidence is in the databases, so it survives the loss of the job's state: the active side has an open
-//! gate until `complete`, and the retired side has a closed gate until `complete --lift`.
+//! The check reads the databases, so it works even if the job's state was lost: the active side has
+//! a disabled write block until `complete`, and the retired side has an enabled one until
+//! `complete --lift`.
 
 use std::collections::BTreeSet;
 
@@ -23,8 +24,9 @@ pub struct AtRisk {
     has_rows: bool,
 }
 
-/// Which of `tables`, given by source and target name, exist at the target. Unreadable tables are assumed to
-/// hold rows: a corrupt table is a reason for a restore and must not prevent it.
+/// Returns those of `tables`, given as pairs of source and target name, that exist on the target.
+/// Unreadable tables are assumed to contain rows: a corrupt table is a reason for a restore and
+/// must not prevent it.
 pub async fn at_risk(
     target: &dyn Connector,
     tables: &[(TableRef, TableRef)],
@@ -49,7 +51,8 @@ pub async fn at_risk(
     Ok(at_risk.collect())
 }
 
-/// The preflight check for the source's `tables`. None if there is nothing to report.
+/// Checks that the job would not drop or truncate tables that a cutover made active. Returns `None`
+/// if there is nothing to report.
 pub async fn check(
     (source, from): (&dyn Connector, &EndpointFacts),
     (target, to): (&dyn Connector, &EndpointFacts),
@@ -109,7 +112,8 @@ fn evaluate(
     match at_target {
         Gates::Known(gates) => {
             for gate in gates.iter().filter(|gate| gate.is_open) {
-                // An empty table without guards may be from an earlier attempt of this job.
+                // An empty table without write-blocking triggers may be from an earlier attempt of
+                // this job.
                 let tables = tables
                     .iter()
                     .filter(|table| table.has_rows || !gate.tables.is_empty());
@@ -149,7 +153,7 @@ fn evaluate(
     }
 }
 
-/// Lists the `tables` that `gate` covers. Ignores case, because some servers do.
+/// Lists the `tables` that the write block covers. Ignores case, because some servers do.
 fn covered<'a>(
     gate: &Gate,
     endpoint: &Endpoint,

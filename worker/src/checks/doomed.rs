@@ -1,4 +1,4 @@
-//! What a job takes away at its target: the tables of its names that are there, and their rows.
+//! Lists the existing target tables that a job would drop or truncate, with their row counts.
 
 use common::job::JobSpec;
 use common::naming;
@@ -8,19 +8,20 @@ use super::{chosen, kin};
 use crate::connector::{self, Occupied, Result, Role};
 use crate::secret::Secrets;
 
-/// Rows are counted up to here: it is enough to be startled by.
+/// Limit for counting the rows of a table. A lower bound is enough to warn the user.
 const ROWS_MAX: u64 = 100_000;
 
-/// A table that is dropped or emptied.
+/// An existing target table that the job would drop or truncate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Doomed {
     pub name: String,
     pub rows: u64,
-    /// There are more than `rows`.
+    /// Whether counting stopped at the limit, so the table has more than `rows` rows.
     pub more: bool,
 }
 
-/// Looks at both ends and changes nothing. An error if the two are one database.
+/// Returns the target tables that the job would drop or truncate, without modifying either
+/// database. Fails if source and target are the same database.
 pub async fn doomed(spec: &JobSpec, secrets: &Secrets) -> Result<Vec<Doomed>> {
     let source = connector::open(&spec.source, secrets)?;
     let target = connector::open(&spec.target, secrets)?;

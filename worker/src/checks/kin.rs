@@ -1,5 +1,7 @@
-//! Whether the target is the source under another name, or one takes over what is written to the
-//! other. Asked before anything is changed, and of both servers: a URL says nothing about it.
+//! Detects whether source and target are the same database, or one is a replica of the other.
+//!
+//! The check runs before any modification and queries both servers, because different URLs can lead
+//! to the same data.
 
 use std::collections::BTreeSet;
 
@@ -14,18 +16,19 @@ use crate::connector::{Connector, Error, Result};
 
 const NAME: &str = "another-database";
 
-/// What two ends have to do with each other.
+/// The relationship between the source server and the target server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kin {
     None,
-    /// One server, or members of one cluster.
+    /// The same server, or members of the same cluster.
     Same,
-    /// What is written to the target reaches the source.
+    /// The source is a replica of the target, so writes to the target reach the source.
     SourceCopies,
     TargetCopies,
 }
 
-/// An error if the job would read what it writes. Schemas of their own on one server are none.
+/// Fails if the job would write to the data that it reads, directly or through replication.
+/// Separate schemas on one server are allowed.
 pub async fn refuse(
     source: &dyn Connector,
     target: &dyn Connector,
@@ -33,7 +36,7 @@ pub async fn refuse(
     tables: &[TableSchema],
 ) -> Result<()> {
     let (from, to) = (spec.source.engine(), spec.target.engine());
-    // An archive is nobody's server, whosever tables it takes.
+    // An archive is not a server, even though it reports the engine of its tables.
     let archived = spec.source.is_archive() || spec.target.is_archive();
     let Some(engine) = from.filter(|_| from == to && !archived) else {
         return Ok(());
@@ -53,8 +56,8 @@ pub async fn refuse(
     Err(told(kin, spec, engine))
 }
 
-/// Whether what closes the source as a whole closes the target too: one server, or one database of it, as the
-/// engine has it.
+/// Returns whether making the source read-only would also make the target read-only. Depending on
+/// the engine, read-only mode covers a server or one database.
 pub async fn are_closed_together(source: &dyn Connector, target: &dyn Connector) -> Result<bool> {
     let Signs { own, held, .. } = source.signs().await?;
     let same = sees(target, &own).await?;
@@ -62,7 +65,7 @@ pub async fn are_closed_together(source: &dyn Connector, target: &dyn Connector)
     Ok(same)
 }
 
-/// The same as a check.
+/// Runs the preflight check that source and target are distinct databases.
 pub async fn check(
     source: &dyn Connector,
     target: &dyn Connector,
@@ -108,7 +111,7 @@ async fn sees(end: &dyn Connector, signs: &[Sign]) -> Result<bool> {
     Ok(false)
 }
 
-/// Whether the job writes to a schema that it reads from.
+/// Returns whether the job writes to a schema that it also reads.
 fn meet(spec: &JobSpec, tables: &[TableSchema], engine: Engine, folds_names: bool) -> bool {
     let default = |endpoint| naming::default_schema(endpoint).unwrap_or_default();
     let (source, target) = (default(&spec.source), default(&spec.target));

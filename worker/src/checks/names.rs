@@ -1,5 +1,7 @@
-//! Names of indexes and foreign keys that other tables at the target have. Both are made when all rows are there: too
-//! late to learn of it.
+//! Detects planned index and foreign key names that other tables on the target already use.
+//!
+//! Indexes and foreign keys are created after the copy, so a conflict would otherwise appear only
+//! after all rows were copied.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,8 +18,11 @@ use crate::connector::{Connector, Role, Unknown, listed};
 
 const NAME: &str = "names";
 
-/// `there` are the target's tables. None: the job makes none, has the target to itself, or can't be planned, of which
-/// others tell.
+/// Checks the planned index and foreign key names for conflicts. `there` lists all tables of the
+/// target.
+///
+/// Returns `None` if the job creates no tables, if the target has no other tables, or if planning
+/// fails, which is reported elsewhere.
 pub async fn check(
     target: &dyn Connector,
     spec: &JobSpec,
@@ -80,7 +85,8 @@ pub async fn check(
     if spec.target_mode != TargetMode::Recreate || spec.include.is_empty() {
         return Some(check);
     }
-    // A table that was put aside at the source has taken these names along, from the one that is there now.
+    // A table that was renamed on the source keeps its index and key names, which then conflict
+    // with its older copy on the target.
     add_referring(&mut holders, &others);
     holders.extend(tables.iter().map(TableSchema::full_name));
     let together = since::again(&Vec::from_iter(holders).join(","), spec, false);
@@ -89,7 +95,8 @@ pub async fn check(
     )))
 }
 
-/// No table is dropped without those whose keys refer to it.
+/// Adds to `names` all tables that reference them, directly or indirectly. A table cannot be
+/// dropped without the tables that reference it.
 fn add_referring(names: &mut BTreeSet<String>, tables: &[TableSchema]) {
     let mut next: Vec<&TableSchema> = tables
         .iter()

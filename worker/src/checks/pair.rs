@@ -1,4 +1,5 @@
-//! What only the two ends together show, or the machine around them.
+//! Preflight checks of the database hosts: the clock difference between source and target, and free
+//! disk space on the target.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -9,15 +10,18 @@ use common::schema::TableSchema;
 
 use crate::connector::{Connector, Machine, Result};
 
-/// Lag is told in seconds by both clocks.
+/// Largest clock difference that causes no warning. Replication lag is reported in seconds and
+/// depends on both clocks.
 const CLOCKS_APART_MAX_MS: i64 = 2_000;
-/// Rows, indexes, and the log of what is written.
+/// Estimated disk space as a multiple of the table size, covering rows, indexes and the server's
+/// transaction log.
 const SPACE_FACTOR: u64 = 3;
 
-/// What an end says of its machine.
+/// Information about a database host, with its measured clock offset.
 pub struct Asked {
     machine: Machine,
-    /// How far its clock is ahead of ours, as seen half way between question and answer.
+    /// Offset of the server's clock from the local clock, measured at the midpoint of the query.
+    /// Positive if the server is ahead.
     ahead_ms: i64,
 }
 
@@ -29,7 +33,7 @@ pub async fn ask(end: &dyn Connector) -> Result<Asked> {
     Ok(Asked { machine, ahead_ms })
 }
 
-/// How far the clocks of both ends are apart.
+/// Checks the difference between the clocks of source and target.
 pub fn clock_difference(source: &Result<Asked>, target: &Result<Asked>) -> Check {
     const NAME: &str = "clock-difference";
     let apart = match (source, target) {
@@ -53,7 +57,8 @@ fn now_us() -> i64 {
     since.map_or(0, |since| i64::try_from(since.as_micros()).unwrap_or(0))
 }
 
-/// Whether the target's disk has room for the tables. None: its connector says so itself.
+/// Checks that the target has enough free disk space for `tables`. Returns `None` for a target
+/// without a server, whose connector runs its own check.
 pub fn space(target: &Result<Asked>, endpoint: &Endpoint, tables: &[TableSchema]) -> Option<Check> {
     const NAME: &str = "space";
     let machine = match target {
@@ -85,7 +90,7 @@ pub fn space(target: &Result<Asked>, endpoint: &Endpoint, tables: &[TableSchema]
     )
 }
 
-/// Whether the server runs on this machine, as its URL says it.
+/// Returns whether the endpoint's URL refers to the local host.
 fn is_here(endpoint: &Endpoint) -> bool {
     let url = url::Url::parse(&endpoint.url).ok();
     let host = url.as_ref().and_then(|url| url.host_str());

@@ -1,5 +1,7 @@
-//! Each engine and each version of it has definitions that another refuses. Only the target knows which: it is given all
-//! of them to try, before anything is made.
+//! Tests the planned DDL on the target before the job creates anything.
+//!
+//! Engines and server versions differ in the definitions that they accept, and only the target
+//! server can say which it rejects.
 
 use common::check::{Check, End};
 use common::code::Code;
@@ -13,8 +15,8 @@ use crate::connector::{Connector, Refused};
 
 const NAME: &str = "definitions";
 
-/// Whether the job makes its tables at another engine, flavour or version than the source's, or without some of the
-/// source's `objects`, which others may need.
+/// Returns whether the DDL must be tested: the job creates tables on a different engine, flavor or
+/// version, or excludes some of the source's `objects`, on which others may depend.
 pub fn is_due(
     spec: &JobSpec,
     (from, to): (&EndpointFacts, &EndpointFacts),
@@ -27,14 +29,15 @@ pub fn is_due(
         && (from.engine != to.engine || from.version != to.version || leaves_out)
 }
 
-/// None: nothing is to be tried, or there is no plan, of which others tell.
+/// Tests the planned DDL on the target. Returns `None` if no test is needed or possible, or if
+/// planning fails, which is reported elsewhere.
 pub async fn check(target: &dyn Connector, spec: &JobSpec, catalog: &Catalog) -> Option<Check> {
     if !is_due(spec, (&catalog.source, &catalog.target), &catalog.objects) {
         return None;
     }
     let mut plan = plan(catalog.clone(), &spec.accepting_all(), 0, 1).ok()?;
     if spec.grants {
-        // They name roles that come with the job.
+        // Policies refer to roles that the job has not created yet.
         plan.objects.retain(|object| object.kind != "policy");
     }
     let rehearsed = match target.writable().ok()?.rehearse(&plan).await {

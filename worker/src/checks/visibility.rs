@@ -10,7 +10,8 @@ use crate::connector::{Connector, Unknown};
 
 const NAME: &str = "visibility";
 
-/// Returns `None` if nothing is hidden at this end.
+/// Warns about objects that the account cannot see in one database. Returns `None` if nothing is
+/// hidden.
 pub async fn check(
     connector: &dyn Connector,
     end: End,

@@ -1,24 +1,29 @@
-//! Batches between a thread and a task that work side by side: one waits while the next is made. Not so after a long
-//! row, for which there is [room](super::Room) once.
+//! A channel that passes row batches between a blocking thread and an async task, with one batch of
+//! read-ahead.
+//!
+//! There is no read-ahead after a large row, because the memory budget ([`Room`]) is reserved for
+//! only one such row.
 
 use common::limits;
 use common::value::RowBatch;
 use tokio::sync::mpsc;
 
-/// Gaps that follow a long row. The first takes the one place when the row was received, and is itself received only
-/// by who asks for the next batch: then the second can be sent.
+/// Number of empty messages that follow a large row to stop read-ahead. The first fills the
+/// channel's only slot once the row is received, so the second cannot be sent until the consumer
+/// requests the next batch.
 const GAPS: usize = 2;
 
-/// See the module.
+/// Creates a channel that buffers one row batch.
 pub fn channel() -> (Sender, Receiver) {
     let (batches, received) = mpsc::channel(1);
     (Sender { batches, gaps: 0 }, Receiver(received))
 }
 
-/// Its methods say false when nobody receives any more.
+/// The sending half of a batch channel. Its methods return false once the receiver has been
+/// dropped.
 pub struct Sender {
     batches: mpsc::Sender<Option<RowBatch>>,
-    /// That are yet to be sent.
+    /// Number of empty messages that must still be sent before the next batch is produced.
     gaps: usize,
 }
 
@@ -33,7 +38,7 @@ fn gaps_after(batch: &RowBatch) -> usize {
 }
 
 impl Sender {
-    /// Returns when the next batch may be made.
+    /// Sends a batch and waits until the next one may be produced.
     pub async fn send(&self, batch: RowBatch) -> bool {
         let gaps = (0..gaps_after(&batch)).map(|_| None);
         for next in [Some(batch)].into_iter().chain(gaps) {
@@ -44,20 +49,22 @@ impl Sender {
         true
     }
 
-    /// Off the async threads; [`Sender::blocking_wait`] comes before the next batch is made.
+    /// Sends a batch from a blocking thread. Call [`Sender::blocking_wait`] before producing the
+    /// next batch.
     pub fn blocking_send(&mut self, batch: RowBatch) -> bool {
         self.gaps = gaps_after(&batch);
         self.batches.blocking_send(Some(batch)).is_ok()
     }
 
-    /// Returns when the next batch may be made.
+    /// Blocks until the next batch may be produced.
     pub fn blocking_wait(&mut self) -> bool {
         (0..std::mem::take(&mut self.gaps)).all(|_| self.batches.blocking_send(None).is_ok())
     }
 }
 
 impl Receiver {
-    /// None = the end. Whoever asks is done with the batch before.
+    /// Receives the next batch, or `None` at the end. The caller must have finished with the
+    /// previous batch.
     pub async fn recv(&mut self) -> Option<RowBatch> {
         loop {
             if let Some(batch) = self.0.recv().await? {
@@ -66,7 +73,7 @@ impl Receiver {
         }
     }
 
-    /// The same off the async threads.
+    /// Receives the next batch on a blocking thread, or `None` at the end.
     pub fn blocking_recv(&mut self) -> Option<RowBatch> {
         std::iter::from_fn(|| self.0.blocking_recv()).find_map(|batch| batch)
     }

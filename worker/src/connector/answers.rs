@@ -1,14 +1,14 @@
-//! What the checks of every engine say alike.
+//! Helpers that build preflight check results in the same form for every engine.
 
 use common::check::{Check, End};
 use common::code::{ErrorClass, Failure};
 
 use super::error::Error;
 
-/// Names that a check lists before it counts.
+/// Maximum number of names in a message. Further names are only counted.
 const NAMED_MAX: usize = 10;
 
-/// A check that couldn't be made.
+/// Returns the failed result of a check that could not run because of `error`.
 pub fn unasked(name: &str, end: End, error: Error) -> Check {
     let Failure {
         code, what, fixes, ..
@@ -19,11 +19,11 @@ pub fn unasked(name: &str, end: End, error: Error) -> Check {
     check
 }
 
-/// The check `objects` of a target at which others are in their way.
+/// Converts an error about conflicting objects on the target into the failed check `objects`.
 ///
 /// # Errors
 ///
-/// The `error` itself if it is no refusal, and may pass.
+/// Returns `error` itself if it is not permanent.
 pub fn in_the_way(error: Error) -> Result<Check, Error> {
     if error.class != ErrorClass::Permanent {
         return Err(error);
@@ -31,7 +31,7 @@ pub fn in_the_way(error: Error) -> Result<Check, Error> {
     Ok(unasked("objects", End::Target, error).means("the source's objects with these names cannot be created on the target"))
 }
 
-/// The first of the names, and how many more there are.
+/// Joins the first ten names with commas and appends the number of omitted names.
 pub fn listed(names: &[String]) -> String {
     let shown = names.len().min(NAMED_MAX);
     let mut text = names[..shown].join(", ");
@@ -41,13 +41,14 @@ pub fn listed(names: &[String]) -> String {
     text
 }
 
-/// Adds all of the fixes.
+/// Appends `fixes` to the remedies of `check`.
 pub fn with_fixes(mut check: Check, fixes: impl IntoIterator<Item = String>) -> Check {
     check.fixes.extend(fixes);
     check
 }
 
-/// A fix that is for the target, in an error, which has no column for the end: what destroys must say where.
+/// Adds a comment to a `DROP` remedy saying that it must be run on the target. Unlike a check, an
+/// error does not show which database it concerns.
 pub fn at_target(fix: String) -> String {
     if fix.starts_with("DROP ") {
         format!("{fix} -- at the target")

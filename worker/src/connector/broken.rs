@@ -1,4 +1,5 @@
-//! Rows of a source that break its own foreign keys and CHECKs, as they get in while a server is told not to look.
+//! Preflight check for source rows that violate the source's own foreign keys or CHECK constraints,
+//! typically because they were written with constraint checking disabled.
 
 use common::check::Check;
 use common::schema::{ForeignKey, TableSchema};
@@ -14,7 +15,8 @@ const WORDS: Words = Words {
          job fails: fix the rows first, or exclude the table with -x",
 };
 
-/// The check of that name, about the foreign keys among `tables` and their CHECKs.
+/// Runs the check `broken-rows`, which counts violations of the CHECK constraints of `tables` and
+/// of the foreign keys among them.
 pub async fn check(counter: &mut dyn Counter, tables: &[TableSchema]) -> Check {
     let questions = questions(counter, tables);
     counting::check(counter, questions, WORDS).await
@@ -35,7 +37,7 @@ fn questions(counter: &dyn Counter, tables: &[TableSchema]) -> Vec<Question> {
             let is_parent = |other: &&TableSchema| {
                 other.name == key.references_table && other.schema == key.references_schema
             };
-            // A key to a table that isn't copied is left out.
+            // Foreign keys to tables outside the job are not migrated.
             if let Some(parent) = tables.iter().find(is_parent) {
                 questions.push(Question {
                     rows: format!("FROM {from} c WHERE {}", orphan(counter, key, parent)),
@@ -48,7 +50,8 @@ fn questions(counter: &dyn Counter, tables: &[TableSchema]) -> Vec<Question> {
     questions
 }
 
-/// The condition under which the row `c` refers to none of `parent`.
+/// Returns the SQL condition that is true if the child row, aliased `c`, has no matching row in
+/// `parent`.
 fn orphan(counter: &dyn Counter, key: &ForeignKey, parent: &TableSchema) -> String {
     let (mut filled, mut equal) = (Vec::new(), Vec::new());
     for (own, other) in key.columns.iter().zip(&key.references_columns) {

@@ -1,5 +1,6 @@
-//! Following a source: what its connector gives, what a target's takes. The order of steps is the
-//! follow task's, see `task::follow`.
+//! Types and traits for change data capture (CDC): the events that a source's [`ChangeStream`]
+//! delivers, and the [`TargetApplier`] that writes them to a target. The CDC task determines the
+//! order of calls.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,174 +18,191 @@ use common::value::RowBatch;
 use super::search::Search;
 use super::{Current, Error, Result};
 
-/// What to keep the log for.
+/// A request to start retaining the source's change log for a job's tables.
 #[derive(Clone, Debug)]
 pub struct SecureWork {
     pub job: JobUid,
     pub tables: Vec<TablePlan>,
-    /// Tables that log too little of old rows log whole ones, as long as the log is kept.
+    /// Whether to set `REPLICA IDENTITY FULL`, for as long as changes are captured, on tables that
+    /// log too little of their old rows.
     pub sets_identity: bool,
-    /// Asked right before every statement that makes or removes something at the source.
+    /// Lease check to run before every statement that creates or drops an object on the source.
     pub current: Current,
 }
 
-/// What to follow, and from where.
+/// The tables and the start position of a change stream.
 #[derive(Clone, Debug)]
 pub struct StreamRequest {
     pub job: JobUid,
-    /// All tables of the plan, by [`TableNo`].
+    /// All tables of the plan, indexed by [`TableNo`].
     pub tables: Vec<TablePlan>,
-    /// Transactions whose position is beyond this one are delivered, all others are not.
+    /// The start position. Only transactions after this position are delivered.
     pub after: Position,
-    /// [`common::change::Secured::identity`]: another server, or a gap in its log, is an error by name.
+    /// The server identity recorded with the start position ([`Secured`]). Opening the stream fails
+    /// with a specific error if the server differs or its change log has a gap.
     pub identity: String,
-    /// What the log has of these tables up to and with here is passed over, whatever they were then.
+    /// For each listed table, the position up to and including which its changes are skipped,
+    /// whatever its definition was at that time.
     pub since: BTreeMap<TableNo, LogOrder>,
-    /// The job's choice, by which tables that come are told of; None = they aren't.
+    /// The job whose table patterns decide which newly created tables are reported. With `None`, no
+    /// new table is reported.
     pub choice: Option<JobSpec>,
-    /// Tables that aren't in `tables` though the source's log may have them for the job.
+    /// Tables that may appear in the job's change log although they are not in `tables`.
     pub strangers: BTreeSet<String>,
-    /// Others may have to begin here too: the source is never told that it needn't keep what is beyond.
+    /// A position from which other readers may need to start. The stream never confirms a later
+    /// position, so the source retains its change log from here.
     pub kept_from: Option<LogOrder>,
 }
 
-/// Of a table whose changes are all passed over, see [`StreamRequest::since`].
+/// The value in [`StreamRequest::since`] that skips all changes of a table.
 pub const ALWAYS: LogOrder = LogOrder(u64::MAX, u64::MAX);
 
-/// Whether a change of the table that is logged at `order` is passed over.
+/// Returns whether a change to `table` at log position `order` must be skipped.
 pub fn passes(since: &BTreeMap<TableNo, LogOrder>, table: TableNo, order: LogOrder) -> bool {
     since.get(&table).is_some_and(|since| order <= *since)
 }
 
-/// What a stream delivers, in the order of the log: `Begin`, its `Rows`, its `Commit`; between
-/// transactions `Idle`. Only committed transactions are begun.
+/// An event of a change stream, in log order. Each committed transaction is delivered as `Begin`,
+/// any number of `Rows`, and `Commit`. `Idle` occurs only between transactions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     Begin(Origin),
-    /// At most about [`common::limits::BATCH_BYTES`] of cells, one table.
+    /// Row changes of one table, with at most about `BATCH_BYTES` of data.
     Rows(ChangeBatch),
     Commit {
-        /// Beyond this transaction.
+        /// The log position just after this transaction.
         position: Position,
-        /// When it was committed at the source.
+        /// The commit time on the source.
         at: Millis,
     },
-    /// A statement changed a table of the job. Nothing after it is delivered: the stream is opened
-    /// again, with the tables as they are then, or the job stops. Within a transaction it is about
-    /// that one's own statement, and its position lies before the whole transaction.
+    /// A statement altered a table of the job. No further event is delivered: the caller reopens
+    /// the stream with the new table definitions, or the job stops.
+    ///
+    /// If the statement is part of a transaction, the event's position precedes that whole
+    /// transaction.
     Drift(Drift),
-    /// The log was read up to here and holds nothing of ours. Sent when the log's end is
-    /// reached and about every second while nothing happens.
+    /// The change log has no further changes for the job up to this position. Sent on reaching the
+    /// end of the log, and about once per second while idle.
     Idle {
         position: Position,
     },
 }
 
-/// Who made a transaction.
+/// The id and log position of a source transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Origin {
-    /// The source's number of it where it has one (PostgreSQL's xid), see [`ChangeStream::is_in`].
+    /// The transaction id, if the engine has one (PostgreSQL's xid). See [`Followable::is_in`].
     pub xid: u64,
-    /// Where it is in the log: beyond every position that doesn't hold it, and not beyond those that do.
+    /// The transaction's order in the change log: greater than every position that excludes it, and
+    /// not greater than any position that includes it.
     pub order: common::change::LogOrder,
 }
 
-/// What the log says of tables beyond changes of their rows: DDL, mostly.
+/// A change to tables other than a row change, usually a DDL statement, found in the change log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Drift {
-    /// Beyond the statement: what is resumed from once it is dealt with.
+    /// The position just after the statement, from which CDC resumes once the schema change is
+    /// handled.
     pub position: Position,
-    /// The job's tables that it concerns.
+    /// The job's tables that the statement affects.
     pub tables: Vec<TableNo>,
-    /// Tables that came and that the job would have chosen, had they been there when it began.
+    /// New tables that match the job's table patterns.
     pub new: Vec<String>,
     pub effect: Effect,
-    /// Of [`Effect::Columns`], where the log tells.
+    /// The added column, for [`Effect::Columns`], if the change log describes it.
     pub added: Option<Added>,
-    /// The tables' names as people write them, and the statement as the log has it ("columns are now
-    /// a, b, c" where it has none).
+    /// The display names of the affected tables. `statement` is the logged DDL, or a description of
+    /// the change if the log contains no DDL text.
     pub name: String,
     pub statement: String,
-    /// What that means for the rows, in a few words.
+    /// A short explanation of the statement's effect on existing rows.
     pub why: String,
 }
 
-/// The one column that a statement has added, and what every row that was there holds in it.
+/// A single column that a statement added, with the value that existing rows received.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Added {
     pub column: String,
-    /// A whole number, by its digits; None = NULL.
+    /// The value in existing rows as a decimal integer, or `None` for NULL.
     pub holds: Option<String>,
 }
 
-/// What a statement may have done to the tables that it concerns.
+/// The possible effect of a DDL statement on the rows of the affected tables.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Effect {
-    /// No row has another value or another meaning: keys, defaults, checks.
+    /// Row values and their meaning are unchanged. Only keys, defaults or CHECK constraints
+    /// changed.
     Beside,
-    /// Columns came. What the rows hold in them the log doesn't say; all else is as it was.
+    /// Columns were added, and the change log does not contain their values for existing rows.
+    /// Everything else is unchanged.
     Columns,
-    /// Rows may be others, or mean something else, and the log has no changes that say which: only a
-    /// copy of the tables as they are from there on is right.
+    /// Row values or their meaning may have changed without row events, so the tables must be
+    /// reloaded.
     Rows,
 }
 
-/// A source's changes as they happen. Dropping it ends its session at the server.
+/// A stream of changes from a source's change log. Dropping it closes its server session.
 #[async_trait]
 pub trait ChangeStream: Send {
-    /// The next event; waits for one. An error ends the stream. Not cancel safe: the caller runs it
-    /// in a task of its own.
+    /// Waits for the next event. An error ends the stream. Not cancel safe, so the caller must run
+    /// it in a dedicated task.
     async fn next(&mut self) -> Result<Event>;
 
-    /// Somebody waits for this place: [`Event::Idle`] says at once that it is reached, also while others
-    /// write on and nothing of it is ours. For logs of which that is told seldom.
+    /// Requests an [`Event::Idle`] as soon as the stream reaches position `place`, even while
+    /// unrelated writes continue. Needed only for streams that otherwise report progress
+    /// infrequently.
     fn tell_at(&mut self, place: LogOrder) {
         let _ = place;
     }
 
-    /// Everything up to `position` is in the target for good: the source needn't keep it.
+    /// Tells the source that all changes up to `position` are durable on the target and need not be
+    /// retained.
     async fn confirm(&mut self, position: &Position) -> Result<()>;
 }
 
-/// What a follow task writes through at the target.
+/// Parameters for opening a [`TargetApplier`].
 #[derive(Clone, Debug)]
 pub struct ApplyWork {
     pub job: JobUid,
     pub task: TaskNo,
     pub epoch: Epoch,
-    /// 0 .. lanes: each has a session, a fence row and a mark of its own.
+    /// Zero-based number of the apply lane. Each lane has its own session, fence row and
+    /// checkpoint.
     pub lane: u32,
-    /// All tables of the plan, by [`TableNo`].
+    /// All tables of the plan, indexed by [`TableNo`].
     pub tables: Vec<TablePlan>,
     pub current: Current,
 }
 
 impl ApplyWork {
-    /// The fence's number: of a later task, or of a later epoch of one task, it is higher. Beyond
-    /// 65,535 of either it stays, and what comes later is refused rather than let by.
+    /// Returns the fencing token, which increases with the task number and then with the epoch.
+    /// Each of the two parts saturates at 65,535.
     pub fn fence(&self) -> Epoch {
         Epoch(self.task.0.min(0xffff) << 16 | self.epoch.0.min(0xffff))
     }
 
-    /// The fence's unit; the same for all follow tasks of a job. Begins with `t`, as tasks do.
+    /// Returns the key of the lane's fence row, which all CDC tasks of a job share. Like the key of
+    /// every task, it starts with `t`.
     pub fn unit(&self) -> String {
         format!("tf{}", self.lane)
     }
 }
 
-/// The lane beside which no mark stands, but from where on others are seen, see [`super::Guardable::watch`].
+/// The reserved lane number whose row stores, instead of a checkpoint, the baseline for detecting
+/// external writes to the target. See [`Guardable::watch`].
 pub const WATCHED: u32 = u32::MAX;
 
-/// What the target knows of a job's following.
+/// A job's CDC state as stored on the target.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Marks {
-    /// [`common::change::Mark`] as JSON, by lane.
+    /// The checkpoint ([`Mark`]) of each lane, as JSON.
     pub lanes: BTreeMap<u32, String>,
-    /// The snapshots in which partitions of tables without a key were read, from the ledger.
+    /// The source snapshot in which each partition of a keyless table was read, as recorded in the
+    /// ledger.
     pub snapshots: BTreeMap<PartitionNo, String>,
 }
 
-/// A mark as it stands in the target.
+/// Parses a checkpoint from the JSON stored on the target.
 pub fn mark_of(text: &str) -> Result<Mark> {
     serde_json::from_str(text).map_err(|error| {
         let what = format!("cannot parse the CDC checkpoint stored on the target: {error}");
@@ -192,18 +210,22 @@ pub fn mark_of(text: &str) -> Result<Mark> {
     })
 }
 
-/// Writes changes at a target. The caller's order is `begin, (apply* (commit | rollback))*`; after
-/// any error only dropping it follows, and what was committed is read by the next one's `begin`.
+/// Applies changes to a target. The call order is `begin, (apply* (commit | rollback))*`.
+///
+/// After any error the applier must be dropped. The next applier's `begin` reads which changes were
+/// committed.
 #[async_trait]
 pub trait TargetApplier: Send {
-    /// Registers the session under the fence's unit, ends the older owners of it, reads the marks.
+    /// Registers this session in the fence row, terminates the sessions of previous owners, and
+    /// returns the stored checkpoints.
     async fn begin(&mut self) -> Result<Marks>;
 
-    /// Applies the changes in the open transaction, or opens one. All or an error. Returns the
-    /// keys of patches that found no row, where `strict` is off.
+    /// Applies all changes or fails, starting a transaction if none is open. In non-strict mode,
+    /// returns the keys of partial updates that matched no row.
     async fn apply(&mut self, changes: NetChanges) -> Result<Vec<Vec<Vec<u8>>>>;
 
-    /// Rows as they are with what was applied, committed or not, in the form in which they are written.
+    /// Returns the matching target rows, including this applier's uncommitted changes, in the value
+    /// format used for writing.
     async fn search(&mut self, search: &Search) -> Result<RowBatch> {
         let _ = search;
         Err(Error::permanent(
@@ -212,41 +234,46 @@ pub trait TargetApplier: Send {
         ))
     }
 
-    /// A transaction of the source ends with what was applied. Said where each is kept on its own.
+    /// Marks the end of a source transaction. Called only for incremental backups, which store each
+    /// transaction separately.
     async fn ended(&mut self, position: &Position, at: Millis) -> Result<()> {
         let _ = (position, at);
         Ok(())
     }
 
-    /// The fence, which must still be ours, and the marks by lane as the last statements; commits.
+    /// Verifies that this applier still holds the fence, writes the given lanes' checkpoints as the
+    /// last statements, and commits.
     async fn commit(&mut self, marks: &[(u32, String)]) -> Result<()>;
 
     async fn rollback(&mut self) -> Result<()>;
 
-    /// Adds a column (or makes a table) as the source has it now, sets the defaults that are others than `before`
-    /// and drops the indexes and foreign keys that are; it makes none. Outside any transaction, repeatable. `table` is the plan's
-    /// table with the target schema it shall have.
+    /// Alters a target table from `before` to `table`: adds a column (or creates the table),
+    /// updates changed defaults, and drops changed indexes and foreign keys without creating new
+    /// ones. Idempotent; runs outside a transaction.
     async fn alter(&mut self, before: Option<&TablePlan>, table: &TablePlan) -> Result<()>;
 
-    /// Puts new copies in the place of tables, whose readers see the old one until then; keys and views
-    /// of others are about the new one after it. Outside any transaction, repeatable: what isn't beside
-    /// any more was exchanged before.
+    /// Swaps reloaded staging tables in for the live tables. Readers see the old table until the
+    /// swap; afterwards, foreign keys and views refer to the new one.
+    ///
+    /// Idempotent: a staging table that no longer exists was already swapped. Runs outside a
+    /// transaction.
     async fn exchange(&mut self, tables: &[Exchange]) -> Result<()>;
 
-    /// Makes a partition a table of its own, where partitions are tables. Outside any transaction, repeatable.
+    /// Detaches a table partition from its parent, on engines where partitions are tables.
+    /// Idempotent; runs outside a transaction.
     async fn detach(&mut self, partition: &TablePlan) -> Result<()> {
         let _ = partition;
         Ok(())
     }
 }
 
-/// The indexes that `table` hasn't any more, or has otherwise.
+/// Returns the indexes of `before` that were dropped or redefined in `table`.
 pub fn lost_indexes<'a>(before: &'a TablePlan, table: &TablePlan) -> Vec<&'a Index> {
     let is_lost = |index: &&Index| !table.target.indexes.contains(index);
     before.target.indexes.iter().filter(is_lost).collect()
 }
 
-/// The columns of `table` whose default is another one: as they were, and are.
+/// Returns the old and new definition of each column whose default or `ON UPDATE` clause changed.
 pub fn other_defaults<'a>(
     before: &'a TablePlan,
     table: &'a TablePlan,
@@ -259,23 +286,23 @@ pub fn other_defaults<'a>(
     table.target.columns.iter().filter_map(other).collect()
 }
 
-/// A table that was copied again.
+/// A reloaded staging table and the live table that it replaces.
 #[derive(Clone, Debug)]
 pub struct Exchange {
-    /// As it lies beside the old one, see [`super::beside`].
+    /// The table under its staging name.
     pub beside: TablePlan,
-    /// As it shall be.
+    /// The table under its final name.
     pub table: TablePlan,
-    /// What the target has of tables that aren't followed any more, like those that the source has renamed. Their
-    /// indexes and keys may be in the way of the new one's, by their names: then they get others, or go.
+    /// Target tables that are no longer replicated, such as tables renamed on the source. Their
+    /// indexes and keys are renamed or dropped if the names conflict with those of the new table.
     pub left: Arc<[TableSchema]>,
 }
 
-/// Rows asked for by key, see [`super::Held::fetch`].
+/// A request for rows by key. See [`Held::fetch`].
 #[derive(Clone, Debug)]
 pub struct FetchRequest {
     pub table: TablePlan,
     pub no: TableNo,
-    /// Cells of the table's change key, as they are in its rows.
+    /// Values of the key that identifies rows in CDC, in the same format as the table's rows.
     pub keys: RowBatch,
 }

@@ -1,5 +1,8 @@
-//! Counts rows of a source that would stop or spoil a job. Only reading tables finds them: so `check` and `plan` ask,
-//! for a few seconds, and a job doesn't. Doesn't know which rows those are.
+//! Runs preflight checks that count source rows which would make a job fail. The caller supplies
+//! the conditions.
+//!
+//! These checks scan tables, so only `sterna check` and `sterna plan` run them, with a time limit
+//! of a few seconds.
 
 use std::time::Duration;
 
@@ -11,45 +14,48 @@ use tokio::time::Instant;
 
 use super::answers::{listed, with_fixes};
 
-/// For all questions of one check, those about small tables first.
+/// Time limit for all queries of one check. The smallest tables are scanned first.
 const LOOKED_FOR: Duration = Duration::from_secs(5);
 
-/// A session at a source.
+/// A source session that builds and runs row count queries.
 #[async_trait]
 pub trait Counter: Send {
-    /// What stands after FROM for the rows that a table's constraints are about.
+    /// Returns the `FROM` item for the rows to which the table's constraints apply.
     fn table(&self, table: &TableSchema) -> String;
 
     fn column(&self, name: &str) -> String;
 
-    /// How many bytes the column's value has, a text in UTF-8; NULL of NULL.
+    /// Returns an SQL expression for the length of the column's value in bytes (UTF-8 for text).
+    /// The expression is NULL for NULL.
     fn bytes(&self, column: &Column) -> String;
 
-    /// The answer to `SELECT count(*)`; None = there is none within `time`, after which the server gives up too.
+    /// Runs a `SELECT count(*)` query. Returns `None` if there is no result within `time`, after
+    /// which the server also cancels the query.
     async fn count(&mut self, sql: &str, time: Duration) -> Option<u64>;
 }
 
-/// Which rows are in the way of one thing.
+/// A query for the rows that conflict with one constraint or index.
 pub struct Question {
-    /// Follows `SELECT …`.
+    /// The `FROM` and `WHERE` clauses of the query.
     pub rows: String,
-    /// `the CHECK positive of order`.
+    /// Description of the constraint or index, for messages.
     pub what: String,
-    /// Of the table, in bytes.
+    /// Estimated size of the table in bytes.
     pub size: u64,
 }
 
-/// The words of a check that counts rows.
+/// The name and message texts of a check that counts rows.
 pub struct Words {
     pub name: &'static str,
-    /// Between a number of rows and what they are in the way of.
+    /// The verb between the row count and the constraint, as in "3 rows violate foreign key f".
     pub verb: &'static str,
-    /// That there are no such rows.
+    /// The message shown if no row matches.
     pub none: &'static str,
     pub means: &'static str,
 }
 
-/// Asks as many of the questions as there is time for, and names the others. It warns if any finds a row.
+/// Runs as many of the queries as fit in the time limit and lists the rest as not scanned. Returns
+/// a warning if any query finds a row.
 pub async fn check(counter: &mut dyn Counter, mut questions: Vec<Question>, words: Words) -> Check {
     questions.sort_by_key(|question| question.size);
     let end = Instant::now() + LOOKED_FOR;

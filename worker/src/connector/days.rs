@@ -1,22 +1,25 @@
-//! Days and times as Parquet and PostgreSQL count them, and as every database writes them. With a library for dates
-//! they took a fifth of the time in which an archive is read that has two in each row (measured).
+//! Converts dates and times between ISO text and the day and microsecond counts that Parquet and
+//! PostgreSQL use.
+//!
+//! With a date library, these conversions took a fifth of the time to read an archive with two such
+//! values per row (measured).
 
-/// From 0001-01-01 to 9999-12-31, counted from 1970-01-01.
+/// The dates from 0001-01-01 to 9999-12-31, as days since 1970-01-01.
 const DAYS: std::ops::RangeInclusive<i64> = -719_162..=2_932_896;
-/// Days from 0000-03-01 to the one that is counted from.
+/// Number of days from 0000-03-01 to 1970-01-01.
 const MARCH_FIRST: i64 = 719_468;
 
-/// Days of each month by its number, in a year that is no leap year.
+/// Number of days in each month of a non-leap year, indexed by month number.
 const MONTHS: [u8; 13] = [0, 31, 28, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
 
-/// Two digits.
+/// Parses two ASCII digits as a number.
 #[inline(always)]
 fn pair(tens: u8, ones: u8) -> Option<i64> {
     let (tens, ones) = (tens.wrapping_sub(b'0'), ones.wrapping_sub(b'0'));
     (tens < 10 && ones < 10).then(|| i64::from(tens) * 10 + i64::from(ones))
 }
 
-/// The two digits of a number below 100.
+/// Formats a number below 100 as two ASCII digits.
 #[inline]
 pub fn paired(number: i64) -> [u8; 2] {
     const PAIRS: [[u8; 2]; 100] = {
@@ -30,7 +33,8 @@ pub fn paired(number: i64) -> [u8; 2] {
     PAIRS[number as usize % PAIRS.len()]
 }
 
-/// Year, month and day of `YYYY-MM-DD`, from year 1 to 9999, if the calendar has it.
+/// Parses `YYYY-MM-DD` into year, month and day. Returns `None` unless it is a valid date in the
+/// years 1 to 9999.
 #[inline(always)]
 pub fn calendar_day(cell: &[u8]) -> Option<(u16, u8, u8)> {
     let [y1, y2, y3, y4, b'-', m1, m2, b'-', d1, d2] = cell else {
@@ -39,18 +43,18 @@ pub fn calendar_day(cell: &[u8]) -> Option<(u16, u8, u8)> {
     let year = pair(*y1, *y2)? * 100 + pair(*y3, *y4)?;
     let (month, of_month) = (pair(*m1, *m2)?, pair(*d1, *d2)?);
     let is_leap = || year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
-    // Which month it is can't be foreseen, so nothing branches by it.
+    // A table lookup avoids an unpredictable branch on the month.
     let days = *MONTHS.get(month as usize)?;
     let is_there = of_month <= i64::from(days) || ((month, of_month) == (2, 29) && is_leap());
     (year > 0 && of_month > 0 && is_there).then_some((year as u16, month as u8, of_month as u8))
 }
 
-/// A [`calendar_day`] as days since 1970.
+/// Parses `YYYY-MM-DD` into days since 1970-01-01.
 #[inline(always)]
 pub fn day(cell: &[u8]) -> Option<i64> {
     let (year, month, of_month) = calendar_day(cell)?;
     let (year, month) = (u32::from(year), u32::from(month));
-    // A year begins with March here: the day that only some have is its last.
+    // Start the year in March, so that the leap day is its last day.
     let (year, month) = if month > 2 {
         (year, month - 3)
     } else {
@@ -60,7 +64,8 @@ pub fn day(cell: &[u8]) -> Option<i64> {
     Some(i64::from(before + (153 * month + 2) / 5 + u32::from(of_month)) - 1 - MARCH_FIRST)
 }
 
-/// `HH:MM:SS[.ffffff]` below 24:00 as microseconds, and how many digits of a second's part there are.
+/// Parses `HH:MM:SS[.ffffff]` below 24:00. Returns the microseconds since midnight and the number
+/// of fractional digits.
 pub fn time(cell: &[u8]) -> Option<(i64, usize)> {
     let [h1, h2, b':', m1, m2, b':', s1, s2, rest @ ..] = cell else {
         return None;
@@ -88,7 +93,7 @@ pub fn time(cell: &[u8]) -> Option<(i64, usize)> {
 /// Converts days since 1970-01-01 to year, month and day. `day` must be within years 1 to 9999.
 #[inline(always)]
 pub fn date_from_unix_days(day: i64) -> (u32, u32, u32) {
-    // In quarters of days, a century and a year are whole numbers long (Neri and Schneider).
+    // Measured in quarter days, centuries and years have integer lengths (Neri and Schneider).
     let quarters = 4 * (day + MARCH_FIRST) as u32 + 3;
     let (centuries, rest) = (quarters / 146_097, (quarters % 146_097) | 3);
     let (year, of_year) = (centuries * 100 + rest / 1_461, rest % 1_461 / 4);
@@ -102,7 +107,7 @@ pub fn date_from_unix_days(day: i64) -> (u32, u32, u32) {
     (year, month, of_month)
 }
 
-/// As [`day`] reads it.
+/// Appends a number of days since 1970-01-01 as `YYYY-MM-DD`.
 #[inline(always)]
 pub fn print_day(out: &mut Vec<u8>, day: i64) -> Result<(), String> {
     if !DAYS.contains(&day) {
@@ -124,7 +129,7 @@ mod tests {
 
     #[test]
     fn every_day_is_the_calendar_s() {
-        // Every second one of four hundred years, after which all is as before; then some of all years.
+        // Every second day of one 400-year cycle, then a sample of all years.
         let near = (0..73_050).map(|no| -20_000 + 2 * no);
         let far = (0..3_000).map(|no| DAYS.start() + 1_217 * no);
         for no in near.chain(far).chain([*DAYS.start(), *DAYS.end()]) {
@@ -136,7 +141,7 @@ mod tests {
         }
     }
 
-    /// MySQL and SQLite may hold some.
+    /// MySQL and SQLite can store invalid dates.
     #[test]
     fn days_that_no_calendar_has_are_none() {
         for year in [1900_i16, 2000, 2023, 2024] {

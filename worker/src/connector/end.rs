@@ -1,40 +1,43 @@
-//! Which end an endpoint is, and what is told of it.
+//! Basic types that describe an endpoint: its role in a job, its host, the waits that it can
+//! explain, and its CDC resources.
 
 use common::id::JobUid;
 
-/// Which end an endpoint is.
+/// Whether an endpoint is used as a source or as a target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     Source,
     Target,
 }
 
-/// See [`super::Connector::machine`].
+/// The clock and data directory of a database server. See [`Connector::machine`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Machine {
-    /// The server's clock in µs since 1970; None = it is this process's.
+    /// The server's clock in microseconds of Unix time, or `None` if the database runs inside this
+    /// process.
     pub clock_us: Option<i64>,
-    /// Where its data is; None = it doesn't say so to this user.
+    /// The data directory, or `None` if the server does not reveal it to this account.
     pub directory: Option<String>,
 }
 
-/// What a wait is for.
+/// The condition for which a Sterna session is waiting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Waiting {
-    /// The end of every transaction that has written, as before following.
+    /// The end of all open write transactions, as required before CDC starts.
     Open,
-    /// A lock.
+    /// A lock held by another session.
     Lock,
 }
 
-/// See [`super::Followable::kept`].
+/// A resource, such as a replication slot, that retains changes on a source for a job. See
+/// [`Followable::kept`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Kept {
-    /// As the server calls it.
+    /// The resource's name on the server.
     pub name: String,
     pub job: JobUid,
-    /// Its job is at work now.
+    /// Whether the owning job is currently running.
     pub in_use: bool,
-    /// Of the log, on its behalf.
+    /// Bytes of change log that the resource retains.
     pub bytes: u64,
 }

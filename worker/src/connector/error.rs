@@ -1,11 +1,12 @@
-//! What goes wrong at a database, classified once.
+//! The error type of all connectors. The connector that creates an error classifies it as
+//! transient, permanent or fenced.
 
 use common::code::{Code, ErrorClass, Failure, ServerCode};
 use common::epoch::Epoch;
 
 use super::end::Role;
 
-/// What went wrong, already classified.
+/// A failure, with the class that determines whether it is retried.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{failure}")]
 pub struct Error {
@@ -23,7 +24,7 @@ impl Error {
         }
     }
 
-    /// The same of what the core has refused.
+    /// Wraps an existing failure as a permanent error.
     pub fn refused(failure: Failure) -> Error {
         let class = ErrorClass::Permanent;
         Error { class, failure }
@@ -50,7 +51,7 @@ impl Error {
             .map_or("", |server| &server.message)
     }
 
-    /// A newer owner raised the fence.
+    /// Returns the error for a write that was rejected because a newer owner raised the fence.
     pub fn fenced(held: Epoch, presented: Epoch) -> Error {
         let what = format!("a newer owner took over this work unit: the target's fence is at epoch {held}, \
              but this worker has epoch {presented}");
@@ -60,7 +61,7 @@ impl Error {
         }
     }
 
-    /// Of a reader that reads the target: it takes every database for a source.
+    /// Attributes a read error to the target. Readers report every failure as a source failure.
     pub fn of_target(mut self) -> Error {
         if self.failure.code == Code::SourceFailed {
             self.failure.code = Code::TargetRejected;
@@ -68,7 +69,8 @@ impl Error {
         self
     }
 
-    /// A target that isn't there can be made: `name` is the database's as its engine quotes it.
+    /// Adds a `CREATE DATABASE` remedy if the target database does not exist. `name` is the quoted
+    /// database name.
     pub fn or_make(mut self, role: Role, name: &str) -> Error {
         if role == Role::Target && self.failure.code == Code::NoSuchDatabase {
             let make = format!("CREATE DATABASE {name}; -- or correct the name in the URL");

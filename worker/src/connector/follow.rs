@@ -1,4 +1,5 @@
-//! What makes a database a source that is followed: a log of changes that is kept for a job.
+//! The interface of a source that supports change data capture (CDC): retaining, reading and
+//! releasing its change log.
 
 use async_trait::async_trait;
 use common::change::{LogFacts, LogOrder, LogState, Position, Secured};
@@ -14,20 +15,21 @@ use super::end::Kept;
 use super::error::{Error, Result};
 use super::read::{ReadRequest, SourceReader};
 
-/// An endpoint whose changes can be followed.
+/// A source whose changes can be captured from a change log.
 #[async_trait]
 pub trait Followable: Send + Sync {
-    /// Whether the log can be followed for `tables`: settings, rights, what of the tables isn't in
-    /// it and can't be made up for by this job. Changes nothing.
+    /// Reports whether CDC is possible for `tables`, based on server settings, privileges, and
+    /// unlogged data for which the job cannot compensate. Modifies nothing.
     async fn log_facts(&self, tables: &[TableSchema], spec: &JobSpec) -> Result<LogFacts>;
 
-    /// Whether the log has the rows that foreign keys change by themselves; else see [`common::change::cascade`].
+    /// Returns whether the change log contains the rows changed by cascading foreign key actions.
+    /// If not, Sterna emulates these actions ([`Cascades`]).
     async fn logs_cascades(&self) -> Result<bool> {
         Ok(true)
     }
 
-    /// Reads the rows that have one of the `values` in these columns now, compared as the source does. Asked only
-    /// where the log has no cascades.
+    /// Reads the current rows whose `columns` equal one of `values`, using the source's comparison
+    /// rules. Called only if the change log omits foreign key cascades.
     async fn having(
         &self,
         request: ReadRequest,
@@ -41,20 +43,23 @@ pub trait Followable: Send + Sync {
         ))
     }
 
-    /// Makes the source keep its log from now on (slot, publication, triggers, under names made of
-    /// the job's), then waits until every transaction that was open has ended, with a deadline and an
-    /// error that names what is in the way. Repeatable while nothing was copied.
+    /// Establishes the CDC start position. Creates the replication slot, publication or triggers,
+    /// named after the job, then waits for all open transactions to end.
+    ///
+    /// On timeout, the error names the blocking transactions. May be repeated until the copy
+    /// starts.
     async fn secure(&self, work: SecureWork) -> Result<Secured>;
 
-    /// Has the log of a job that follows hold these tables too, where the source must be told; before
-    /// their rows are read. `sets`: see [`SecureWork::sets_identity`].
+    /// Adds `tables` to the change log of a running CDC job, on engines that require this. Must be
+    /// called before their rows are read. For `sets`, see [`SecureWork::sets_identity`].
     async fn publish(&self, job: &JobUid, tables: &[TablePlan], sets: bool) -> Result<()> {
         let _ = (job, tables, sets);
         Ok(())
     }
 
-    /// The same where the log knows tables by their numbers: `tables` are all of the job's, without
-    /// those that are left out. Of those that were `copied` again, changes that come after it are logged.
+    /// Updates the captured tables, on engines whose change log identifies tables by number.
+    /// `tables` lists all tables of the job, with `None` for suspended ones. Changes to the
+    /// reloaded tables in `copied` are logged from this call on.
     async fn watch(
         &self,
         job: &JobUid,
@@ -65,75 +70,81 @@ pub trait Followable: Send + Sync {
         Ok(())
     }
 
-    /// Removes what `secure` made; Ok if there is nothing. Ends a session that uses it.
+    /// Removes the job's replication slot, publication or triggers, and terminates any session that
+    /// uses them. Succeeds if none exist.
     async fn release(&self, job: &JobUid) -> Result<()>;
 
-    /// Where the log ends now.
+    /// Returns the current end position of the change log.
     async fn log_end(&self) -> Result<Position>;
 
-    /// How far `position` is from the log's end and from its beginning.
+    /// Returns the distance of `position` from the end and from the start of the retained change
+    /// log.
     async fn log_state(&self, job: &JobUid, position: &Position) -> Result<LogState>;
 
-    /// A [`Position`] from what a user wrote (`--from`), with this server's identity.
+    /// Parses a position given with `--from` and combines it with this server's identity.
     async fn log_position(&self, text: &str) -> Result<Secured>;
 
     async fn changes(&self, request: StreamRequest) -> Result<Box<dyn ChangeStream>>;
 
-    /// Whether the rows that were read in `snapshot` (see [`super::SourceReader::snapshot`]) hold what a
-    /// transaction of the stream did.
+    /// Returns whether the transaction's changes are visible in `snapshot`. See
+    /// [`SourceReader::snapshot`].
     fn is_in(&self, origin: &Origin, snapshot: &str) -> Result<bool>;
 
-    /// `position` moved back to the transaction boundary `order`, keeping what it records about the catalog. None if
-    /// this engine's streams lose nothing by starting from an older position instead.
+    /// Returns `position` moved back to the transaction boundary `order`, keeping what it records
+    /// about the catalog. Returns `None` if this engine's streams lose nothing by starting from an
+    /// older position instead.
     fn rewind(&self, _position: &Position, _order: LogOrder) -> Option<Position> {
         None
     }
 
-    /// Keeps every row as it is now, until it is dropped. None = the log of this engine has whole
-    /// rows, and nobody will ask.
+    /// Opens a snapshot for reading values that the change log omits. Returns `None` if this engine
+    /// always logs complete rows.
     async fn hold(&self) -> Result<Option<Held>> {
         Ok(None)
     }
 
-    /// Shows at this source that the job is at work, until it is dropped, where [`Followable::kept`] would
-    /// tell; ends before that only with an error.
+    /// Marks the job as active on the source, as reported by [`Followable::kept`], until the future
+    /// is dropped or fails. Returns immediately on engines that do not track this.
     async fn attend(&self, job: &JobUid) -> Result<()> {
         let _ = job;
         Ok(())
     }
 
-    /// Of tables without a key, which would refuse updates once the log is asked for them: it has whole rows
-    /// of them from now on.
+    /// Enables full row logging (`REPLICA IDENTITY FULL`) on keyless tables, which would otherwise
+    /// reject updates once they are published.
     async fn identify(&self, tables: &[TableSchema]) -> Result<()> {
         let _ = tables;
         Ok(())
     }
 
-    /// What following jobs, of this cluster or another, has made here and not removed.
+    /// Lists the CDC resources, such as replication slots, that jobs of any Sterna cluster have on
+    /// this source.
     async fn kept(&self) -> Result<Vec<Kept>> {
         Ok(Vec::new())
     }
 }
 
-/// The source as it was at one moment, for rows that the log doesn't hold whole. Kept until it is dropped.
+/// A source snapshot for reading values that the change log omits. The snapshot stays open until
+/// this value is dropped.
 pub struct Held {
-    /// Which transactions it holds, see [`Followable::is_in`].
+    /// Description of the transactions visible in the snapshot. See [`Followable::is_in`].
     pub snapshot: String,
-    /// The log has all of them before here.
+    /// A log position after all transactions that are visible in the snapshot.
     pub end: LogOrder,
     pub past: Box<dyn Past>,
 }
 
 impl Held {
-    /// The rows that had these keys, in no order, those that were there.
+    /// Returns the snapshot's rows with the requested keys, in any order. Keys without a row are
+    /// ignored.
     pub async fn fetch(&mut self, request: FetchRequest) -> Result<RowBatch> {
         self.past.fetch(request).await
     }
 }
 
-/// Rows as they were.
+/// Reads rows by key from a source snapshot.
 #[async_trait]
 pub trait Past: Send {
-    /// See [`Held::fetch`].
+    /// Returns the snapshot's rows with the requested keys. See [`Held::fetch`].
     async fn fetch(&mut self, request: FetchRequest) -> Result<RowBatch>;
 }

@@ -1,5 +1,5 @@
-//! How busy a server is: figures that its users know, how far replicas are behind, and what a small
-//! read takes.
+//! The interface for measuring server load for throttling: status metrics, replica lag and the
+//! latency of a small read.
 
 use std::time::Duration;
 
@@ -10,41 +10,47 @@ use common::throttle::Level;
 
 use super::error::{Error, Result};
 
-/// For so long a session waits for a lock: whoever holds one doesn't make a server slow.
+/// Lock timeout of a probe session. Time spent waiting for a lock does not indicate server load.
 pub const LOCK_WAIT: Duration = Duration::from_secs(1);
 
-/// One session at one server; after an error another one is opened.
+/// A session that measures the load of one server. After an error, the caller opens a new one.
 #[async_trait]
 pub trait Gauge: Send {
-    /// A figure by its name, or what a query gives.
+    /// Returns the value of the named server metric, or the query's result if `name` is an SQL
+    /// query.
     async fn level(&mut self, name: &str) -> Result<Level>;
 
-    /// How far this server is behind the one it replicates, in seconds; of one that it lists itself, by name.
+    /// Returns replication lag in seconds: that of this server, or that of its replica named
+    /// `listed`.
     async fn lag(&mut self, listed: Option<&str>) -> Result<Level>;
 
-    /// A read as small as applications do them; false = it got no lock within [`LOCK_WAIT`], and tells
-    /// nothing of load.
+    /// Runs a small read, typical of an application. Returns false if a lock wait exceeded
+    /// [`LOCK_WAIT`]; the read's duration then says nothing about load.
     async fn read(&mut self, table: Option<&TableRef>) -> Result<bool>;
 
-    /// Statements the server had so far from others than this process.
+    /// Returns the cumulative number of statements that the server received from clients other than
+    /// this process.
     async fn others(&mut self) -> Result<u64>;
 
-    /// As [`super::own`] calls the server.
+    /// Returns the server's address (`host:port`), under which this process counts its own
+    /// statements.
     fn server(&self) -> &str;
 
-    /// What only this very server has, whatever leads to it, for as long as the session lasts.
+    /// Returns a token that identifies this server, under any address, for the lifetime of the
+    /// session.
     async fn mark(&mut self) -> Result<String>;
 
-    /// Whether this server has what another session of the engine was told by [`Gauge::mark`].
+    /// Returns whether a token from [`Gauge::mark`] of another session identifies this server.
     async fn has(&mut self, mark: &str) -> Result<bool>;
 }
 
-/// A figure's name has no blank in it.
+/// Returns whether `name` is an SQL query rather than a metric name, which never contains
+/// whitespace.
 pub fn is_query(name: &str) -> bool {
     name.trim().contains(char::is_whitespace)
 }
 
-/// A figure as the server prints it.
+/// Parses a metric value returned by the server. `what` names the metric in errors.
 pub fn level(what: &str, cell: Option<String>) -> Result<Level> {
     let wrong = |what: String| Error::permanent(Code::Usage, what);
     let cell = cell.ok_or_else(|| wrong(format!("{what} returned no value")))?;

@@ -1,12 +1,13 @@
-//! Databases whose writers can be stopped, all but Sterna's own, for the moment in which the authority
-//! over the data moves, and at the side that has lost it for as long as it is fed.
+//! The interface for blocking all writes except Sterna's own: during a cutover, and afterwards on
+//! the inactive side while it receives replicated changes.
 //!
-//! Every table gets a **guard**, a trigger that asks the database's **gate**. Making guards takes a lock
-//! on each table and, with many, minutes: that is done while the applications work on. Closing the gate
-//! takes milliseconds and outlives every crash. Each engine's part is in its `gate`.
+//! Every table gets a write-blocking trigger that consults one switch per database, the write
+//! block. Creating the triggers locks each table briefly and can take minutes in total, so it
+//! happens while applications are still running. Enabling the write block takes milliseconds and
+//! survives crashes.
 //!
-//! What no guard sees: DDL, tables that are made meanwhile, TRUNCATE where an engine has no trigger for
-//! it. Whoever reads the source's log to its end finds them, or [`Guardable::columns`] does.
+//! The triggers do not block DDL, writes to tables created later, or TRUNCATE on engines without
+//! TRUNCATE triggers. These are detected in the source's change log or by [`Guardable::columns`].
 
 use async_trait::async_trait;
 use common::check::{Check, End};
@@ -30,145 +31,159 @@ pub struct ChildTable {
     pub detach_sql: String,
 }
 
-/// Begins the names of all guards. Nobody carries, compares or counts them.
+/// Name prefix of all write-blocking triggers. These triggers are never migrated, compared or
+/// counted.
 pub const GUARDS: &str = "sterna_guard_";
 
-/// An endpoint whose writers can be stopped. Every method can be called again, by another worker too,
-/// wherever the first call got to.
+/// A database on which application writes can be blocked. Every method is idempotent, even if an
+/// earlier call was interrupted or made by another worker.
 #[async_trait]
 pub trait Guardable: Send + Sync {
-    /// What would be in the way of stopping writers here, or of what comes after it, each with its
-    /// figure. Changes nothing; what can't be asked is a failed check itself.
+    /// Runs this database's pre-cutover checks, for blocking writes and for the subsequent steps.
+    /// Modifies nothing. A check that cannot run is reported as failed.
     async fn findings(&self, work: &GuardWork, place: Place) -> Vec<Check>;
 
-    /// The gates that cutovers of any job have left in this database. Changes nothing.
+    /// Lists the write blocks that cutovers of any job have installed in this database. Modifies
+    /// nothing.
     async fn gates(&self, role: Role) -> Result<Gates> {
         let _ = role;
         let what = "this engine cannot list its cutover write blocks";
         Ok(Gates::Unknown(Failure::new(Code::NotBuilt, what)))
     }
 
-    /// Makes the gate, and the guards that are missing: of the tables, and of others by which their rows
-    /// are written. Nobody waits behind it for longer than a moment. A gate that stands is only moved.
+    /// Installs the write block, enabled if `closed`, and any missing triggers on the job's tables
+    /// and on other tables through which their rows can be written. Blocks other sessions only
+    /// briefly. An existing write block is only switched.
     async fn arm(&self, work: &GuardWork, closed: bool) -> Result<()>;
 
-    /// Fails where a guard is missing, past which applications would write unseen. Asked right before anybody
-    /// is stopped or held, since it may take seconds; whoever knows at once looks in [`Guardable::close`].
+    /// Fails if a write-blocking trigger is missing, since applications could then write
+    /// undetected. May take seconds, so it runs before clients are paused. Engines that can check
+    /// instantly do so in [`Guardable::close`].
     async fn still_guarded(&self, work: &GuardWork) -> Result<()> {
         let _ = work;
         Ok(())
     }
 
-    /// Closes the gate; returns when whoever had written before has ended and nobody can write any more.
-    /// [`super::Followable::log_end`], asked after it, is beyond everything that applications wrote. Where others
-    /// stop the writers ([`GuardWork::stop`]) it waits for those who had written, and that is all.
+    /// Enables the write block and waits until all earlier write transactions have ended. A
+    /// subsequent [`Followable::log_end`] is after every application write.
+    ///
+    /// If writes are blocked externally ([`GuardWork::stop`]), only waits for those transactions.
     async fn close(&self, work: &GuardWork) -> Result<()>;
 
-    /// The names of the columns of every table, the job's or not, where the log doesn't tell when one comes; else
-    /// none. One quick question: writers stand meanwhile.
+    /// Returns the column names of all tables, including tables outside the job, or nothing if the
+    /// change log reports added columns. Must be one fast query, because it runs while writes are
+    /// blocked.
     async fn columns(&self, work: &GuardWork) -> Result<Vec<(TableRef, String)>> {
         let _ = work;
         Ok(Vec::new())
     }
 
-    /// Partitions and inheritance children of the job's tables that are not among the job's tables themselves.
-    /// Empty where the engine has neither. One quick query, because it also runs while writes are stopped.
+    /// Returns the partitions and inheritance children of the job's tables that are not part of the
+    /// job. Empty if the engine has neither. Must be one fast query, because it also runs while
+    /// writes are blocked.
     async fn unlisted_children(&self, _work: &GuardWork) -> Result<Vec<ChildTable>> {
         Ok(Vec::new())
     }
 
-    /// Lets writers go on; Ok if there is no gate.
+    /// Disables the write block, so that applications can write. Succeeds if none is installed.
     async fn open(&self, work: &GuardWork) -> Result<()>;
 
-    /// Opens the gate and removes all that [`Guardable::arm`] made; Ok if there is nothing.
+    /// Disables the write block and removes all objects that [`Guardable::arm`] created. Succeeds
+    /// if none exist.
     async fn disarm(&self, work: &GuardWork) -> Result<()>;
 
-    /// What every counter would give next, whatever became of the rows that had its values.
+    /// Returns the next value of every sequence and AUTO_INCREMENT column, even if rows with
+    /// earlier values were deleted.
     async fn numbers(&self, work: &GuardWork) -> Result<Vec<Number>>;
 
-    /// Moves the counters on to these numbers, and beyond the rows that are there; never back.
+    /// Advances sequences and AUTO_INCREMENT values to `numbers` and past all existing rows. Never
+    /// moves them backward.
     async fn raise(&self, work: &GuardWork, numbers: &[Number]) -> Result<()>;
 
-    /// Like [`Guardable::raise`], for numbers from a server of the same engine. An engine whose counters are
-    /// independent of the rows continues exactly there.
+    /// Like [`Guardable::raise`], for values from a server of the same engine. Sequences that are
+    /// independent of table rows continue from exactly these values.
     async fn continue_counters(&self, work: &GuardWork, numbers: &[Number]) -> Result<()> {
         self.raise(work, numbers).await
     }
 
-    /// From where on this database tells who writes to a target's tables besides the job that follows into it,
-    /// for [`Guardable::others`]. `noted` = what is kept of it; None = that holds, or nothing here tells.
+    /// Returns a new baseline from which [`Guardable::others`] detects external writes to the
+    /// target's tables. `noted` is the stored baseline. Returns `None` if that baseline is still
+    /// valid or the engine cannot detect such writes.
     async fn watch(&self, work: &WatchWork, noted: Option<&str>) -> Result<Option<String>> {
         let _ = (work, noted);
         Ok(None)
     }
 
-    /// Who has written to the tables since then, before their gate was closed.
+    /// Reports whether clients other than Sterna wrote to the tables between the stored baseline
+    /// and the enabling of the write block.
     async fn others(&self, work: &GuardWork) -> Result<Others> {
         let _ = work;
         Ok(Others::Unknown("this engine cannot detect writes by other clients".to_owned()))
     }
 }
 
-/// The result of [`Guardable::gates`].
+/// The write blocks found in a database. See [`Guardable::gates`].
 #[derive(Clone, Debug)]
 pub enum Gates {
     Known(Vec<Gate>),
-    /// The account cannot tell whether there are any.
+    /// The account cannot determine whether any write block exists.
     Unknown(Failure),
 }
 
-/// One job's gate, as the database records it.
+/// One job's write block, as recorded in the database.
 #[derive(Clone, Debug)]
 pub struct Gate {
     /// The job's unique id.
     pub job: String,
-    /// Applications can write here.
+    /// Whether the write block is disabled, so that applications can write.
     pub is_open: bool,
-    /// The guarded tables. Empty if no guard is visible; the gate then stands for the whole database.
+    /// The tables with write-blocking triggers. Empty if no trigger is visible; the write block is
+    /// then assumed to cover the whole database.
     pub tables: Vec<TableRef>,
 }
 
-/// What is watched, see [`Guardable::watch`].
+/// The target tables on which to detect external writes. See [`Guardable::watch`].
 #[derive(Clone, Debug)]
 pub struct WatchWork {
     pub job: JobUid,
-    /// The fence's unit under which following writes.
+    /// The key of the fence row that the job's CDC transactions update.
     pub unit: String,
-    /// All tables of the job, by their numbers.
+    /// All tables of the job, indexed by table number.
     pub tables: Vec<TableSchema>,
 }
 
-/// What is guarded, and by whom.
+/// Parameters of an operation on a job's write block in one database.
 #[derive(Clone, Debug)]
 pub struct GuardWork {
-    /// Names the gate, at both ends alike.
+    /// The job's unique id, which names the write block on both sides.
     pub job: JobUid,
-    /// The job's name, for the error that applications get.
+    /// The job's name, shown in the error that blocked applications receive.
     pub name: String,
-    /// Which end of the job it is.
+    /// Whether this database is the job's source or target.
     pub end: End,
-    /// Grows with everything that is done to the job's gates. A gate keeps the highest it was moved by and
-    /// refuses lower ones: a worker that slept can't open it any more.
+    /// Fencing token that increases with every operation on the job's write blocks. A write block
+    /// records the highest token and rejects lower ones, so a stale worker cannot disable it.
     pub turn: u64,
-    /// All tables of the job as they are at this end, by their numbers.
+    /// All tables of the job as defined in this database, indexed by table number.
     pub tables: Vec<TableSchema>,
-    /// How writers are stopped here.
+    /// The method of blocking writes in this database.
     pub stop: Stop,
-    /// Asked right before every statement that makes, moves or removes something.
+    /// Lease check to run before every statement that creates, changes or drops an object.
     pub current: Current,
 }
 
-/// What becomes of an end.
+/// The role of a database in a cutover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Place {
-    /// Its writers are stopped, and the other side's changes applied to it afterwards.
+    /// The currently active side. Its writes are blocked, after which it receives the other side's
+    /// changes.
     Old,
-    /// Closed already, until it gets the authority.
+    /// The side that becomes active. Its writes are blocked until then.
     New,
 }
 
 impl GuardWork {
-    /// What an application is told that wants to write: at most 128 characters, which is what MySQL shows.
+    /// Returns the error message for blocked writes, truncated to MySQL's limit of 128 characters.
     pub fn refusal(&self) -> String {
         let said = format!(
             "read-only: Sterna moves this database to another server (job {})",
@@ -177,7 +192,8 @@ impl GuardWork {
         said.chars().take(128).collect()
     }
 
-    /// What gets past that which stops writers here: `triggers`, or where it is `read_only`.
+    /// Describes what can bypass the write block. `triggers` and `read_only` are the engine's
+    /// descriptions for those two blocking methods.
     pub fn gaps(&self, triggers: &str, read_only: &str) -> String {
         let past = match self.stop {
             Stop::Triggers => triggers,
@@ -187,7 +203,7 @@ impl GuardWork {
         format!("only {past} can bypass the write block; such writes are detected in the change log")
     }
 
-    /// This kind of database can't be closed as a whole.
+    /// Returns the failed check for a database on which `stop = "read-only"` cannot be used.
     pub fn never_read_only(&self, why: &str, means: &str) -> Check {
         let fix = "set stop = \"triggers\", or configure a hook, under [cutover] in the job file; \
              then apply the file with `sterna apply -f`";
@@ -196,7 +212,8 @@ impl GuardWork {
             .fix(fix)
     }
 
-    /// The gate was moved by a later turn.
+    /// Returns the error for a write block that was already changed with the newer fencing token
+    /// `held`.
     pub fn passed(&self, held: &str) -> Error {
         let what = format!(
             "a newer cutover step changed the write block of job {}: its fencing token is \
@@ -209,7 +226,7 @@ impl GuardWork {
         }
     }
 
-    /// Something was removed that must stand.
+    /// Returns the error for a write block that was removed while the job still needs it.
     pub fn unguarded(&self) -> Error {
         let what = format!(
             "the write block of job {} is missing on the {}: it was removed outside this job",
@@ -219,7 +236,8 @@ impl GuardWork {
         Error::permanent(Code::CheckFound, what)
     }
 
-    /// Nobody was in time; `who` = as far as it is known, what is in the way.
+    /// Returns the error for a timeout of the operation `doing`. `who` lists the blocking sessions,
+    /// if known.
     pub fn in_the_way(&self, doing: &str, who: &[String]) -> Error {
         let who = if who.is_empty() {
             "write transactions that the server does not identify".to_owned()

@@ -1,33 +1,36 @@
-//! By what a database is recognized, whatever host name, socket, port forward, pooler or link leads
-//! to it. One end tells its signs, the other says whether it has them too; what follows from that is
-//! decided in [`crate::checks::kin`].
+//! Markers that identify a database regardless of the host name, socket, port forward, pooler or
+//! link used to reach it.
+//!
+//! One endpoint reports its markers and the other checks whether it has them too. A preflight check
+//! uses the result to reject a target that is the source or is linked to it by replication.
 
 use std::ffi::OsString;
 use std::hash::{BuildHasher, Hasher};
 use std::path::{Path, PathBuf};
 
-/// What two connections can have in common.
+/// A marker that two connections share if they reach the same data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Sign {
-    /// A lock that is held for the moment: whoever sees it is at the same server (PostgreSQL: in
-    /// the same database).
+    /// A temporary advisory lock. A session that sees the lock is on the same server (in
+    /// PostgreSQL, in the same database).
     Lock(u64),
-    /// An SQLite file: device and number, None while there is none, and its path without links.
+    /// An SQLite file, identified by its canonical path and, if it exists, by device and inode.
     File {
         inode: Option<(u64, u64)>,
         path: PathBuf,
     },
-    /// Servers that hold the same data, each writable: Galera, group replication.
+    /// A cluster of writable servers with the same data (Galera or Group Replication).
     Cluster(String),
-    /// MySQL: a server by its uuid. MariaDB: by GTIDs that it wrote.
+    /// A MySQL server identified by its UUID, or a MariaDB server identified by GTIDs that it
+    /// wrote.
     Server(String),
-    /// MariaDB, which has none: a place in the server's log, and the transactions up to it.
+    /// A binlog position and the GTIDs up to it. Identifies a MariaDB server, which has no UUID.
     Logged {
         file: String,
         offset: String,
         gtids: Vec<String>,
     },
-    /// PostgreSQL: a primary by what its standby has of it.
+    /// A PostgreSQL primary, identified by the properties that its standby shares.
     Primary {
         system: String,
         database: String,
@@ -35,35 +38,36 @@ pub enum Sign {
     },
 }
 
-/// What one end tells of itself.
+/// The identity markers of one endpoint and of the servers from which it replicates.
 pub struct Signs {
-    /// Of its data.
+    /// Markers of this database.
     pub own: Vec<Sign>,
-    /// Of the servers whose changes it takes over now.
+    /// Markers of the servers from which this database currently replicates.
     pub upstream: Vec<Sign>,
-    /// Schemas whose names differ in case alone are one.
+    /// Whether schema names are case-insensitive.
     pub folds_names: bool,
-    /// Keeps the lock until it is dropped.
+    /// A handle that holds the identifying advisory lock until it is dropped.
     pub held: Option<Box<dyn Send>>,
 }
 
-/// The name of a lock that nobody else takes at the same time.
+/// Returns a random advisory lock id.
 pub fn lock_name() -> u64 {
     let random = std::collections::hash_map::RandomState::new();
-    // Both servers' locks take a positive number of 64 bits.
+    // MySQL and PostgreSQL both accept a non-negative 64-bit integer.
     random.build_hasher().finish() >> 1
 }
 
-/// What SQLite keeps beside a file, under its name.
+/// Suffixes of the auxiliary files that SQLite keeps next to a database file.
 const BESIDE: [&str; 3] = ["-wal", "-shm", "-journal"];
 
 impl Sign {
-    /// The sign of an SQLite file, be it there or not.
+    /// Returns the marker of an SQLite file, which need not exist.
     pub fn of_file(path: &Path) -> Sign {
         use std::os::unix::fs::MetadataExt;
         let found = std::fs::metadata(path).ok();
         let real = path.canonicalize().or_else(|error| {
-            // Its folder may be reached by a link all the same.
+            // The file does not exist, but its directory may still be reached through a symbolic
+            // link.
             let (folder, name) = path.parent().zip(path.file_name()).ok_or(error)?;
             Ok::<PathBuf, std::io::Error>(folder.canonicalize()?.join(name))
         });
@@ -73,7 +77,8 @@ impl Sign {
         }
     }
 
-    /// Whether two files are one, or one is a part of the other.
+    /// Returns whether both markers refer to the same SQLite file, or one refers to a WAL,
+    /// shared-memory or journal file of the other.
     pub fn is_file_of(&self, other: &Sign) -> bool {
         let (
             Sign::File { inode, path },

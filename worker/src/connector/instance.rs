@@ -22,7 +22,8 @@ pub struct InstancePin {
 }
 
 impl InstancePin {
-    /// Without an `expected` server, the first one that answers is pinned.
+    /// Creates a pin for the `expected` server, or for the first server that responds if none is
+    /// given.
     pub fn new(role: Role, expected: Option<ServerInstance>) -> InstancePin {
         let expected = Arc::new(Mutex::new(expected));
         InstancePin {
@@ -32,12 +33,13 @@ impl InstancePin {
         }
     }
 
-    /// The pinned server, as it was last seen.
+    /// Returns the pinned server as it was last seen.
     pub fn instance(&self) -> Option<ServerInstance> {
         self.lock().clone()
     }
 
-    /// The account may not identify the server, so connections cannot be confirmed.
+    /// Returns whether the account lacks the privilege to identify the server, so that connections
+    /// cannot be confirmed.
     pub fn is_unidentified(&self) -> bool {
         self.unidentified.load(Ordering::Relaxed)
     }
@@ -46,7 +48,7 @@ impl InstancePin {
         self.unidentified.store(true, Ordering::Relaxed);
     }
 
-    /// Whether the pinned server gave this answer.
+    /// Returns whether `sighting` comes from the pinned server.
     pub(super) fn recognizes(&self, sighting: &Sighting) -> bool {
         match &mut *self.lock() {
             Some(expected) if expected.runtime_id == sighting.runtime_id => {
@@ -102,7 +104,8 @@ impl InstancePin {
     }
 }
 
-/// What every connection asks of its server. The fields are those of [`ServerInstance`].
+/// The runtime id and clock that every connection reads from its server. The fields are those of
+/// [`ServerInstance`].
 pub(super) struct Sighting {
     pub runtime_id: String,
     pub seen_at_ms: u64,

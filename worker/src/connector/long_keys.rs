@@ -1,5 +1,7 @@
-//! Rows whose values are longer than an entry of the target's indexes. Indexes are made after the rows, so the
-//! target would say it when all is copied.
+//! Preflight check for values that exceed the target's maximum index entry size.
+//!
+//! Indexes are built after the copy, so the target would otherwise report such values only after
+//! all rows were copied.
 
 use common::check::Check;
 use common::schema::{CanonicalType, Column, Engine, TableSchema};
@@ -15,16 +17,18 @@ const WORDS: Words = Words {
          not possible for a primary key: shorten the values first, or exclude the table with \
          -x",
 };
-/// What a value of a fixed length takes at most, and a text beside its bytes.
+/// Bytes reserved per column in an index entry, for a fixed-length value or for the header of a
+/// variable-length value.
 const VALUE_BYTES: u64 = 8;
 
-/// The check of that name; None = the target's indexes take every value that the tables can hold.
+/// Runs the check `long-keys`. Returns `None` if no value that the column types allow can exceed
+/// the target's index entry size.
 pub async fn check(
     counter: &mut dyn Counter,
     tables: &[TableSchema],
     (from, to): (Engine, Engine),
 ) -> Option<Check> {
-    // What one server has in its index, another of its kind takes too.
+    // Values that the source has indexed also fit on a target of the same engine.
     let most = to.facts().keys.entry_bytes_max.filter(|_| from != to)?;
     let mut questions = Vec::new();
     for table in tables {
@@ -52,7 +56,8 @@ pub async fn check(
     Some(counting::check(counter, questions, WORDS).await)
 }
 
-/// The primary key and the indexes over whole values, each with its columns.
+/// Returns the description and columns of the primary key and of each index on complete column
+/// values.
 fn keys(table: &TableSchema, from: Engine) -> Vec<(String, Vec<&str>)> {
     let mut keys = vec![(
         "the primary key".to_owned(),
@@ -62,19 +67,20 @@ fn keys(table: &TableSchema, from: Engine) -> Vec<(String, Vec<&str>)> {
         let native = index.native.as_deref().unwrap_or_default();
         let parts = index.partial.as_ref();
         let parts = parts.map_or(&index.columns, |partial| &partial.columns);
-        // The plan names these.
+        // The plan already reports special indexes and prefix indexes.
         let is_settled = from.dialect().is_special_index(native)
             || parts.iter().any(|part| part.prefix.is_some());
         if !is_settled {
             let names = Vec::from_iter(parts.iter().map(|part| part.name.as_str()));
-            // Many have no name that their user has given them.
+            // Describe the index by its columns, because index names are often generated.
             keys.push((format!("the index on ({})", names.join(", ")), names));
         }
     }
     keys
 }
 
-/// Bytes of the column's longest value; None = all are short.
+/// Returns the maximum length of the column's values in bytes, or `None` for types other than text
+/// and binary.
 fn longest(column: &Column) -> Option<u64> {
     const CHAR_BYTES: u64 = 4;
     match column.canonical {

@@ -1,4 +1,4 @@
-//! An endpoint as every engine has it: looked at, checked, read.
+//! The [`Connector`] trait, which every engine implements to inspect, check and read a database.
 
 use async_trait::async_trait;
 use common::check::Check;
@@ -25,57 +25,61 @@ use super::row_count::Coverage;
 use super::snapshot::{Snapshot, SnapshotRequest};
 use super::write::Writable;
 
-/// What `inspect` found at one end.
+/// The result of inspecting one database.
 #[derive(Debug)]
 pub struct Inspection {
     pub facts: EndpointFacts,
-    /// Every base table, whole; for the target only what is needed to compare names.
+    /// The full definitions of all base tables. For a target, only the parts needed to compare
+    /// names.
     pub tables: Vec<TableSchema>,
-    /// Where the endpoint stands now; None = it keeps no usable mark.
+    /// The current write counters, or `None` if the database has no usable write detection.
     pub mark: Option<SourceMark>,
-    /// Views, triggers, types, …: see [`SchemaObject`].
+    /// Schema objects other than tables, such as views, triggers and types.
     pub objects: Vec<SchemaObject>,
-    /// What exists and can't even be carried on the same engine, a line each.
+    /// One note for each object that cannot be migrated, even to the same engine.
     pub notes: Vec<String>,
 }
 
-/// An endpoint that can be reached. Cheap to clone, opens a connection per reader and writer.
+/// A handle to a database or archive. It is lightweight: each reader and writer opens its own
+/// connection.
 #[async_trait]
 pub trait Connector: Send + Sync {
-    /// Connects, checks that the endpoint can play `role`, and reads its catalogue. Changes nothing
-    /// (a target's writability is asked for, not tried, where trying would leave a trace).
+    /// Connects, checks that the database can serve as `role`, and reads its catalog. Modifies
+    /// nothing: if a test write would leave a trace, a target's writability is queried instead.
     async fn inspect(&self, role: Role, spec: &JobSpec) -> Result<Inspection>;
 
-    /// Cuts `table` into about `buckets` buckets by sampling its key; an empty sample = it can't.
+    /// Splits `table` into about `buckets` key ranges by sampling its key. The sample is empty if
+    /// the table cannot be split.
     async fn sample(&self, table: TableSchema, buckets: u32) -> Result<InspectedTable>;
 
-    /// The same for a table that is written to while its buckets are read: a key stays in its bucket, whatever
-    /// becomes of its row.
+    /// Like [`Connector::sample`], for a table that receives writes during the copy. A key stays in
+    /// the same bucket however its row is modified.
     async fn sample_living(&self, table: TableSchema, buckets: u32) -> Result<InspectedTable> {
         self.sample(table, buckets).await
     }
 
-    /// Cuts a table that a job has made and filled, and that nobody writes to, into about so many parts to read it
-    /// back; an empty sample = it can't.
+    /// Splits a fully loaded target table, which receives no writes, into about `parts` key ranges
+    /// for verification. The sample is empty if the table cannot be split.
     async fn sample_target(&self, table: TableSchema, parts: u32) -> Result<KeySample> {
         let _ = (table, parts);
         Ok(KeySample::default())
     }
 
-    /// Of a table that [`Connector::inspect`] doesn't list at the source: there is none. An error says that it may
-    /// be there, and isn't shown to the user.
+    /// Confirms that a source table which [`Connector::inspect`] does not list no longer exists.
+    /// Fails if the table may exist but be invisible to the account.
     async fn confirm_gone(&self, table: &TableRef) -> Result<()> {
         let _ = table;
         Ok(())
     }
 
-    /// Where the endpoint stands now.
+    /// Returns the current write counters, which show later whether the database was modified.
+    /// Returns `None` if they are unavailable.
     async fn mark(&self) -> Result<Option<SourceMark>>;
 
-    /// How many rows a table of the target holds; it counts no further than `most`.
+    /// Counts the rows of a target table, up to the limit `most`.
     async fn count(&self, table: &TableRef, most: u64) -> Result<u64>;
 
-    /// `COUNT(*)` over the ranges of `request`, computed by the server. None for an archive.
+    /// Returns the server's `COUNT(*)` over the ranges of `request`, or `None` for an archive.
     async fn count_rows(&self, request: ReadRequest) -> Result<Option<u64>> {
         let _ = request;
         Ok(None)
@@ -87,7 +91,7 @@ pub trait Connector: Send + Sync {
         Ok(None)
     }
 
-    /// A stream over the rows of `request`, one pass, in no particular order.
+    /// Opens a reader that returns each row of `request` once, in no particular order.
     async fn read(&self, request: ReadRequest) -> Result<Box<dyn SourceReader>>;
 
     /// Opens a consistent snapshot, which needs no privilege beyond reading the tables.
@@ -98,43 +102,46 @@ pub trait Connector: Send + Sync {
         ))
     }
 
-    /// What isn't in the log, as it is now, in place of that in `objects`: values of sequences, labels of
-    /// enum types.
+    /// Updates `objects` with current state that the change log omits: sequence values and enum
+    /// values.
     async fn refresh(&self, objects: &mut Vec<SchemaObject>, spec: &JobSpec) -> Result<()>;
 
-    /// The next pieces of what is kept beside tables; none = that was all.
+    /// Reads the next chunks of large objects, starting at the given cursor. Returns an empty list
+    /// at the end.
     async fn pieces(&self, read: Read) -> Result<Vec<Piece>> {
         let _ = read;
         Ok(Vec::new())
     }
 
-    /// What the column of `table` that counts by itself would give next; None = it has none, has
-    /// given nothing yet, or the table is gone: that is for whoever follows it to find.
+    /// Returns the next value of the table's auto-increment column. Returns `None` if there is no
+    /// such column, if it has not generated a value yet, or if the table was dropped, which the CDC
+    /// task detects.
     async fn next_value(&self, table: &TableSchema) -> Result<Option<u64>>;
 
-    /// The accounts that have rights in this database, as statements that make them at another server of
-    /// the engine, with what they may do there. Never kept: they hold hashes of passwords.
+    /// Returns statements that recreate this database's accounts and their privileges on another
+    /// server of the same engine. The result contains password hashes and must never be stored.
     async fn accounts(&self, plan: &Plan, spec: &JobSpec) -> Result<Vec<SchemaObject>> {
         let _ = (plan, spec);
         Ok(Vec::new())
     }
 
-    /// Named checks of this end, all of them, whatever fails: what can't be asked is a failed check
-    /// itself. Leaves nothing behind: rights are tried where that leaves no trace.
+    /// Runs all preflight checks of this database, even if some fail. A check that cannot run is
+    /// reported as failed. Privileges are tested only in ways that leave no trace.
     async fn check(&self, request: CheckRequest) -> Vec<Check> {
         let _ = request;
         Vec::new()
     }
 
-    /// What may exist although [`Connector::inspect`] does not list it. `tables` are those that the
-    /// job selected from the listed ones.
+    /// Describes objects that may exist although the account's privileges hide them from
+    /// [`Connector::inspect`]. `tables` are the visible tables that the job selected.
     async fn hidden(&self, spec: &JobSpec, tables: &[TableSchema]) -> Result<Vec<Unknown>> {
         let _ = (spec, tables);
         Ok(Vec::new())
     }
 
-    /// Checks that read the rows of a source's `tables`, for some seconds: whether they break their constraints, and
-    /// fit the indexes of a target of the engine `to`. None where nobody answers, which other checks tell.
+    /// Scans the source's `tables` for a few seconds for rows that violate constraints or are too
+    /// long for indexes of the target engine `to`. Returns no checks if the source is unreachable,
+    /// which another check reports.
     async fn check_rows(&self, tables: Vec<TableSchema>, to: Engine) -> Vec<Check> {
         let _ = (tables, to);
         Vec::new()
@@ -151,72 +158,77 @@ pub trait Connector: Send + Sync {
         Ok(())
     }
 
-    /// By what this database is recognized.
+    /// Returns the markers that identify this database and the servers from which it replicates.
     async fn signs(&self) -> Result<Signs>;
 
-    /// Whether a sign of the other end, of the same engine, is here too.
+    /// Returns whether an identity marker from another endpoint of the same engine also matches
+    /// this database.
     async fn sees(&self, sign: &Sign) -> Result<bool>;
 
-    /// Whom sessions of ours wait for at this end, by name; None = nobody, or it can't be told.
+    /// Describes the sessions that block Sterna's sessions in this database. Returns `None` if
+    /// there are none or they cannot be identified.
     async fn waits_for(&self, waiting: Waiting) -> Result<Option<String>> {
         let _ = waiting;
         Ok(None)
     }
 
-    /// What tells how busy its server is, by a session of its own.
+    /// Opens a dedicated session for measuring the server's load.
     async fn gauge(&self) -> Result<Box<dyn Gauge>> {
         let what = "this engine has no server whose load can be measured";
         Err(Error::permanent(Code::NotBuilt, what))
     }
 
-    /// What surrounds the server, as far as it tells; the default is a database of this process.
+    /// Returns the server's clock and data directory, if available. The default implementation
+    /// describes an embedded database.
     async fn machine(&self) -> Result<Machine> {
         Ok(Machine::default())
     }
 
-    /// The digest of the rows of `request` as this server folds them itself; comparable with that
-    /// of another server of the same engine, and with nothing else. None = it can't, or not as
-    /// strongly as [`common::digest::Digest`].
+    /// Returns a checksum of the rows of `request` computed by the server, comparable only with one
+    /// from the same engine. Returns `None` if the server cannot compute a checksum as strong as
+    /// [`Digest`].
     async fn fold(&self, request: ReadRequest) -> Result<Option<Digest>> {
         let _ = request;
         Ok(None)
     }
 
-    /// What writes to it; an engine that is only read has no such part.
+    /// Returns the interface for writing to this database. Fails if the engine can only be a
+    /// source.
     fn writable(&self) -> Result<&dyn Writable> {
         let what = "this engine cannot be used as a target";
         Err(Error::permanent(Code::NotBuilt, what))
     }
 
-    /// What follows its changes; an engine that keeps no log has no such part.
+    /// Returns the interface for change data capture. Fails if the engine has no change log.
     fn followable(&self) -> Result<&dyn Followable> {
         let what = "this engine has no change log, so it does not support CDC";
         Err(Error::permanent(Code::NotBuilt, what))
     }
 
-    /// What stops its writers; an engine that nobody can be kept out of has no such part.
+    /// Returns the interface for blocking writes during a cutover. Fails if the engine cannot block
+    /// writes.
     fn guardable(&self) -> Result<&dyn Guardable> {
         let what = "this engine does not support blocking writes for a cutover";
         Err(Error::permanent(Code::NotBuilt, what))
     }
 }
 
-/// What [`Connector::check`] is asked.
+/// The input to a connector's preflight checks ([`Connector::check`]).
 #[derive(Clone, Debug)]
 pub struct CheckRequest {
     pub role: Role,
     pub spec: JobSpec,
-    /// At the source the chosen tables; at the target those that are to be made, by the source's
-    /// schema. Empty where the source couldn't be read.
+    /// The job's selected tables with their source definitions; for a target, under their target
+    /// names. Empty if the source could not be read.
     pub tables: Vec<TableSchema>,
-    /// What is to be made beside them, as the source has it.
+    /// The other schema objects that the job will create, as defined on the source.
     pub objects: Vec<SchemaObject>,
-    /// The other end, if it could be reached.
+    /// Facts about the job's other database, if it was reachable.
     pub other: Option<EndpointFacts>,
 }
 
 impl CheckRequest {
-    /// Whether the job writes to its target.
+    /// Returns whether the job writes to its target.
     pub fn writes(&self) -> bool {
         match &self.spec.purpose {
             Purpose::Migrate => true,
@@ -225,7 +237,7 @@ impl CheckRequest {
         }
     }
 
-    /// Rows are written to tables that are there already.
+    /// Returns whether the job writes rows into existing target tables.
     pub fn fills(&self) -> bool {
         match &self.spec.purpose {
             Purpose::Migrate => {
@@ -239,7 +251,8 @@ impl CheckRequest {
         }
     }
 
-    /// Tables that are there are dropped, with all that belongs to them.
+    /// Returns whether the job drops and recreates existing target tables, with the objects that
+    /// belong to them.
     pub fn replaces(&self) -> bool {
         self.spec.purpose.is_migration() && self.spec.target_mode == TargetMode::Recreate
     }

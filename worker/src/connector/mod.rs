@@ -1,12 +1,11 @@
-//! The edge to the databases: one folder per engine with the same file names in each (`types reader
-//! writer error` and `inspect ddl`). Drivers are named here and nowhere else.
+//! The connector API and the code that all connectors share. Only connectors use database drivers.
 //!
-//! An engine is a [`Connector`]: it is looked at, checked and read. One that can be a target is
-//! [`Writable`] too, one that keeps a log of changes [`Followable`], one whose writers can be stopped
-//! [`Guardable`].
+//! Every engine implements [`Connector`] for inspection, preflight checks and reading. An engine
+//! also implements [`Writable`] if it can be a target, [`Followable`] if it has a change log, and
+//! [`Guardable`] if it can block writes for a cutover.
 //!
-//! Every statement has a deadline; every error is classified once, in the engine's `error.rs`;
-//! a password never reaches an error, a log line or a metric.
+//! Invariants: every statement has a timeout; every error is classified once, by the engine's
+//! connector; no password appears in an error, a log line or a metric.
 
 mod ahead;
 pub(crate) mod answers;
@@ -82,10 +81,10 @@ pub use self::write::{
 pub use crate::fresh::Current;
 use crate::secret::Secrets;
 
-/// What an engine's folder tells before one of its databases is opened.
+/// The entry points of an engine's connector, available without a database connection.
 struct Kind {
     open: fn(&Endpoint, &Secrets) -> Result<Box<dyn Connector>>,
-    /// See [`beside`].
+    /// Renames planned tables to their staging names for a reload.
     beside: fn(&mut [TablePlan], &Reload),
     archived: Archived,
 }

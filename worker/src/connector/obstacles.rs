@@ -1,26 +1,27 @@
-//! What keeps a source's log from being followed, all in one failure: whoever does what it says meets no second one.
+//! Collects all problems that prevent CDC on a source into one failure, so that the user can fix
+//! them in one pass.
 
 use common::code::{Code, Failure};
 use common::job::only;
 use common::naming::as_typed;
 use common::remedy::{Remedy, StepKind};
 
-/// Obstacles that a message names one by one. Its ways out are for all.
+/// Maximum number of problems listed in the message. The remedies still cover all of them.
 const NAMED_MAX: usize = 10;
 
-/// See the module.
+/// The problems that prevent CDC on a source, with their remedies.
 #[derive(Debug, Default)]
 pub struct Obstacles {
     what: Vec<String>,
     fixes: Vec<String>,
-    /// The options that leave out the tables concerned.
+    /// The `-x` options that exclude the affected tables.
     left_out: Vec<String>,
 }
 
 impl Obstacles {
-    /// `fix`: the statement that mends it, if there is one.
+    /// Records a problem. `fix` is the statement that corrects it, if there is one.
     pub fn add(&mut self, what: String, fix: Option<String>) {
-        // A partition is looked at with its table, and by itself.
+        // A table partition is checked twice: with its parent and on its own.
         if !self.what.contains(&what) {
             self.what.push(what);
             // One statement, such as a GRANT, may fix several tables.
@@ -29,7 +30,7 @@ impl Obstacles {
         }
     }
 
-    /// One that a job without `table` doesn't meet.
+    /// Records a problem that can also be avoided by excluding `table`.
     pub fn add_of(&mut self, table: &str, what: String, fix: Option<String>) {
         self.add(what, fix);
         let option = format!("-x {}", as_typed(&only(table)));
@@ -42,7 +43,7 @@ impl Obstacles {
         self.what.is_empty()
     }
 
-    /// None = nothing is in the way.
+    /// Combines the recorded problems into one failure, or returns `None` if there are none.
     pub fn failure(mut self) -> Option<Failure> {
         if self.is_empty() {
             return None;

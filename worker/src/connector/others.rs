@@ -1,33 +1,40 @@
-//! What a side that is only followed into tells of others who have written there: their rows are at no other
-//! side, and become everybody's with the authority.
+//! The pre-cutover check for external writes: writes to the inactive side by clients other than
+//! Sterna.
+//!
+//! Such rows exist on that side only, and would become production data at the cutover.
 
 use common::check::{Check, End};
 use common::code::Code;
 use common::cutover::Proven;
 use common::id::Millis;
 
-/// See [`super::Guardable::others`].
+/// The result of detecting writes by clients other than Sterna. See [`Guardable::others`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Others {
-    /// Nobody could: its gate is closed.
+    /// External writes were impossible because the write block is enabled.
     Shut,
-    /// Nobody did: by what, and since when.
+    /// No external write occurred. The text states the detection method and the period covered.
     Nobody(String),
-    /// The same, but who had written before isn't known any more. That is so many milliseconds ago.
+    /// No external write occurred within the given number of milliseconds, but earlier history is
+    /// no longer available.
     Lately(String, u64),
     Wrote {
         what: String,
-        /// How many milliseconds ago the last of them did at the least, by the server's own clock, where it tells.
+        /// Minimum age of the latest external write in milliseconds, by the server's clock, if
+        /// known.
         ago_ms: Option<u64>,
-        /// It wasn't Sterna, whatever became of its own work.
+        /// Whether the writes were certainly external, whatever the outcome of Sterna's own
+        /// transactions.
         sure: bool,
     },
-    /// And why.
+    /// External writes cannot be detected, for the given reason.
     Unknown(String),
 }
 
-/// The check that a cutover makes of it. Whoever has compared all rows since then has seen what they wrote, and a
-/// difference that is found while writes stand undoes the cutover.
+/// Grades detected external writes as the check `others-wrote`.
+///
+/// The writes do not prevent a cutover if all rows were verified after them, or will be verified
+/// while writes are blocked, when a difference aborts the cutover.
 pub fn judged(end: End, job: &str, found: Others, proven: Proven) -> Check {
     let name = "others-wrote";
     let warning = |what: String| Check::warning(name, end, Code::CheckFound, what);
@@ -100,7 +107,7 @@ pub fn judged(end: End, job: &str, found: Others, proven: Proven) -> Check {
     }
 }
 
-/// How long ago something was, for people.
+/// Formats the time elapsed since `then`, such as "5 min ago".
 pub fn ago(now: u64, then: Millis) -> String {
     let minutes = now.saturating_sub(then.0) / 60_000;
     match minutes {

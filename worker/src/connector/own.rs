@@ -1,6 +1,8 @@
-//! How much this process has asked of each server, as that server counts it (MySQL and MariaDB statements,
-//! PostgreSQL transactions): what it counts beyond that is others' work. Roughly: nothing but the speed of
-//! a job depends on it.
+//! Counts this process's own activity on each server, in the unit that the server counts:
+//! statements for MySQL and MariaDB, transactions for PostgreSQL.
+//!
+//! Automatic throttling subtracts these counts from the server's totals to estimate the activity of
+//! other clients. The counts are approximate and affect only a job's speed.
 
 use std::collections::BTreeMap;
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
@@ -12,17 +14,17 @@ static COUNTS: Mutex<Counts> = Mutex::new(Counts {
     sent: BTreeMap::new(),
     also: BTreeMap::new(),
 });
-/// By chance, as a lock's name: on other machines there are the same process ids.
+/// Random id of this process. Operating system process ids are not unique across hosts.
 static PROCESS: LazyLock<u64> = LazyLock::new(lock_name);
 
-/// A server that wasn't spoken to for so long is told of no more.
+/// Idle time after which a server is omitted from reports.
 const LATELY: Duration = Duration::from_secs(10);
 
 struct Counts {
-    /// By name: `host:port`.
+    /// Activity counts by server address (`host:port`).
     sent: BTreeMap<String, Sent>,
-    /// By what other names a server is spoken to, each with what had been sent there when that became known:
-    /// a count that jumps would hide others' work.
+    /// The aliases of each server, with each alias's counts at the time it was discovered. Only
+    /// later activity is added, because a jump in the total would hide other clients' activity.
     also: BTreeMap<String, BTreeMap<String, Sent>>,
 }
 
@@ -48,7 +50,7 @@ impl Counts {
         self.sent.get(name).copied().unwrap_or_else(Sent::none)
     }
 
-    /// By all names of a server.
+    /// Returns a server's counts, summed over all its aliases.
     fn sum(&self, name: &str) -> Sent {
         let mut sum = self.by_name(name);
         for (other, before) in self.also.get(name).into_iter().flatten() {
@@ -64,7 +66,7 @@ fn counts() -> MutexGuard<'static, Counts> {
     COUNTS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// `host:port` of `user@host:port/database`; a socket's path in place of a host.
+/// Extracts `host:port` from `user@host:port/database`. The host may be a socket path.
 pub fn server(name: &str) -> &str {
     let server = name.rsplit_once('@').map_or(name, |(_, server)| server);
     let end = if server.starts_with('/') {
@@ -75,12 +77,12 @@ pub fn server(name: &str) -> &str {
     &server[..end.unwrap_or(server.len())]
 }
 
-/// One more, to the server of that name.
+/// Records one statement or transaction sent to the named server.
 pub fn count(name: &str) {
     add(name, 1, 0);
 }
 
-/// A savepoint within a transaction: PostgreSQL numbers what is written after it like a transaction.
+/// Records a savepoint. PostgreSQL assigns a new transaction id to writes after a savepoint.
 pub fn count_savepoint(name: &str) {
     add(name, 0, 1);
 }
@@ -104,7 +106,8 @@ fn add(name: &str, count: u64, savepoints: u64) {
     }
 }
 
-/// What is sent to the server `other` from now on is sent to `one`: they are the same.
+/// Registers `other` as an alias of server `one`, so that later activity on `other` also counts for
+/// `one`.
 pub fn is_also(one: &str, other: &str) {
     let mut counts = counts();
     let before = counts.by_name(other);
@@ -120,12 +123,12 @@ pub fn savepoints(name: &str) -> u64 {
     counts().sum(server(name)).savepoints
 }
 
-/// Whose counts these are.
+/// Returns the random id under which this process reports its counts.
 pub fn process() -> u64 {
     *PROCESS
 }
 
-/// To each server that was spoken to lately.
+/// Returns the number of statements sent to each recently used server.
 pub fn by_server() -> BTreeMap<String, u64> {
     let counts = counts();
     let lately = { counts.sent.iter() }.filter(|(_, sent)| sent.last.elapsed() < LATELY);
@@ -156,7 +159,7 @@ mod tests {
         is_also("one.test:1", "two.test:1");
         assert_eq!(sent("one.test:1"), 1);
         count("me@two.test:1/b");
-        // Said again, by the next job.
+        // A later job registers the same alias again.
         is_also("one.test:1", "two.test:1");
         count_savepoint("me@two.test:1/b");
         assert_eq!((sent("one.test:1"), savepoints("one.test:1")), (2, 1));

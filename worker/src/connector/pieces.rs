@@ -1,21 +1,24 @@
-//! Bytes that a server keeps beside its tables, under numbers that columns hold (PostgreSQL's large
-//! objects). They travel in pieces, so that one of any length takes no more memory than a batch of rows.
+//! Types for transferring PostgreSQL large objects, which are stored outside tables and referenced
+//! by OID.
+//!
+//! Large objects are transferred in chunks, so an object of any size needs no more memory than a
+//! row batch.
 
-/// A part of one of them.
+/// A chunk of a large object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Piece {
     pub number: u32,
     pub offset: u64,
     pub bytes: Vec<u8>,
-    /// It ends here.
+    /// Whether this is the object's last chunk.
     pub last: bool,
 }
 
-/// Up to where pieces were read; they come in the order of their numbers.
+/// The position up to which large objects have been read. Objects are read in OID order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Read {
     pub number: u32,
-    /// 0 = all of it.
+    /// Bytes read of the current object, or 0 if it was read completely.
     pub bytes: u64,
 }
 
@@ -24,7 +27,7 @@ impl Piece {
         self.offset + self.bytes.len() as u64
     }
 
-    /// What was read with this piece.
+    /// Returns the read position just after this chunk.
     pub fn read(&self) -> Read {
         Read {
             number: self.number,

@@ -8,7 +8,7 @@ use common::code::Code;
 
 use super::error::Error;
 
-/// A complete answer, or the reason why there is none.
+/// A complete query result, or a description of what the account cannot see.
 #[must_use]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Probed<T> {
@@ -16,12 +16,13 @@ pub enum Probed<T> {
     Unknown(Unknown),
 }
 
-/// Something that the server does not show to this account.
+/// Information that the server hides from this account, with the remedy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unknown {
-    /// Completes "cannot see …".
+    /// Description of the hidden information, as it follows "cannot see" in messages.
     pub subject: String,
-    /// The statement that makes it visible, usually a `GRANT`; other advice is an SQL comment.
+    /// The statement that makes the information visible, usually a `GRANT`. Other advice is written
+    /// as an SQL comment.
     pub fix: String,
 }
 
@@ -33,7 +34,8 @@ impl Unknown {
         }
     }
 
-    /// A check that lets the job run. The job's report repeats it with its fix.
+    /// Returns a warning, which lets the job run. The job's report repeats the warning and its
+    /// remedy.
     pub fn warning(self, name: &str, end: End, means: &str) -> Check {
         let found = format!("cannot see {}", self.subject);
         Check::warning(name, end, Code::NotVisible, found)
@@ -41,7 +43,7 @@ impl Unknown {
             .fix(self.fix)
     }
 
-    /// A check that stops a step which is only safe with the answer.
+    /// Returns a failed check, for a step that is unsafe without the hidden information.
     pub fn failed(self, name: &str, end: End, means: &str) -> Check {
         Check {
             grade: Grade::Failed,

@@ -1,4 +1,4 @@
-//! Reading rows, of whichever end.
+//! The interface for reading rows in batches from a source or target.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -14,15 +14,15 @@ use common::value::RowBatch;
 use super::error::Result;
 use super::room::Room;
 
-/// How many bytes of cells make a batch now: where others are to be spared, many small ones are felt less
-/// than a large one now and then.
+/// The current batch size, shared between the throttle and a reader or writer. A throttled job uses
+/// many small batches, which delay other queries less than occasional large ones.
 #[derive(Clone, Debug)]
 pub struct Portion(Arc<Asked>);
 
 #[derive(Debug)]
 struct Asked {
     bytes: AtomicUsize,
-    /// Microseconds that answers were under way.
+    /// Accumulated network latency in microseconds.
     way: AtomicU64,
 }
 
@@ -44,54 +44,57 @@ impl Portion {
         self.0.bytes.store(bytes, Ordering::Relaxed);
     }
 
-    /// Whether the server is to be spared: it should do no more at once than such a batch takes.
+    /// Returns whether throttling has reduced the batch size. If so, the server should be given
+    /// only one batch of work at a time.
     pub fn is_small(&self) -> bool {
         self.bytes() < limits::BATCH_BYTES
     }
 
-    /// So long the reader will wait without anybody's work.
+    /// Records network latency, which does not count as server work for throttling.
     pub fn on_the_way(&self, way: Duration) {
         let way = way.as_micros() as u64;
         self.0.way.fetch_add(way, Ordering::Relaxed);
     }
 
-    /// What of `took`, the time since this was asked last, was work.
+    /// Returns the working time within `took`, the time since the previous call, by subtracting and
+    /// resetting the recorded network latency.
     pub fn worked(&self, took: Duration) -> Duration {
         let way = self.0.way.swap(0, Ordering::Relaxed);
         took.saturating_sub(Duration::from_micros(way))
     }
 }
 
-/// What to read. `columns` of the table are read in order, generated ones left out.
+/// A request to read rows of one table. Columns are read in table order, without generated columns.
 #[derive(Clone, Debug)]
 pub struct ReadRequest {
     pub table: TableSchema,
-    /// At the source the same schema, at the target [`TablePlan::rows`]: its canonical types say
-    /// how cells are rendered, on both ends alike, so that the two digests can be compared. Its
-    /// copied columns correspond to those of `table` one to one, in order.
+    /// The schema whose canonical types determine the value format, so that source and target
+    /// digests are comparable. Equal to `table` on the source and to [`TablePlan::rows`] on the
+    /// target. Its copied columns correspond one to one, in order, to those of `table`.
     pub canonical: TableSchema,
     pub form: CellForm,
-    /// Columns the ranges are about; with no ranges at all the whole table is read.
+    /// The key columns to which `ranges` apply. If there are no ranges, the whole table is read.
     pub key: Vec<String>,
     pub ranges: Vec<KeyRange>,
-    /// At the source: what the plan says may be lost, for each copied column of `table` in order.
-    /// Empty at the target, where values are what was written.
+    /// The possible data losses that the plan lists for each copied source column, in order. Empty
+    /// when reading the target.
     pub losses: Vec<Vec<PossibleLoss>>,
-    /// Read everything in one snapshot whose place in the log is known: tables without a key, in
-    /// which a change can't be replayed over what may have it already.
+    /// Whether to read all rows in one snapshot with a known log position. Required for keyless
+    /// tables, on which replaying a change is not idempotent.
     pub pinned: bool,
-    /// Cells as PostgreSQL's types send them, where the plan allows it ([`TablePlan::binary`]).
+    /// Whether to read values in PostgreSQL's binary format. See [`TablePlan::binary`].
     pub binary: bool,
-    /// Databases are read in such portions; archives in larger ones.
+    /// The batch size for reading a database. Archives use larger batches.
     pub portion: Portion,
-    /// Asked before a long row is read. The caller keeps it while it has rows.
+    /// The memory reservation to acquire before reading a large row. The caller keeps it for as
+    /// long as it holds rows.
     pub room: Room,
     /// The server counts the rows in the transaction that reads them: see [`SourceReader::server_count`].
     pub counted: bool,
 }
 
 impl ReadRequest {
-    /// Rows of the source, as they are there.
+    /// Creates a request for the untransformed source rows in the given key ranges.
     pub fn source(table: &TablePlan, key: Vec<String>, ranges: Vec<KeyRange>) -> ReadRequest {
         ReadRequest {
             table: table.source.clone(),
@@ -108,7 +111,8 @@ impl ReadRequest {
         }
     }
 
-    /// All rows of the target, as they were written.
+    /// Creates a request for all rows of the target table, in the format in which they were
+    /// written.
     pub fn target(table: &TablePlan) -> ReadRequest {
         ReadRequest {
             table: table.target.clone(),
@@ -126,7 +130,8 @@ impl ReadRequest {
     }
 }
 
-/// The verdicts' losses by the source's columns; a column that the job drops has none.
+/// Returns the plan's possible data losses for each copied source column. A column that the job
+/// drops has none.
 fn losses(table: &TablePlan) -> Vec<Vec<PossibleLoss>> {
     let renamed = |name: &str| -> Option<String> {
         match table.rule.as_ref().and_then(|rule| rule.of(name)) {
@@ -150,20 +155,21 @@ fn losses(table: &TablePlan) -> Vec<Vec<PossibleLoss>> {
         .collect()
 }
 
-/// Rows, batch by batch. Dropping it half way must leave no poisoned connection behind.
+/// Reads rows in batches. Dropping a reader early must not leave an unusable connection behind.
 #[async_trait]
 pub trait SourceReader: Send {
-    /// The next batch; None = the end, after which it isn't called again. One is empty only where the job's rules
-    /// have left out all that was read for it.
+    /// Returns the next batch, or `None` at the end, after which it must not be called again. A
+    /// batch is empty only if the job's filter removed all its rows.
     async fn next(&mut self) -> Result<Option<RowBatch>>;
 
-    /// The server's count of the rows of a [`ReadRequest::counted`] read, before the job's rules. None for an archive.
+    /// Returns the server's row count for a [`ReadRequest::counted`] read, before the job's filter
+    /// is applied. Returns `None` for an archive.
     fn server_count(&self) -> Option<u64> {
         None
     }
 
-    /// Of a [`ReadRequest::pinned`] read, once it has begun: the place of its snapshot among the
-    /// source's transactions, see [`super::Followable::is_in`].
+    /// Returns the snapshot of a [`ReadRequest::pinned`] read that has started, for use with
+    /// [`Followable::is_in`].
     fn snapshot(&self) -> Option<String> {
         None
     }

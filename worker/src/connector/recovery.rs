@@ -1,18 +1,15 @@
-//! Recovery of a partition at a target that lists prepared transactions or sessions. Written once for
-//! every such engine; what an engine must be able to do is [`Server`].
+//! Fencing and recovery of two-phase commit, shared by all targets that can list their sessions or
+//! prepared transactions. An engine provides the primitives of [`Server`].
 //!
-//! There is one way, and every step of it can be repeated after a crash in its middle: read who
-//! holds the fence, end its session, end what is prepared by the decision, only then raise the
-//! fence, look at the ledger. An answer proves nothing, the ledger and then the server's list do.
+//! There is one recovery path, and each step can be repeated after a crash:
 //!
-//! | file | what |
-//! |---|---|
-//! | `books` | fence, ledger and marks |
-//! | `writer` | the order of a partition's steps |
-//! | `applier` | the order of steps of what follows the source |
-//! | `discard` | deleting committed partitions that are outdated |
-//! | `resolve` | the end of a job |
-//! | `turn` | the session that makes a job's tables, before the fence knows it |
+//! 1. Read the fence row and terminate its owner's session.
+//! 2. Commit or roll back prepared transactions according to the recorded decision.
+//! 3. Raise the fence.
+//! 4. Read the ledger.
+//!
+//! A transaction's outcome is determined from the ledger and then from the server's list of
+//! prepared transactions, never from a statement's response alone.
 
 pub mod applier;
 pub mod books;
@@ -36,19 +33,20 @@ use self::books::{Books, Claim, Raised};
 use super::{DefineWork, Error, Recovered, Result};
 use crate::faults;
 
-/// Between two looks at something that is about to end.
+/// Polling interval while waiting for a session or transaction to end.
 pub const LOOK_AGAIN: Duration = Duration::from_millis(30);
 
-/// A session of the server, for ever: numbers are given again, beginnings are not.
+/// A permanent identifier of a server session. It includes a start time because servers reuse
+/// session numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SessionId {
-    /// 0 = none.
+    /// The server's session number, or 0 for no session.
     pub number: u64,
-    /// When the session began, or the life of the server that numbered it.
+    /// The start time of the session, or of the server process that assigned the number.
     pub started: u64,
 }
 
-/// What recovery must tell from other errors.
+/// The kinds of server error that recovery handles specially.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
     LockWait,
@@ -56,7 +54,7 @@ pub enum Refusal {
     NoSuchTable,
 }
 
-/// A failed statement.
+/// The error of a failed statement, with its kind if recovery handles that kind specially.
 #[derive(Clone, Debug)]
 pub struct Failed {
     pub refusal: Option<Refusal>,
@@ -71,7 +69,7 @@ impl From<Failed> for Error {
     }
 }
 
-/// What became of `txn`: the one epoch that was decided is committed, any other rolled back.
+/// Returns the decision for `txn`: commit if it has the decided epoch, otherwise abort.
 fn decision_of(txn: &TxnId, decided: Option<Epoch>) -> Decision {
     if decided == Some(txn.epoch) {
         Decision::Commit
@@ -80,7 +78,7 @@ fn decision_of(txn: &TxnId, decided: Option<Epoch>) -> Decision {
     }
 }
 
-/// The word that ends a prepared transaction so.
+/// Returns the SQL keyword for a decision: `COMMIT` or `ROLLBACK`.
 pub fn verb(decision: Decision) -> &'static str {
     match decision {
         Decision::Commit => "COMMIT",
@@ -88,40 +86,44 @@ pub fn verb(decision: Decision) -> &'static str {
     }
 }
 
-/// A session at a target's server. Every call has a deadline of its own.
+/// The operations that recovery needs from a session on the target server. Each call has its own
+/// timeout.
 #[async_trait]
 pub trait Server: Send {
-    /// A text literal.
+    /// Quotes `value` as an SQL string literal.
     fn text(value: &str) -> String;
 
-    /// False once a statement was cut off: nothing can be sent any more.
+    /// Returns false once a statement was interrupted, which leaves the session unusable.
     fn is_alive(&self) -> bool;
 
     async fn id(&mut self) -> Answer<SessionId>;
 
-    /// A short answer as text.
+    /// Runs a query with a small result and returns its rows as text.
     async fn query(&mut self, sql: &str) -> Answer<Vec<Vec<Option<String>>>>;
 
-    /// Returns the rows that were matched or inserted.
+    /// Executes a statement and returns the number of matched or inserted rows.
     async fn execute(&mut self, sql: &str) -> Answer<u64>;
 
-    /// Ends another session and waits until the server knows it no more. Ok too if it may not be
-    /// ended (another user's): the fence holds without it, its transaction may not end.
+    /// Terminates another session and waits until the server no longer lists it.
+    ///
+    /// Also succeeds if the account may not terminate that session. The fence still protects the
+    /// target, but the session's transaction may stay open.
     async fn kill(&mut self, id: SessionId, deadline: Instant) -> Answer<()>;
 
-    /// Every prepared transaction of Sterna that the server lists.
+    /// Lists all of Sterna's prepared transactions on the server.
     async fn list(&mut self) -> Answer<Vec<TxnId>>;
 
-    /// Ends a prepared transaction. False: the server says there is none, or can't end it now.
+    /// Commits or rolls back a prepared transaction. Returns false if it does not exist or cannot
+    /// be ended now.
     async fn end(&mut self, txn: &TxnId, decision: Decision) -> Answer<bool>;
 
-    /// Takes the lock of [`turn`] for this session, without waiting.
+    /// Tries to acquire the job's advisory lock for creating tables, without waiting.
     async fn try_turn(&mut self, job: &JobUid) -> Answer<bool>;
 
-    /// The session that holds it.
+    /// Returns the session that holds the job's advisory lock for creating tables.
     async fn turn_holder(&mut self, job: &JobUid) -> Answer<Option<SessionId>>;
 
-    /// Drops the bookkeeping if no other job uses it.
+    /// Drops the metadata tables if no other job uses them.
     async fn drop_books(&mut self, books: &Books) -> Answer<()>;
 }
 
@@ -129,7 +131,7 @@ fn deadline() -> Instant {
     Instant::now() + Duration::from_millis(limits::BEGIN_DEADLINE_MS)
 }
 
-/// Waits before the next look, or gives up.
+/// Sleeps for one polling interval, or fails with the given message if the deadline has passed.
 async fn look_again(deadline: Instant, what: impl FnOnce() -> String) -> Result<()> {
     if Instant::now() >= deadline {
         return Err(Error::transient(Code::InDoubt, what()));
@@ -138,7 +140,7 @@ async fn look_again(deadline: Instant, what: impl FnOnce() -> String) -> Result<
     Ok(())
 }
 
-/// Prepared transactions of one partition, of any epoch.
+/// Lists the prepared transactions of one partition, in all epochs.
 async fn listed<S: Server>(server: &mut S, of: &TxnId) -> Result<Vec<TxnId>> {
     let mut listed = server.list().await?;
     listed.retain(|txn| txn.job == of.job && txn.partition == of.partition);
@@ -161,17 +163,18 @@ async fn end<S: Server>(server: &mut S, txn: &TxnId, decision: Decision) -> Resu
     Ok(ended)
 }
 
-/// What one pass of [`clear`] did.
+/// The result of one recovery pass over a partition.
 #[derive(Default)]
 struct Cleared {
     committed: u32,
     rolled_back: u32,
-    /// Nothing older is left, and the fence is raised (or the job's bookkeeping is gone).
+    /// Set once no older transaction remains and the fence is raised, or the job's metadata no
+    /// longer exists.
     raised: Option<Raised>,
 }
 
-/// One pass of recovery: ends everything of the partition that is older than `claim`, then raises
-/// its fence. Anything newer says that it is not ours to do.
+/// Runs one recovery pass: ends the partition's sessions and transactions that are older than
+/// `claim`, then raises the fence. Fails with a fencing error if it finds a newer epoch.
 async fn clear<S: Server>(
     server: &mut S,
     books: &Books,
@@ -214,7 +217,8 @@ async fn clear<S: Server>(
     Ok(cleared)
 }
 
-/// Makes the partition ours: nothing older is left, and none can come.
+/// Takes ownership of a partition. Afterwards, no transaction of an older epoch exists or can
+/// commit.
 async fn take_over<S: Server>(
     server: &mut S,
     books: &Books,
@@ -242,7 +246,8 @@ async fn take_over<S: Server>(
     Ok((claim, recovered))
 }
 
-/// Finishes T's commit by what the server's tables and list say. False: T is nowhere.
+/// Completes an in-doubt commit using the ledger and the server's list of prepared transactions.
+/// Returns false if the transaction is neither committed nor prepared.
 async fn finish<S: Server>(server: &mut S, books: &Books, txn: &TxnId) -> Result<bool> {
     let deadline = deadline();
     let mut nowhere = 0;
@@ -252,7 +257,8 @@ async fn finish<S: Server>(server: &mut S, books: &Books, txn: &TxnId) -> Result
             Some(epoch) => return Err(Error::fenced(epoch, txn.epoch)),
             None => {}
         }
-        // Whoever prepared T may be at work still; once it is gone, the list is the truth.
+        // The session that prepared the transaction may still be active. The server's list is
+        // reliable only after that session has ended.
         let unit = txn.partition.to_string();
         let holder = books.holder(server, &txn.job, &unit).await?;
         if let Some(holder) = holder.filter(|holder| holder.epoch == txn.epoch) {
@@ -260,7 +266,7 @@ async fn finish<S: Server>(server: &mut S, books: &Books, txn: &TxnId) -> Result
         }
         if listed(server, txn).await?.contains(txn) {
             server.end(txn, Decision::Commit).await?;
-            // A lost answer changes nothing here: the ledger is asked again.
+            // A lost response is harmless, because the loop reads the ledger again.
             let _ = faults::point(Fault::TargetInDoubt).await;
         } else {
             nowhere += 1;
@@ -270,7 +276,8 @@ async fn finish<S: Server>(server: &mut S, books: &Books, txn: &TxnId) -> Result
     Ok(false)
 }
 
-/// Ends T from outside: kills the session that works on it, then rolls back what it prepared.
+/// Aborts a transaction from another session: terminates its session, then rolls it back if it was
+/// prepared.
 async fn undo<S: Server>(server: &mut S, at_work: Option<SessionId>, txn: &TxnId) -> Result<()> {
     let deadline = deadline();
     loop {
@@ -285,8 +292,8 @@ async fn undo<S: Server>(server: &mut S, at_work: Option<SessionId>, txn: &TxnId
     }
 }
 
-/// Registers the session of a define task, and ends those of older epochs. True: an earlier owner
-/// of the task was here.
+/// Registers the session of a DDL task in the fence and terminates sessions of older epochs.
+/// Returns whether the task had a previous owner.
 pub async fn register<S: Server>(server: &mut S, books: &Books, work: &DefineWork) -> Result<bool> {
     let unit = work.task.to_string();
     let creates = matches!(work.kind, TaskKind::Create);
@@ -304,7 +311,8 @@ pub async fn register<S: Server>(server: &mut S, books: &Books, work: &DefineWor
     Ok(again)
 }
 
-/// Whether the unit had an owner before; None: the job has no bookkeeping any more.
+/// Raises a work unit's fence and terminates the previous owner's session. Returns whether there
+/// was a previous owner, or `None` if the job's metadata no longer exists.
 async fn enroll<S: Server>(
     server: &mut S,
     books: &Books,
@@ -315,7 +323,8 @@ async fn enroll<S: Server>(
 ) -> Result<Option<bool>> {
     let session = server.id().await?;
     let claim = Claim { epoch, session };
-    // Register first, kill then: whoever registers later than us finds us and kills us.
+    // Register before terminating the previous owner, so that any later owner finds and terminates
+    // this session.
     let before = books.holder(server, job, unit).await?;
     match books.raise(server, job, unit, claim, first).await? {
         Raised::Done => {}

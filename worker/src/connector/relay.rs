@@ -21,7 +21,8 @@ use tokio_util::task::AbortOnDropHandle;
 use super::error::Error;
 use super::wire::Wire;
 
-/// Used if `TMPDIR` is read-only, as in some containers, or too long for a socket address.
+/// Socket directories to use if `TMPDIR` is read-only, as in some containers, or too long for a
+/// socket address.
 const FALLBACK_DIRECTORIES: [&str; 2] = ["/tmp", "/dev/shm"];
 
 /// A socket that accepts one driver connection.

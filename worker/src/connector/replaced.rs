@@ -1,5 +1,5 @@
-//! What is at a target under the name of something a job carries, and isn't it: a view, trigger,
-//! routine, event or sequence of somebody else's. Refused by name, for every engine in these words.
+//! Errors for existing target objects (views, triggers, routines, events, sequences) that have the
+//! name of a migrated object but a different definition or type. All engines use these messages.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,8 @@ use super::{Error, Result, listed};
 
 const NAMES_SHOWN_MAX: usize = 10;
 
-/// The refusal, with the statements that would make room.
+/// Returns the error for target objects whose definitions differ from the source's, with the
+/// statements that drop them.
 pub fn refusal(others: &[&SchemaObject]) -> Error {
     let shown = others.iter().take(NAMES_SHOWN_MAX);
     let shown = shown.map(|object| format!("{} {}", object.kind, object.name));
@@ -38,16 +39,18 @@ pub fn refusal(others: &[&SchemaObject]) -> Error {
     error
 }
 
-/// What has the name of a carried object and is of another kind, like a table that the source has made a view since.
+/// A target object with the name of a migrated object but a different type, such as a table that
+/// the source has replaced with a view.
 pub struct Namesake<'a> {
     pub of: &'a SchemaObject,
-    /// As the server calls it: `table`.
+    /// The type of the target object as the server names it, such as "table".
     pub kind: String,
-    /// SQL that drops it, whatever refers to it.
+    /// The statement that drops the target object regardless of its dependents.
     pub removal: String,
 }
 
-/// Those of `objects` whose names a server keeps with those of its tables, by name.
+/// Returns, keyed by name, the `objects` that share a namespace with tables: views, materialized
+/// views and sequences.
 pub fn relations(objects: &[SchemaObject]) -> BTreeMap<&str, &SchemaObject> {
     let kinds = ["view", "materialized view", "sequence"];
     let relations = objects
@@ -56,8 +59,10 @@ pub fn relations(objects: &[SchemaObject]) -> BTreeMap<&str, &SchemaObject> {
     relations.map(|one| (one.name.as_str(), one)).collect()
 }
 
-/// Those of the target's `rows` that have the name of one of `relations`. A row is a name, a kind, and the name from
-/// which, with the kind as SQL has it, `removal` makes its statement.
+/// Finds target objects that have the name of one of the given relations but a different type.
+///
+/// Each row holds a name, a type and an SQL name. The callback builds a DROP statement from the
+/// upper-case type and the SQL name.
 pub fn namesakes<'a>(
     relations: &BTreeMap<&str, &'a SchemaObject>,
     rows: &[Vec<Option<String>>],
@@ -77,11 +82,12 @@ pub fn namesakes<'a>(
     rows.iter().filter_map(namesake).collect()
 }
 
-/// No mode drops them, not even `recreate`: they may hold rows that the job doesn't bring again.
+/// Rejects target objects of a conflicting type. No target mode drops them, not even `recreate`,
+/// because they may contain rows that the job would not restore.
 ///
 /// # Errors
 ///
-/// [`Code::TargetNotEmpty`] if there is one.
+/// Returns [`Code::TargetNotEmpty`] unless the list is empty.
 pub fn refuse_namesakes(found: &[Namesake<'_>]) -> Result<()> {
     if found.is_empty() {
         return Ok(());

@@ -1,5 +1,7 @@
-//! Memory for long rows, which all slots of a process share. A row is held about three times on its way, so the long
-//! ones that are under way at once are together no longer than [`limits::LONG_ROWS_BYTES`].
+//! The memory budget for large rows, shared by all work units of a process.
+//!
+//! A row exists in about three copies during transfer, so the total size of large rows in flight is
+//! limited to [`limits::LONG_ROWS_BYTES`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,16 +11,18 @@ use common::schema::TableSchema;
 use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
-/// A permit for each byte.
+/// The process-wide budget for large rows, with one permit per byte.
 static ALL: Semaphore = Semaphore::const_new(limits::LONG_ROWS_BYTES);
 const PATIENCE: Duration = Duration::from_millis(limits::LONG_ROW_WAIT_MS);
 
-/// Room for the longest row of one read. It is kept until the last clone is dropped, as drivers keep their buffers.
-/// The default one never waits and takes nothing: that is for the few rows which following reads.
+/// A memory reservation for the largest row of one read. It is held until the last clone is
+/// dropped, because drivers retain their buffers.
+///
+/// The default value reserves nothing and never waits. CDC uses it for the few rows that it reads.
 #[derive(Clone, Debug, Default)]
 pub struct Room {
     taken: Option<Arc<Mutex<Taken>>>,
-    /// Bytes of an average row.
+    /// Estimated size of an average row in bytes.
     estimated: usize,
 }
 
@@ -27,12 +31,13 @@ struct Taken {
     of: &'static Semaphore,
     patience: Duration,
     bytes: usize,
-    /// None = the rows are short, or patience has ended.
+    /// The reserved bytes, or `None` if all rows were small or the wait timed out.
     permit: Option<SemaphorePermit<'static>>,
 }
 
 impl Room {
-    /// For the rows of a source's `table`, at whichever end they are read. Nothing is taken yet.
+    /// Creates an empty reservation for rows of the source table `table`, whether they are read
+    /// from the source or the target.
     pub fn for_rows_of(table: &TableSchema) -> Room {
         let average = table.bytes_estimate / table.rows_estimate.max(1);
         Room::among(
@@ -53,13 +58,17 @@ impl Room {
         Room { taken, estimated }
     }
 
-    /// For a reader that knows a row's length only when it has the row.
+    /// Reserves memory for a row of average size. Used by readers that learn a row's size only
+    /// after reading it.
     pub async fn make_as_estimated(&self) {
         self.make(self.estimated).await;
     }
 
-    /// Waits until there is room for a row of so many `bytes`, at most [`limits::LONG_ROW_WAIT_MS`]: whoever has the
-    /// room may wait for a lock of ours. A row that is longer than all room is under way alone.
+    /// Waits until memory for a row of `bytes` bytes is available. A row larger than the budget
+    /// reserves the whole budget.
+    ///
+    /// Proceeds without a reservation after [`limits::LONG_ROW_WAIT_MS`], because the current
+    /// holder may be waiting for one of the caller's database locks.
     pub async fn make(&self, bytes: usize) {
         let bytes = bytes.min(limits::LONG_ROWS_BYTES);
         let Some(taken) = self
@@ -73,7 +82,8 @@ impl Room {
         if bytes <= taken.bytes {
             return;
         }
-        // Two that have a part and want more would wait for each other.
+        // Release first: two readers that each hold part of the budget and need more would
+        // deadlock.
         taken.permit = None;
         let permit = timeout(taken.patience, taken.of.acquire_many(bytes as u32)).await;
         taken.permit = permit.ok().and_then(Result::ok);
@@ -105,7 +115,7 @@ mod tests {
         assert!(poll!(pin!(one.make(HALF))).is_ready());
         assert!(poll!(pin!(two.make(HALF))).is_ready());
         assert!(poll!(pin!(three.make(limits::LONG_ROW_BYTES))).is_ready());
-        // Each has a part, and both want more.
+        // Both readers hold half of the budget and request more.
         let mut first = pin!(one.make(HALF + 1));
         {
             let mut second = pin!(two.make(usize::MAX));

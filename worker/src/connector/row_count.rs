@@ -34,7 +34,7 @@ pub(super) fn coverage_sql(table: &str, ranges: &[String]) -> String {
     format!("SELECT ({table}), ({})", ranges.join(") + ("))
 }
 
-/// The ranges of a request; one unbounded range if the request reads the whole table.
+/// Returns the ranges of a request, or one unbounded range if the request reads the whole table.
 pub(super) fn ranges(request: &ReadRequest) -> Vec<KeyRange> {
     if request.ranges.is_empty() {
         vec![KeyRange::default()]
@@ -43,7 +43,8 @@ pub(super) fn ranges(request: &ReadRequest) -> Vec<KeyRange> {
     }
 }
 
-/// The server sends nothing while it counts, so the deadline grows with the table.
+/// Returns the timeout of a count query. It grows with the table size, because the server sends
+/// nothing while counting.
 pub(super) fn deadline_ms(request: &ReadRequest) -> u64 {
     let bytes = request
         .table

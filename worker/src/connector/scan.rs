@@ -1,9 +1,11 @@
-//! Looks for bytes of a kind in cells, most of which have none. `memchr` knows up to three single bytes, no ranges.
+//! Vectorized search for the first byte that matches a predicate, optimized for values without a
+//! match. `memchr` supports only up to three individual bytes, not ranges.
 
-/// So many are tested at once, without a branch between them: the compiler makes vector instructions of that.
+/// Number of bytes tested without branching, which the compiler turns into vector instructions.
 const AT_ONCE: usize = 16;
 
-/// Where the first byte is of which `is` says so. It should be written without `||` and `match`, which branch.
+/// Returns the index of the first byte that satisfies the predicate. The predicate should avoid
+/// `||` and `match`, which branch.
 #[inline(always)]
 pub fn position(bytes: &[u8], is: impl Fn(u8) -> bool) -> Option<usize> {
     let has_one = |run: &[u8; AT_ONCE]| run.iter().fold(false, |any, byte| any | is(*byte));

@@ -1,5 +1,5 @@
-//! Rows that are looked for by other columns than their key: the children of a foreign key, see
-//! [`common::change::cascade`].
+//! Searches for target rows by foreign key columns. CDC uses them to find child rows when it
+//! emulates cascading foreign key actions.
 
 use common::code::Code;
 use common::id::TableNo;
@@ -11,45 +11,48 @@ use common::value::RowBatch;
 use super::error::{Error, Result};
 use super::read::ReadRequest;
 
-/// What the parent is called in a statement: it may be the table itself.
+/// SQL alias of the parent table, needed because a table can reference itself.
 const PARENT: &str = "sterna_parent";
 
-/// See [`super::TargetApplier::search`]. Places are those of [`TablePlan::rows`].
+/// A search for target rows by column values. Column indexes refer to [`TablePlan::rows`]. See
+/// [`TargetApplier::search`].
 #[derive(Clone, Debug)]
 pub struct Search {
     pub table: TableNo,
-    /// The columns that are read, ascending.
+    /// Indexes of the columns to return, in ascending order.
     pub wanted: Vec<usize>,
-    /// Those that are looked at.
+    /// Indexes of the columns that the condition tests.
     pub by: Vec<usize>,
     pub among: Among,
-    /// Rows at most, whichever they are.
+    /// Maximum number of rows to return, in no particular order.
     pub limit: usize,
 }
 
-/// Which rows a [`Search`] is for.
+/// The condition of a [`Search`].
 #[derive(Clone, Debug)]
 pub enum Among {
-    /// Those that hold one of these rows of cells, of which there is one at least.
+    /// Matches rows whose columns equal one of these tuples. The batch must not be empty.
     Values(RowBatch),
-    /// Those without NULL whose values no row of the parent has at these places.
+    /// Matches rows whose columns are all non-NULL and have no match in the given columns of the
+    /// parent table.
     Orphans(TableNo, Vec<usize>),
 }
 
-/// A table among those of a job.
+/// Returns the plan of table `no`, or an internal error if the job has no such table.
 pub fn planned(tables: &[TablePlan], no: TableNo) -> Result<&TablePlan> {
     let missing = || Error::permanent(Code::Internal, format!("table {no} is not in the job's plan"));
     tables.get(no.0 as usize).ok_or_else(missing)
 }
 
-/// The copied columns at these places.
+/// Returns the copied columns at the given indexes.
 pub fn columns_at<'a>(table: &'a TableSchema, places: &[usize]) -> Vec<&'a Column> {
     let columns: Vec<&Column> = table.copied_columns().collect();
     let found = places.iter().filter_map(|place| columns.get(*place));
     found.copied().collect()
 }
 
-/// The columns that a foreign key names, which spells them as its statement did.
+/// Returns the named columns. Ignores case, because a foreign key keeps the spelling of the
+/// statement that created it.
 pub fn columns_named<'a>(table: &'a TableSchema, names: &[String]) -> Vec<&'a Column> {
     let named = |name: &String| {
         table
@@ -61,7 +64,7 @@ pub fn columns_named<'a>(table: &'a TableSchema, names: &[String]) -> Vec<&'a Co
 }
 
 impl Search {
-    /// What is read of the target's table.
+    /// Builds the request that reads the wanted columns from the target table.
     pub fn request(&self, plan: &TablePlan) -> ReadRequest {
         let mut request = ReadRequest::target(plan);
         for table in [&mut request.table, &mut request.canonical] {
@@ -71,7 +74,8 @@ impl Search {
         request
     }
 
-    /// How long the target may be silent, in milliseconds. To find orphans takes as long as to check a foreign key.
+    /// Returns the timeout for the target's response in milliseconds. Finding orphan rows takes as
+    /// long as validating a foreign key.
     pub fn deadline_ms(&self) -> u64 {
         match self.among {
             Among::Values(_) => limits::TRANSFER_DEADLINE_MS,
@@ -80,8 +84,8 @@ impl Search {
     }
 }
 
-/// The condition of [`Among::Orphans`], which all engines read alike. Each table is given as the statement calls it,
-/// with the key's columns.
+/// Returns the SQL condition for [`Among::Orphans`], valid on all engines. Each table is given as
+/// its SQL name and its columns in the foreign key.
 pub fn orphans(
     (child, columns): (&str, &[&Column]),
     (parent, referenced): (&str, &[&Column]),

@@ -11,10 +11,10 @@ use super::error::{Error, Result};
 use super::pieces::{Piece, Read};
 use super::read::{ReadRequest, SourceReader};
 
-/// See [`super::Connector::snapshot`].
+/// Parameters for opening a source snapshot. See [`Connector::snapshot`].
 #[derive(Clone, Debug, Default)]
 pub struct SnapshotRequest {
-    /// How many reads should be able to run at a time.
+    /// The desired number of concurrent reads.
     pub sessions: u32,
     /// Import this [`Snapshot::export`] instead of taking a new snapshot.
     pub import: Option<String>,
@@ -24,10 +24,11 @@ pub struct SnapshotRequest {
     pub lockable: Vec<TableSchema>,
 }
 
-/// Methods fail with [`Code::SnapshotLost`] rather than return rows of another point in time.
+/// A consistent snapshot of a source. Methods fail with [`Code::SnapshotLost`] rather than return
+/// rows of another point in time.
 #[async_trait]
 pub trait Snapshot: Send + Sync {
-    /// How many sessions hold it.
+    /// Returns the number of sessions that hold the snapshot.
     fn sessions(&self) -> u32;
 
     /// Whether the sessions are known to see the same point. If not, the caller must show that nothing was committed
@@ -36,18 +37,18 @@ pub trait Snapshot: Send + Sync {
         self.sessions() == 1
     }
 
-    /// The identifier by which other workers can import it while it is open.
+    /// Returns the identifier by which other workers can import the snapshot while it is open.
     fn export(&self) -> Option<String> {
         None
     }
 
-    /// Like [`super::Connector::read`]. Waits for a free session.
+    /// Like [`Connector::read`], but reads in the snapshot. Waits for a free session.
     async fn read(&self, request: ReadRequest) -> Result<Box<dyn SourceReader>>;
 
-    /// The server's row count for each request.
+    /// Returns the server's row count for each request.
     async fn count(&self, requests: &[ReadRequest]) -> Result<Vec<TableCount>>;
 
-    /// Like [`super::Connector::pieces`].
+    /// Reads the next chunks of large objects in the snapshot. See [`Connector::pieces`].
     async fn pieces(&self, _: Read) -> Result<Vec<Piece>> {
         Ok(Vec::new())
     }
@@ -56,7 +57,7 @@ pub trait Snapshot: Send + Sync {
     async fn keep_alive(&self) -> Result<()>;
 }
 
-/// The error of a worker that has lost the snapshot. Other workers may still hold it.
+/// Returns the error for a snapshot that this worker has lost. Other workers may still hold it.
 pub(crate) fn lost(cause: &str) -> Error {
     Error::transient(
         Code::SnapshotLost,
@@ -64,7 +65,7 @@ pub(crate) fn lost(cause: &str) -> Error {
     )
 }
 
-/// The error for a table whose rows at the snapshot's point no longer exist, for any worker.
+/// Returns the error for a table whose rows as of the snapshot can no longer be read by any worker.
 pub(super) fn invalidated(table: &TableSchema, cause: &str) -> Error {
     let name = table.full_name();
     let mut error = lost(&format!("cannot read table {name}: {cause}"));

@@ -1,7 +1,7 @@
-//! A column's cells in its engine's own form and in the canonical one, without a server at hand: rows of an
-//! archive are as their engine wrote them, and may go to another.
+//! Converts values between an engine's native format and the canonical format without a server.
+//! Archives store native values and may be restored to another engine.
 //!
-//! Canonical is here what the engine's own reader yields in that form, letter by letter.
+//! The canonical output must be byte for byte what the engine's own reader produces.
 
 use common::change::LogOrder;
 use common::job::JobSpec;
@@ -10,57 +10,63 @@ use common::value::RowBatch;
 
 use super::{ReadRequest, Result as Read};
 
-/// What one engine does to the cells of one column.
+/// Converts the values of one column between an engine's native format and the canonical format.
 pub trait Spelling: Send + Sync {
-    /// Whether every cell of the column is the same in both forms. `free`: any character may be in one, not only
-    /// those that numbers, days and times are made of.
+    /// Returns whether every value of the column is identical in both formats. `free` means that
+    /// values may contain any character, not only those of numbers, dates and times.
     fn is_plain(&self, free: bool) -> bool;
 
-    /// Whether this cell is the same in both forms. False where that would take long to tell.
+    /// Returns whether this value is identical in both formats. May return false if the test would
+    /// be expensive.
     fn is_same(&self, native: &[u8]) -> bool;
 
-    /// Appends the canonical cell; an error says why there is none.
+    /// Appends the canonical form of a native value, or returns the reason why it has none.
     fn canonical(&self, native: &[u8], out: &mut Vec<u8>) -> Result<(), String>;
 
-    /// Appends the bytes, or the text in UTF-8, of which `native` makes just this cell, with no other copy of what may
-    /// be huge. False, and nothing is appended, where there is none, or where that takes the way there and back to tell.
+    /// Appends the raw bytes or UTF-8 text that convert back to exactly this native value, without
+    /// an intermediate copy of a possibly huge value. Returns false and appends nothing if there is
+    /// no such form, or if only a round trip could confirm it.
     fn unpack(&self, _native: &[u8], _out: &mut Vec<u8>) -> bool {
         false
     }
 
-    /// Appends a native cell of which `canonical` makes this one; an error says why there is none.
+    /// Appends the native form of a canonical value, or returns the reason why it has none.
     fn native(&self, canonical: &[u8], out: &mut Vec<u8>) -> Result<(), String>;
 
     fn style(&self) -> Style;
 }
 
-/// What canonical texts of an engine's reader look like where there is a choice.
+/// The treatment of trailing zeros in the canonical text that an engine's reader produces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Style {
-    /// `1.5` in a column with two digits after the point, not `1.50`.
+    /// Whether decimals omit trailing zeros: `1.5` instead of `1.50` at scale 2.
     pub bare_decimals: bool,
-    /// `12:00:00.5` in a column with six, not `12:00:00.500000`.
+    /// Whether fractional seconds omit trailing zeros: `12:00:00.5` instead of `12:00:00.500000` at
+    /// precision 6.
     pub bare_fractions: bool,
 }
 
-/// What an engine's folder knows of rows and tables that lie in an archive.
+/// The functions that an engine's connector provides for interpreting its rows and tables in an
+/// archive.
 pub struct Archived {
-    /// Of a column's cells; the objects are those of its database.
+    /// Returns the value converter for a column, given the schema objects of its database.
     pub spelling: fn(&Column, &[SchemaObject]) -> Box<dyn Spelling>,
-    /// Where columns take values of any kind.
+    /// Type inference, for engines whose columns accept values of any type.
     pub dynamic: Option<Dynamic>,
-    /// Where a position lies in its source's log, by what the server calls it.
+    /// Parses a log position in the server's notation into a comparable value.
     pub order: fn(&str) -> Option<LogOrder>,
-    /// What there is to say to whoever asks for a moment, where the log of a server of this version has no times of
-    /// commits.
+    /// Returns a caveat for point-in-time restores, if the change log of the given server version
+    /// has no commit timestamps.
     pub moments: fn(&str) -> Option<&'static str>,
 }
 
-/// Types follow from the values there: for another engine and under rules both are looked at.
+/// Support for dynamically typed engines. Column types are inferred from the values when rows go to
+/// another engine or through transformation rules.
 pub struct Dynamic {
-    /// Gives a table the types that another engine or the job's rules need, by some of its native rows; returns notes.
+    /// Infers the column types that another engine or the job's rules need from a sample of native
+    /// rows. Returns notes for the user.
     pub survey: fn(&mut TableSchema, &[RowBatch], &JobSpec) -> Vec<String>,
-    /// What makes the canonical batches of a request of native ones.
+    /// Creates the function that converts a request's native batches to canonical batches.
     pub canonical: fn(&ReadRequest) -> Read<Reshape>,
 }
 

@@ -31,7 +31,7 @@ pub use self::x509::channel_binding_hash;
 static SYSTEM_ROOTS: LazyLock<Vec<CertificateDer<'static>>> =
     LazyLock::new(|| rustls_native_certs::load_native_certs().certs);
 
-/// What is verified of the server's certificate.
+/// The level of verification of the server's certificate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Verify {
     #[default]
@@ -47,7 +47,7 @@ pub enum Roots {
     #[default]
     Public,
     System,
-    /// Only those in these files or directories, which are read for each connection.
+    /// Only the authorities in these files or directories, which are read for each connection.
     Named(Vec<PathBuf>),
 }
 

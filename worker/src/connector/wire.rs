@@ -1,8 +1,7 @@
-//! A socket whose bytes are read where they lie: what has arrived is one buffer, and a bulk reader
-//! takes rows out of it without a copy or an allocation for each. The drivers make a value of every
-//! cell or a message of every row, which was half of a worker's CPU.
+//! A buffered socket from which bulk readers parse rows in place, without a copy or allocation per
+//! row. The connectors implement the protocols.
 //!
-//! Knows no protocol; `mysql/rows.rs` and `postgres/rows.rs` do.
+//! Drivers allocate a value per cell or a message per row, which used half of a worker's CPU time.
 
 use std::io::{Error, ErrorKind, Result};
 use std::time::Duration;
@@ -21,21 +20,21 @@ use super::within::within;
 
 /// Idle time before a TCP keepalive probe. NAT gateways and firewalls drop connections that are idle for minutes.
 pub const KEEPALIVE: Duration = Duration::from_secs(30);
-/// Room for what arrives next.
+/// Minimum free buffer space for each socket read.
 const READ_BYTES: usize = 256 << 10;
-/// A buffer that a long row left behind is given back beyond this.
+/// Buffer size above which the memory is released after a large row.
 const KEPT_BYTES: usize = 4 << 20;
 
-/// Over the network, as a file, or encrypted.
+/// A TCP, Unix domain or TLS socket.
 pub type Socket = Either<Either<TcpStream, UnixStream>, Box<TlsStream<TcpStream>>>;
 
-/// See the module.
+/// A server connection with a read buffer that callers parse in place.
 pub struct Wire {
     socket: Socket,
     arrived: BytesMut,
-    /// For a message that is a long row.
+    /// The memory reservation for messages that contain a large row.
     pub room: Room,
-    /// How long the server may be silent.
+    /// Timeout of each socket read in milliseconds.
     pub read_deadline_ms: u64,
 }
 
@@ -68,12 +67,13 @@ impl Wire {
         (self.socket, self.arrived)
     }
 
-    /// Encrypts what follows; the server at `host` has said that it is ready.
+    /// Upgrades the connection to TLS, after the server at `host` has agreed to it.
     pub async fn encrypted(self, host: &str, tls: &TlsConfig) -> Result<Wire> {
         let Either::Left(Either::Left(socket)) = self.socket else {
             return Err(ErrorKind::InvalidInput.into());
         };
-        // What came before may be anybody's, and would be taken for the server's.
+        // Plaintext received before the handshake is unauthenticated and must not be mistaken for
+        // server data.
         if !self.arrived.is_empty() {
             return Err(ErrorKind::InvalidData.into());
         }
@@ -92,21 +92,22 @@ impl Wire {
         }
     }
 
-    /// What is there and wasn't taken yet.
+    /// Returns the bytes that were received but not yet consumed.
     pub fn arrived(&self) -> &[u8] {
         &self.arrived
     }
 
-    /// The first `bytes` of what arrived aren't needed any more.
+    /// Discards the first `bytes` bytes of the read buffer.
     pub fn took(&mut self, bytes: usize) {
         self.arrived.advance(bytes);
-        // What was taken counts no more to the capacity, and is kept all the same.
+        // Consumed bytes no longer count toward the capacity but stay allocated.
         if bytes > KEPT_BYTES || (self.arrived.is_empty() && self.arrived.capacity() > KEPT_BYTES) {
             self.arrived = BytesMut::from(&self.arrived[..]);
         }
     }
 
-    /// Waits until at least `bytes` are there, each time for [`Wire::read_deadline_ms`].
+    /// Reads until at least `bytes` bytes are buffered. Each read times out after
+    /// [`Wire::read_deadline_ms`].
     pub async fn wait_for(&mut self, bytes: usize) -> Result<()> {
         let deadline = Duration::from_millis(self.read_deadline_ms);
         self.room.make(bytes).await;
@@ -124,7 +125,7 @@ impl Wire {
         Ok(())
     }
 
-    /// Sends `bytes`, which must be few: nobody reads meanwhile.
+    /// Sends `bytes`. The message must be small, because nothing is read from the socket meanwhile.
     pub async fn send(&mut self, bytes: &[u8]) -> Result<()> {
         let deadline = Duration::from_millis(limits::STATEMENT_DEADLINE_MS);
         let sent = async {

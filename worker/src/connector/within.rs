@@ -1,4 +1,5 @@
-//! Deadlines that cost nothing where the answer is there already, as most rows of a stream are.
+//! A timeout without overhead for futures that are already complete, as they are for most rows of a
+//! stream.
 
 use std::future::Future;
 use std::pin::pin;
@@ -8,7 +9,7 @@ use std::time::Duration;
 use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 
-/// As [`tokio::time::timeout`], but asks for the time only if it has to wait.
+/// Like [`tokio::time::timeout`], but reads the clock only if the future is not immediately ready.
 pub async fn within<F: Future>(deadline: Duration, answer: F) -> Result<F::Output, Elapsed> {
     let mut answer = pin!(answer);
     match futures::poll!(answer.as_mut()) {

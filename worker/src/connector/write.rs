@@ -1,5 +1,5 @@
-//! What makes a database a target: tables are defined in it, partitions are written to it by two-phase
-//! commit, changes are applied to it.
+//! The interface of a target: running DDL, loading partitions with two-phase commit, and applying
+//! changes.
 
 use async_trait::async_trait;
 use common::change::Mark;
@@ -19,46 +19,53 @@ use super::pieces::Piece;
 use super::read::{Portion, ReadRequest};
 use crate::fresh::Current;
 
-/// An endpoint that can be a target.
+/// A database or archive that can be used as a target.
 #[async_trait]
 pub trait Writable: Send + Sync {
-    /// Whether each of `tables` exists here and holds a row.
+    /// Returns, for each of `tables`, whether it is absent, is empty or contains rows.
     async fn occupied(&self, tables: &[TableRef]) -> Result<Vec<Occupied>>;
 
-    /// What `define` would run for a whole plan on an empty target, without fence and ledger.
+    /// Returns the DDL that the plan would run on an empty target, excluding Sterna's metadata
+    /// tables.
     fn ddl(&self, plan: &Plan) -> Vec<String>;
 
-    /// Tries the definitions of a plan, and leaves nothing of them. None = they can't be tried here.
+    /// Tests the plan's DDL without leaving any object behind. Returns `None` if this target does
+    /// not support a dry run.
     async fn rehearse(&self, _: &Plan) -> Result<Option<Rehearsed>> {
         Ok(None)
     }
 
-    /// Runs a create, index, foreign-key or objects task at this target. Repeatable. Registers its session in
-    /// the fence first and kills those of older epochs, so that a zombie's DDL can't come late.
+    /// Runs a DDL task that creates tables, indexes, foreign keys or other objects. Idempotent.
+    ///
+    /// First registers its session in the fence and terminates sessions of older epochs, so that a
+    /// stale worker cannot run DDL later.
     async fn define(&self, work: DefineWork) -> Result<()>;
 
-    /// Writes pieces of what is kept beside tables where this target has others; whether it had.
+    /// Writes the large object chunks that are missing or different on the target. Returns whether
+    /// any were written.
     async fn put_pieces(&self, work: &DefineWork, pieces: &[Piece]) -> Result<bool> {
         let _ = (work, pieces);
         let what = "this target cannot store large objects: omit --large-objects";
         Err(Error::permanent(Code::Usage, what))
     }
 
-    /// Foreign keys of a table that rows of the source break, and what became of each at this target.
+    /// Returns a note for each foreign key of the table that source rows violate, describing how
+    /// the target handled that key.
     async fn broken_keys(&self, _: &TablePlan) -> Result<Vec<String>> {
         Ok(Vec::new())
     }
 
-    /// The tables that are here, with their keys. An archive enforces none, and has none to show.
+    /// Returns the definitions of the target's tables, including keys. Empty for an archive, which
+    /// enforces no keys.
     async fn definitions(&self) -> Result<Vec<TableSchema>> {
         Ok(Vec::new())
     }
 
-    /// Opens a target for the partitions of a job; touches nothing.
+    /// Creates a writer for one partition's transaction, without modifying the target.
     async fn writer(&self, txn: TxnId, table: TablePlan) -> Result<Box<dyn TargetWriter>>;
 
-    /// Deletes committed partitions, whose rows are `rows`, together with their ledger rows. Repeatable: it never
-    /// deletes a later copy of them.
+    /// Deletes committed partitions, whose rows are `rows`, together with their ledger rows.
+    /// Idempotent: it never deletes a later copy of them.
     async fn discard_partitions(
         &self,
         work: &DefineWork,
@@ -72,48 +79,49 @@ pub trait Writable: Send + Sync {
         ))
     }
 
-    /// See [`TaskKind::Resolve`]. Returns (committed, rolled back).
+    /// Ends the job's remaining transactions ([`TaskKind::Resolve`]). Returns the numbers of
+    /// committed and rolled-back transactions.
     async fn resolve(&self, work: ResolveWork) -> Result<(u32, u32)>;
 
-    /// Drops what is left of tables beside others, whose place begins with this; see [`super::beside`].
+    /// Drops a reload's leftover staging tables, whose names or schemas start with `place`.
     async fn discard(&self, place: &str) -> Result<()>;
 
     async fn applier(&self, work: ApplyWork) -> Result<Box<dyn TargetApplier>>;
 
-    /// The number of partitions of a job in the server's ledger. None for a file or an archive, and if the ledger
-    /// table is missing, which every write reports.
+    /// Returns the number of the job's partitions in the server's ledger. Returns `None` for a file
+    /// or an archive, or if the ledger table is missing, which every write reports.
     async fn ledger_rows(&self, _: &JobUid) -> Result<Option<u64>> {
         Ok(None)
     }
 
-    /// The mark that a job which follows has left at this target: what the target stands for now.
-    /// None = no such job's.
+    /// Returns the job's CDC checkpoint stored on this target, or `None` if there is none.
     async fn follow_mark(&self, job: &JobUid) -> Result<Option<Mark>>;
 
-    /// Prepared transactions of ours that the server lists now, for `operator txn list` and tests.
+    /// Lists Sterna's prepared transactions on the server, for `operator txn list` and tests.
     async fn prepared(&self) -> Result<Vec<TxnId>>;
 }
 
-/// What came of [`Writable::rehearse`].
+/// The result of testing a plan's DDL on the target. See [`Writable::rehearse`].
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Rehearsed {
     pub refused: Vec<Refused>,
-    /// Why there may be more.
+    /// The reason why some definitions could not be tested, if any.
     pub untried: Option<&'static str>,
 }
 
-/// A definition that the target doesn't take.
+/// A definition that the target rejected.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Refused {
-    /// By which a job leaves it out: its table's, or an object's title.
+    /// The table name or object title by which the job can exclude the definition.
     pub name: String,
-    /// Which part it is, and what the server said.
+    /// The rejected part of the definition and the server's error message.
     pub what: String,
     pub fixes: Vec<String>,
 }
 
 impl Refused {
-    /// Without the server's address, which would stand before each of many, and in one line.
+    /// Creates a one-line entry from `error`. Removes the server's address, which would otherwise
+    /// repeat in every entry.
     pub(super) fn new(name: String, part: &str, error: Error) -> Refused {
         let failure = error.failure;
         let said = failure
@@ -128,7 +136,7 @@ impl Refused {
     }
 }
 
-/// A table of the target before the job.
+/// The state of a target table before the job starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Occupied {
     Absent,
@@ -136,7 +144,7 @@ pub enum Occupied {
     HoldsRows,
 }
 
-/// DDL work at the target.
+/// Parameters of a DDL task on the target.
 #[derive(Clone, Debug)]
 pub struct DefineWork {
     pub job: JobUid,
@@ -146,11 +154,11 @@ pub struct DefineWork {
     pub spec: JobSpec,
     pub tables: Vec<TablePlan>,
     pub objects: Vec<SchemaObject>,
-    /// Asked right before every statement that makes or destroys something.
+    /// Lease check to run before every statement that creates or drops an object.
     pub current: Current,
 }
 
-/// The end of a job at the target.
+/// Parameters for resolving a job's transactions on the target when the job ends.
 #[derive(Clone, Debug)]
 pub struct ResolveWork {
     pub job: JobUid,
@@ -158,56 +166,62 @@ pub struct ResolveWork {
     pub epoch: Epoch,
     pub units: Vec<ResolveUnit>,
     pub drop_bookkeeping: bool,
-    /// See [`TaskKind::Resolve`].
+    /// Whether the job is completing successfully. See [`TaskKind::Resolve`].
     pub completes: bool,
-    /// 0 = it isn't known: the job was begun by an older version.
+    /// The job's number of partitions, or 0 if unknown because an older version started the job.
     pub partitions: u32,
 }
 
-/// What `begin` found out about older epochs of the partition.
+/// The state in which older epochs left a partition, as found by [`TargetWriter::begin`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Recovered {
-    /// The ledger has the row of this epoch: nothing to copy.
+    /// The ledger shows that the partition was committed in this epoch, so it need not be copied.
     Committed(Epoch),
-    /// Nothing of an older epoch is left and none can come: copy.
+    /// No older epoch has committed or can still commit, so the partition must be copied.
     Absent,
 }
 
-/// One partition's transaction T in the target. The caller's order is
-/// `begin, load*, prepare, commit | rollback`; any error poisons it and only `rollback` may follow.
+/// One partition's transaction on the target. The call order is `begin, load*, prepare, commit |
+/// rollback`. After any error, only rollback is allowed.
 #[async_trait]
 pub trait TargetWriter: Send {
-    /// In this order: read what older epochs left, kill their recorded sessions, commit (the one
-    /// epoch that was decided) or roll back their prepared transactions, only then raise the fence
-    /// to T's epoch, look at the ledger again, and open T. Every wait has a short lock timeout and
-    /// the whole a deadline.
+    /// Recovers from older epochs and starts the transaction:
+    ///
+    /// 1. Terminates the recorded sessions of older epochs.
+    /// 2. Commits the prepared transaction of the `decided` epoch and rolls back all others.
+    /// 3. Raises the fence to this transaction's epoch.
+    /// 4. Reads the ledger, and starts the transaction unless the partition is committed.
+    ///
+    /// Each wait has a short lock timeout, and the whole call has a deadline.
     async fn begin(&mut self, decided: Option<Epoch>) -> Result<Recovered>;
 
-    /// While this is small the server is to be spared: `load` leaves it no work for later, when nobody would
-    /// rest for it. Most never do.
+    /// Sets the throttled batch size. While it is small, loading a batch must not leave the server
+    /// deferred work, which throttling could not measure. Most engines never defer work.
     fn keep_to(&mut self, _portion: Portion) {}
 
-    /// Appends rows to T. All or an error, here or at `prepare`; a row the server would change or skip
-    /// is an error.
+    /// Loads all rows of a batch or fails, either here or when the transaction is prepared. A row
+    /// that the server would alter or skip is an error.
     async fn load(&mut self, batch: RowBatch) -> Result<()>;
 
-    /// Whether `load` was refused for a unique key, beside the primary one, that the table has from its first row on.
-    /// Most engines get theirs last.
+    /// Returns whether a load error is a violation of a secondary unique key. Most engines create
+    /// such keys only after the copy and return false.
     fn met_duplicate(&self, _refused: &Error) -> bool {
         false
     }
 
-    /// The snapshot the rows were read in, for the ledger row; before `prepare`.
+    /// Records the source snapshot of the rows for the ledger. Must be called before the
+    /// transaction is prepared.
     fn note_snapshot(&mut self, snapshot: String);
 
-    /// Compares what the server says it loaded with `loaded`, then, as the last statements of T,
-    /// updates the fence row (must affect 1) and inserts the ledger row, then prepares.
+    /// Checks the server's count of loaded rows against `loaded`, updates the fence row (which must
+    /// match exactly one row), inserts the ledger row, and prepares the transaction.
     async fn prepare(&mut self, loaded: Loaded) -> Result<()>;
 
-    /// Ok when the ledger row of T is there for good, however the answer of COMMIT got lost.
-    /// Works on a writer that has not seen `begin`: then it finishes what an earlier one prepared.
+    /// Commits the transaction. Succeeds once its ledger row is durable, even if the response to
+    /// COMMIT was lost. On a new writer, commits the transaction that an earlier writer prepared.
     async fn commit(&mut self) -> Result<()>;
 
-    /// Ends T without a trace; Ok if there is none. Never undoes a committed T.
+    /// Rolls back the transaction. Succeeds if there is none, and never undoes a committed
+    /// transaction.
     async fn rollback(&mut self) -> Result<()>;
 }

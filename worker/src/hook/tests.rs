@@ -1,4 +1,4 @@
-//! Real programs and a real server, told what hooks are told.
+//! Tests of hooks with real programs and a real HTTP server.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
@@ -66,13 +66,14 @@ async fn one_that_hangs_is_named_and_ended_with_all_that_it_started() {
     );
     let pid = std::fs::read_to_string(file).expect("it began");
     let there = Path::new("/proc").join(pid.trim()).join("cmdline");
-    // A killed process that nobody has asked about yet has no command line.
+    // A killed process that has not been reaped yet has an empty command line.
     while std::fs::read(&there).is_ok_and(|line| !line.is_empty()) {
         tokio::task::yield_now().await;
     }
 }
 
-/// Answers as many requests as there are answers; gives back the bodies.
+/// Starts an HTTP server that sends one of `answers` per request. Returns its URL and a thread that
+/// yields the request bodies.
 fn server(answers: &'static [&'static str]) -> (String, std::thread::JoinHandle<Vec<String>>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let url = format!(

@@ -1,4 +1,5 @@
-//! A table at the source that isn't the planned one any more, found by a failure or by a look at the catalogue.
+//! Detects source tables that were altered, renamed or dropped after the job was planned, either to
+//! explain a failure or as an explicit catalog check.
 
 use std::collections::BTreeMap;
 
@@ -13,8 +14,9 @@ use common::schema::{CanonicalType, Column, TableSchema};
 use crate::connector::{Error, Result, Role};
 use crate::unit::TaskContext;
 
-/// A table that was altered since the job was planned fails in many words, and for good; so does one of which two
-/// partitions saw the same unique value. Where the source's changes are followed that costs this table alone.
+/// Replaces a permanent error with a specific one if the table was altered after planning, or if
+/// two partitions read the same unique value at different times. Both causes produce many different
+/// server errors. With CDC, only this table needs a reload.
 pub async fn if_changed(
     ctx: &TaskContext,
     plan: &TablePlan,
@@ -33,7 +35,8 @@ pub async fn if_changed(
     let name = plan.source.full_name();
     let mut tables = seen.tables.iter();
     let follows = ctx.plan().is_ok_and(|plan| plan.follow != FollowMode::Off);
-    // The source has the same key, and its values arrive as they are: it never had both rows at once.
+    // The source has the same unique key and values are copied unchanged, so the two rows never
+    // existed there at the same time.
     let has_moved = is_duplicate
         && follows
         && ctx.job.spec.makes_tables()
@@ -67,7 +70,8 @@ pub async fn if_changed(
     Error::refused(failure)
 }
 
-/// Like [`if_changed`], for a step of snapshot mode that may have failed at any table.
+/// Replaces a permanent error with a specific one if any planned table was altered. Used by
+/// snapshot steps that involve all tables.
 pub async fn if_any_changed(ctx: &TaskContext, error: Error) -> Error {
     let (Ok(source), ErrorClass::Permanent) = (ctx.source(), error.class) else {
         return error;
@@ -81,12 +85,13 @@ pub async fn if_any_changed(ctx: &TaskContext, error: Error) -> Error {
     }
 }
 
-/// The planned tables but `name` that are gone or have other columns, in a job that would stop for each in turn.
+/// Returns the planned tables other than `name` that were dropped or whose columns changed. Empty
+/// unless the job would stop for each of them in turn.
 fn others_changed(ctx: &TaskContext, name: &str, tables: &[TableSchema]) -> Vec<String> {
     let spec = &ctx.job.spec;
     let stops = spec.drift == DriftMode::Stop && spec.reload.is_none();
     let present = by_name(tables);
-    // Not by the canonical type, which may follow from the values or from a cast.
+    // Ignore the canonical type, which may be inferred from values or set by a cast.
     let declared = |table: &TableSchema| {
         let columns = table.columns.iter();
         Vec::from_iter(columns.map(|one| (one.name.clone(), one.native_type.clone())))
@@ -107,7 +112,8 @@ fn by_name(tables: &[TableSchema]) -> BTreeMap<String, &TableSchema> {
     tables.iter().map(|one| (one.full_name(), one)).collect()
 }
 
-/// Whether both have the same columns. An enum type gets labels without a word in its column's type.
+/// Returns whether both tables have the same columns. Also compares canonical types, because a new
+/// enum value does not change the declared type.
 fn declares_alike(one: &TableSchema, two: &TableSchema) -> bool {
     let same = |(one, two): (&Column, &Column)| {
         (&one.name, &one.native_type, &one.canonical, &one.charset)
@@ -116,8 +122,8 @@ fn declares_alike(one: &TableSchema, two: &TableSchema) -> bool {
     one.columns.len() == two.columns.len() && one.columns.iter().zip(&two.columns).all(same)
 }
 
-/// An error that names a table whose columns aren't those of the plan any more. `after_snapshot` allows what cannot
-/// have affected a read of the snapshot: appended columns, and tables that are gone.
+/// Fails if the column names of a source table differ from the plan. `after_snapshot` allows
+/// changes that cannot have affected a snapshot read: appended columns and dropped tables.
 pub fn refuse_other_columns(
     ctx: &TaskContext,
     tables: &[TableSchema],
@@ -144,7 +150,7 @@ pub fn refuse_other_columns(
     Ok(())
 }
 
-/// An error that names a column to which the source's `tables` give another type than the plan: see [`retyped`].
+/// Fails if the type or character set of a source column differs incompatibly from the plan.
 pub fn refuse_retyped(ctx: &TaskContext, tables: &[TableSchema]) -> Result<()> {
     let Some((_, what)) = retyped(&ctx.plan()?.tables, tables) else {
         return Ok(());
@@ -154,7 +160,8 @@ pub fn refuse_retyped(ctx: &TaskContext, tables: &[TableSchema]) -> Result<()> {
     Err(error)
 }
 
-/// The same in the last proof of a job that has read the log, which need not have told of it.
+/// Fails if a column type of a replicated table differs from the plan. Runs in the final
+/// verification of a CDC job, because the change log may omit type changes.
 pub fn refuse_unlogged(ctx: &TaskContext, tables: &[TableSchema], apart: &Apart) -> Result<()> {
     let spec = &ctx.job.spec;
     if spec.shares_tables() || spec.target.is_archive() {
@@ -170,9 +177,11 @@ pub fn refuse_unlogged(ctx: &TaskContext, tables: &[TableSchema], apart: &Apart)
     Err(error)
 }
 
-/// A table with a column of another type than planned, and words for it. Such a column is still read and written as the
-/// planned one, for the proof too: the bytes of a float become an integer, those of a text another text, and both ends
-/// look equal.
+/// Finds a column whose type differs from the plan, and returns its table name and an error
+/// message.
+///
+/// Verification cannot detect such a change, because it also reads the column as the planned type.
+/// For example, the bytes of a float are read as an integer, and both sides look equal.
 fn retyped<'a>(
     plans: impl IntoIterator<Item = &'a TablePlan>,
     tables: &[TableSchema],
@@ -194,7 +203,8 @@ fn retyped<'a>(
     })
 }
 
-/// A text that is too long for the target, or a whole number in digits, is refused there.
+/// Returns whether a column can still be read as its planned type. A change of text length, or of
+/// integer size in text format, is safe, because the target rejects values that do not fit.
 fn reads_alike(before: &Column, now: &Column, binary: bool) -> bool {
     let is_alike = match (&before.canonical, &now.canonical) {
         (CanonicalType::Text { .. }, CanonicalType::Text { .. }) => true,

@@ -1,7 +1,8 @@
-//! Looks whether the source's catalogue has become another one since the plan was made: a copy of
-//! what there was then is no copy of what there is now. Only what the target lacks is told, also of
-//! the keys that the job had to make. Beside it the source's server is asked whether its rows were written to
-//! since they were read.
+//! Verifies the schema: compares the source's current catalog with the plan and reports what the
+//! target lacks, including keys that the job had to create.
+//!
+//! Also uses the source's write counters to find tables that were not modified after they were
+//! read.
 
 use std::collections::BTreeSet;
 
@@ -33,13 +34,14 @@ pub async fn run(ctx: &TaskContext, before: Option<SourceMark>) -> Result<TaskRe
     let (now, spec) = replan(ctx, seen)?;
     let changed = changed_since(ctx, &now, &spec, mark).await?;
     let missing_keys = keys::missing(&now, is_alike(plan), made, &changed);
-    // Without a log it was asked when the copy was whole. What is lost is named first, all of it at once.
+    // Without CDC, column types were checked at the end of the copy. Missing tables and columns
+    // take precedence and are reported together.
     let is_replayed =
         plan.follow != FollowMode::Off && since::lost(&changed, plan, &ctx.job.spec).is_empty();
     if is_replayed {
         altered::refuse_unlogged(ctx, &tables, &apart)?;
     }
-    // After the catalogue was read: a table that became another one since moves it.
+    // Read the write counters after the catalog, so that they reflect any DDL in between.
     let now = match &before {
         Some(_) => source.mark().await?,
         None => None,
@@ -92,7 +94,7 @@ async fn count_rows(
     Ok(counts)
 }
 
-/// The target's tables, where their keys are the job's to prove.
+/// Returns the target's table definitions if the job must verify their keys, otherwise nothing.
 async fn made(ctx: &TaskContext) -> Result<Vec<TableSchema>> {
     if !keys::are_due(ctx.plan()?, &ctx.job.spec) {
         return Ok(Vec::new());
@@ -100,13 +102,14 @@ async fn made(ctx: &TaskContext) -> Result<Vec<TableSchema>> {
     ctx.target()?.writable()?.definitions().await
 }
 
-/// What is read at both ends is spelled alike.
+/// Returns whether source and target have the same engine and flavor, so that their definitions are
+/// directly comparable.
 fn is_alike(plan: &Plan) -> bool {
     let (from, to) = (&plan.source, &plan.target);
     from.engine == to.engine && !other_flavour(from, to)
 }
 
-/// The tables that a server's mark is about.
+/// Returns the tables whose modifications the source's write counters detect.
 pub fn covered(plan: &Plan) -> BTreeSet<TableNo> {
     let tables = (0u32..).map(TableNo).zip(&plan.tables);
     let source = plan.source.engine.dialect();
@@ -116,7 +119,8 @@ pub fn covered(plan: &Plan) -> BTreeSet<TableNo> {
     tables.filter(covered).map(|(no, _)| no).collect()
 }
 
-/// The same catalogue for a job that fills an application's own tables: their types are no change.
+/// Returns the catalog with the target's tables added, if the job loads into existing tables of
+/// another engine or flavor. Their column types then do not count as schema changes.
 fn onto_own(plan: &Plan, spec: &JobSpec, catalog: &Catalog) -> Option<Catalog> {
     let fills = [TargetMode::Append, TargetMode::Truncate].contains(&spec.target_mode);
     let tables = plan.tables.iter().map(|table| table.target.clone());
@@ -129,7 +133,8 @@ fn onto_own(plan: &Plan, spec: &JobSpec, catalog: &Catalog) -> Option<Catalog> {
     })
 }
 
-/// The copy as it was asked for, with what is accepted: another NULL may be refused there.
+/// Returns the job's specification without CDC. Its accepted losses stay unchanged, because
+/// accepting more could produce NULLs that existing tables reject.
 fn as_made(spec: &JobSpec) -> JobSpec {
     JobSpec {
         follow: FollowMode::Off,
@@ -138,7 +143,8 @@ fn as_made(spec: &JobSpec) -> JobSpec {
     }
 }
 
-/// Tables that the source doesn't list any more, but for those that are known to be gone.
+/// Returns the planned tables that the source no longer lists, except tables that are already
+/// suspended.
 fn absent(plan: &Plan, known: &Apart, changed: &[SchemaDifference]) -> Vec<TableRef> {
     let gone = { changed.iter() }.filter(|one| one.kind == "table" && one.expected.is_none());
     let gone: BTreeSet<&str> = gone.map(|one| one.object.as_str()).collect();
@@ -151,7 +157,8 @@ fn absent(plan: &Plan, known: &Apart, changed: &[SchemaDifference]) -> Vec<Table
         .collect()
 }
 
-/// The plan that the source calls for, as it was `seen`, and the job as that plan has it.
+/// Plans the job again from a new inspection of the source. Returns the plan and the job
+/// specification used for it.
 pub fn replan(ctx: &TaskContext, mut seen: Inspection) -> Result<(Plan, JobSpec)> {
     let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
     let (from, to) = (plan.source.engine, plan.target.engine);
@@ -179,20 +186,22 @@ pub fn replan(ctx: &TaskContext, mut seen: Inspection) -> Result<(Plan, JobSpec)
     let own = onto_own(plan, spec, &catalog);
     let now = match own.and_then(|own| plan::plan(own, &as_made(spec), 0, 1).ok()) {
         Some(now) => now,
-        // What has come meanwhile, an application's tables may lack: the comparison names it.
+        // Existing target tables may lack objects added since planning. The comparison reports
+        // those.
         None => since::replan(catalog, spec).map_err(Error::refused)?,
     };
     Ok((now, JobSpec::clone(spec)))
 }
 
-/// What the target has otherwise than the source's catalogue asks for by now.
+/// Returns the schema changes on the source since planning that the target does not have.
 pub async fn changed(ctx: &TaskContext) -> Result<Vec<SchemaDifference>> {
     let seen = ctx.source()?.inspect(Role::Source, &ctx.job.spec).await?;
     let (now, spec) = replan(ctx, seen)?;
     changed_since(ctx, &now, &spec, followed(ctx).await?).await
 }
 
-/// How far the target has followed, and what became of the tables on the way.
+/// Returns the job's CDC checkpoint from the target, which also lists altered and suspended tables.
+/// Returns the default if there is none.
 pub async fn followed(ctx: &TaskContext) -> Result<Mark> {
     if ctx.plan()?.follow == FollowMode::Off {
         return Ok(Mark::default());

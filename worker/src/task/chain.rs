@@ -1,5 +1,5 @@
-//! Incremental backups at their source: where they begin in its log, what that can't carry over, and who lets go
-//! of the log in the end.
+//! The source side of incremental backups: finds the start position in the change log, rejects
+//! changes that need a full backup, and releases the log retained for superseded backups.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,8 @@ use crate::connector::{Error, Result, StreamRequest};
 use crate::meter::Wait;
 use crate::unit::TaskContext;
 
-/// The end of the backup that this one goes on from, once the source's log is found to go on from there too.
+/// Returns the end position of the parent backup, after checking that the source's change log is
+/// still available from there.
 pub async fn secured(ctx: &TaskContext, since: &Since) -> Result<Secured> {
     let opened = async {
         let spec = &ctx.job.spec;
@@ -33,14 +34,15 @@ pub async fn secured(ctx: &TaskContext, since: &Since) -> Result<Secured> {
         };
         let source = ctx.source()?;
         let opening = source.followable()?.changes(request);
-        // Another server's log, or one that begins later, is refused by name.
+        // Opening the stream fails with a specific error if the server differs or the position was
+        // purged.
         ctx.meter.timed(Wait::Source, opening).await.map(drop)?;
         Ok::<Secured, Error>(end)
     };
     opened.await.map_err(|error| advised(ctx, error))
 }
 
-/// What came of following, unless an incremental backup would lack something.
+/// Returns the CDC task's result, or an error if an incremental backup would miss new tables.
 pub fn checked(ctx: &TaskContext, followed: Result<TaskResult>) -> Result<TaskResult> {
     if ctx.job.spec.since().is_none() {
         return followed;
@@ -61,7 +63,7 @@ pub fn checked(ctx: &TaskContext, followed: Result<TaskResult>) -> Result<TaskRe
     Ok(followed)
 }
 
-/// Nothing but a full backup helps where the log doesn't.
+/// Replaces the remedies of a permanent change log error with the advice to take a full backup.
 fn advised(ctx: &TaskContext, mut error: Error) -> Error {
     let of_log = matches!(
         error.failure.code,
@@ -78,8 +80,8 @@ fn advised(ctx: &TaskContext, mut error: Error) -> Error {
     error
 }
 
-/// Notes that the source keeps its log for a backup from which others are to go on, before that is whole: from then
-/// on whatever becomes of the backup, somebody will let go of the log.
+/// Records in the archive that the source retains its change log for this full backup. Runs before
+/// the backup completes, so that the log can be released later whatever the outcome.
 pub async fn note_keeper(ctx: &TaskContext) -> Result<()> {
     if ctx.job.spec.chain != Some(Chain::Begins) {
         return Ok(());
@@ -88,9 +90,9 @@ pub async fn note_keeper(ctx: &TaskContext) -> Result<()> {
     keepers.add(&ctx.job.uid).await
 }
 
-/// Once a backup is made from which others go on, none goes on from the archive's older ones, unless one of those is
-/// the latest, or another is being made from it: the source needn't keep its log for them. What can't be let go of now
-/// is when the next one is made.
+/// Releases the change log retained for older backup chains after a new chain has started. A chain
+/// is kept if it has the latest backup or a backup in progress. After a failure, the next full
+/// backup tries again.
 pub async fn let_go(ctx: &TaskContext) {
     if ctx.job.spec.chain != Some(Chain::Begins) {
         return;
@@ -102,7 +104,7 @@ pub async fn let_go(ctx: &TaskContext) {
         let kept = log.kept().await?;
         let keepers = Keepers::of(&ctx.job.spec.target, &ctx.shared.secrets)?;
         if !kept.iter().any(|kept| kept.job == *own) {
-            // It keeps its log by a rule of its own, whoever goes on from there.
+            // This source retains its log by its own settings, so there will be nothing to release.
             keepers.forget(own).await?;
         }
         if kept.iter().all(|kept| kept.job == *own) {

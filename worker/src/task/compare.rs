@@ -1,7 +1,9 @@
-//! Compares a table, or a part of it, at both ends, after the source's changes were applied: nobody
-//! is believed, neither the log nor the copy. The source may go on being written to, and the target
-//! stands still: of a row that differs the source's log says whether it was written to beyond the
-//! position that the target stands for. Any other difference is one for good.
+//! The final verification of a CDC job: compares a table, or a part of it, between source and
+//! target without trusting the copy or the applied changes.
+//!
+//! The source may still receive writes while the target stays at a fixed position. A differing row
+//! counts as in flight if the change log modifies it after that position. Any other difference is
+//! real.
 
 mod log;
 
@@ -26,7 +28,7 @@ use crate::task::examine::{Comparison, list};
 use crate::task::follow::{unlogged_cascades, update_plans};
 use crate::unit::TaskContext;
 
-/// Rows that are told of.
+/// Maximum number of differing rows that are reported in detail.
 const LISTED_MAX: usize = 5;
 
 pub async fn run(
@@ -38,7 +40,8 @@ pub async fn run(
 ) -> Result<TaskResult> {
     let mark = ctx.target()?.writable()?.follow_mark(&ctx.job.uid).await?;
     let mark = mark.unwrap_or_default();
-    // Each part of each table comes here, and few plans were altered: no copies of all tables for each.
+    // This runs for every part of every table, so clone the table plans only in the rare case that
+    // one was altered.
     let mut tables = Cow::Borrowed(ctx.plan()?.tables.as_slice());
     if !mark.altered.is_empty() {
         update_plans(tables.to_mut(), &mark);
@@ -66,7 +69,7 @@ pub async fn run(
     };
     let mut told: Vec<Suspect> = Vec::new();
     while let Some(mut suspects) = comparison.next_at_once().await? {
-        // Before a cutover whoever follows goes on, and has the log.
+        // During a cutover, the CDC task is still running and is using the change log.
         if !still {
             log::explain(ctx, &stand, no, &mut suspects).await?;
         }
@@ -76,7 +79,7 @@ pub async fn run(
         told.extend(suspects.into_iter().filter(differ).take(room));
     }
     match (compared.counts.differing(), compared.counts.in_flight) {
-        // What differed was equal when it was looked at again.
+        // Any rows that differed at first were equal on the second read.
         (0, 0) => compared.at_source = compared.at_target,
         (0, _) => compared.written_since = true,
         _ => {

@@ -1,8 +1,12 @@
-//! A partition: recover older transactions, read, load, prepare, wait for the decision, commit.
+//! Copies one partition with two-phase commit: recovers older transactions, reads and loads the
+//! rows, prepares, waits for the leader's decision, and commits.
 //!
-//! Invariants: nothing is read before `begin` raised the fence; after a writer's error only
-//! `rollback` follows; once `PrepareAck` was said, a transaction that survives its session is
-//! rolled back only by a worker that gives the unit back in the same breath (see [`Stop`]).
+//! Invariants:
+//!
+//! - No row is read before the fence is raised.
+//! - After a writer error, only rollback follows.
+//! - Once `PrepareAck` was sent, a worker rolls back a durably prepared transaction only if it also
+//!   releases the work unit (see [`Stop`]).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,9 +35,9 @@ use crate::task::{altered, shaped};
 use crate::unit::{Ended, TaskContext, failed};
 use crate::word::{Stop, Word, stopped};
 
-/// How far a partition got before it was decided.
+/// The result of a partition's prepare phase.
 enum Voted {
-    /// The ledger has an older epoch's row.
+    /// The ledger shows that an older epoch already committed the partition.
     Committed(Epoch),
     Prepared(Loaded),
     Stopped,
@@ -52,7 +56,7 @@ pub async fn run(ctx: &TaskContext, spec: PartitionSpec, decided: Option<Epoch>)
             ctx.say_prepared(loaded).await;
             match faults::point(Fault::WorkerAfterAck).await {
                 Ok(()) => decide(ctx, writer).await,
-                // Given back in the same breath, as in `decide`.
+                // Rollback is safe because the work unit is released at the same time.
                 Err(error) => give_up(ctx, &mut *writer, error).await,
             }
         }
@@ -63,7 +67,7 @@ pub async fn run(ctx: &TaskContext, spec: PartitionSpec, decided: Option<Epoch>)
         Err(error) => {
             roll_back(ctx, &mut *writer).await;
             match ctx.table(table) {
-                // Of one that is left out nothing was read: that isn't why.
+                // An excluded table was not read, so a schema change cannot be the cause.
                 Ok(plan) if !left_out => {
                     let is_duplicate = writer.met_duplicate(&error);
                     failed(altered::if_changed(ctx, &plan, error, is_duplicate).await)
@@ -79,13 +83,13 @@ async fn give_up(ctx: &TaskContext, writer: &mut dyn TargetWriter, error: Error)
     failed(error)
 }
 
-/// Commits what an earlier run of this lease prepared and left.
+/// Commits the transaction that an earlier run of this lease left prepared.
 pub async fn finish(ctx: &TaskContext) -> Ended {
     let Unit::Partition(no) = ctx.lease.unit else {
         let what = format!("cannot commit work unit {}: it is not a partition", ctx.lease.unit);
         return failed(Error::permanent(Code::Internal, what));
     };
-    // To end a transaction takes its name, not its table.
+    // Committing needs only the transaction id, so any table will do.
     let table = ctx.job.table_of(no).unwrap_or(TableNo(0));
     match open_writer(ctx, table).await {
         Ok(mut writer) => commit(ctx, &mut *writer).await,
@@ -113,7 +117,7 @@ async fn prepare(
         Recovered::Absent => {}
     }
     faults::point(Fault::WorkerAfterBegin).await?;
-    // The writer may hold a row until it has prepared.
+    // Keep the memory reservation, because the writer may buffer a row until it has prepared.
     let room;
     let loaded = if spec.left_out {
         Some(Loaded::default())
@@ -131,16 +135,16 @@ async fn prepare(
     Ok(Voted::Prepared(loaded))
 }
 
-/// A batch on its way from the reader to the writer.
+/// A batch queued between the reader and the writer.
 struct Read {
     batch: RowBatch,
-    /// The memory it was allowed.
+    /// The batch's share of the memory budget.
     permit: OwnedSemaphorePermit,
-    /// What it cost the source, and us.
+    /// Time that the source and this worker spent producing the batch.
     worked: Duration,
 }
 
-/// Reads and loads at the same time; None = told to stop.
+/// Reads and loads the partition concurrently. Returns `None` if the work unit must stop.
 async fn load(
     ctx: &TaskContext,
     writer: &mut dyn TargetWriter,
@@ -192,21 +196,23 @@ async fn load(
     }
 }
 
-/// Whether the server counts each partition as it is read. With CDC, verification counts the rows; in snapshot mode
-/// whole tables are counted, which shows nothing if rows are filtered.
+/// Returns whether the server must count each partition as it is read. With CDC, verification
+/// counts the rows instead. Snapshot mode counts whole tables, which is insufficient only if rows
+/// are filtered.
 fn needs_count(plan: &Plan, table: &TablePlan) -> bool {
     let is_transactional = plan.source.engine.dialect().marks(&table.source);
     plan.follow == FollowMode::Off && (!plan.snapshot || table.has_filter()) && is_transactional
 }
 
-/// Loads every batch; false = told to stop.
+/// Loads all queued batches into the target. Returns false if the work unit must stop.
 async fn pass_on(
     ctx: &TaskContext,
     writer: &mut dyn TargetWriter,
     batches: &mut mpsc::Receiver<Read>,
 ) -> Result<bool> {
     let mut word = ctx.word.clone();
-    // Batches are read while others are loaded, or wait for their turn: both is work.
+    // Reading overlaps with loading and waiting, but throttling counts both read time and load time
+    // as work.
     let mut loaded = Duration::ZERO;
     loop {
         let next = async {
@@ -232,7 +238,8 @@ async fn pass_on(
             () = ctx.pass(worked, &common::throttle::End::ALL, (rows, bytes)) => {}
         }
         let began = Instant::now();
-        // Not interrupted: a batch is short, and a statement cut off half way can't be rolled back.
+        // Do not interrupt the load: a batch is short, and a session with an interrupted statement
+        // cannot roll back.
         if !batch.is_empty() {
             ctx.meter.timed(Wait::Target, writer.load(batch)).await?;
         }
@@ -244,9 +251,10 @@ async fn pass_on(
     }
 }
 
-/// Reads the ranges into `batches` and returns what was read, whole. Memory: the permit for one
-/// ordinary batch is taken before it is read, the rest of a large one's before it is handed on, so
-/// that a huge one is in flight alone.
+/// Reads the partition into `batches` and returns its digest, size and snapshot.
+///
+/// Memory for one normal batch is reserved before each read. A larger batch reserves the remainder
+/// before it is queued, so a huge batch is the only one in flight.
 async fn read(
     opening: impl Future<Output = Result<Box<dyn SourceReader>>>,
     portion: Portion,
@@ -263,7 +271,8 @@ async fn read(
         };
         let (added, batch) = fingerprint.add(batch).await?;
         fingerprint = added;
-        // To wait for memory is no work: the batches before this one rest meanwhile.
+        // Measure before waiting for memory. That wait is not work, because earlier batches are
+        // being throttled meanwhile.
         let worked = portion.worked(began.elapsed());
         let weight = (batch.bytes() / limits::BATCH_BYTES).min(limits::BATCHES_IN_FLIGHT);
         if weight > 1 {
@@ -287,13 +296,14 @@ async fn acquire(budget: &Arc<Semaphore>, batches: usize) -> Result<OwnedSemapho
     acquired.map_err(|_| Error::transient(Code::Internal, "the memory budget is closed"))
 }
 
-/// T is prepared and said to be: waits for the decision or for the end.
+/// Waits for the commit decision or a stop signal, after the transaction was prepared and
+/// acknowledged.
 async fn decide(ctx: &TaskContext, mut writer: Box<dyn TargetWriter>) -> Ended {
     let mut word = ctx.word.clone();
     let told = word.wait_for(|word| word.commit || word.stop.is_some());
     let told = match ctx.meter.timed(Wait::Decision, told).await {
         Ok(told) => *told,
-        // The runner is gone with the process's last work: as if no leader were heard.
+        // The runner was dropped during shutdown. Treat this like losing the leader.
         Err(_) => Word {
             commit: false,
             stop: Some(Stop::Away),
@@ -313,13 +323,14 @@ async fn decide(ctx: &TaskContext, mut writer: Box<dyn TargetWriter>) -> Ended {
             return commit(ctx, &mut *writer).await;
         }
     }
-    // Given back in the same breath: if the decision falls meanwhile, the next owner finds nothing
-    // in the ledger and copies again.
+    // The work unit is released with the rollback. If the leader decides to commit meanwhile, the
+    // next owner finds no ledger row and copies the partition again.
     roll_back(ctx, &mut *writer).await;
     Ended::Said(Outcome::Released)
 }
 
-/// The decision is in the log: commits, and tries again while that may help.
+/// Commits the transaction after the decision was recorded in the Raft log. Retries transient
+/// errors until a deadline.
 async fn commit(ctx: &TaskContext, writer: &mut dyn TargetWriter) -> Ended {
     let deadline = Instant::now() + Duration::from_millis(limits::COMMIT_DEADLINE_MS);
     let durable = ctx.plan().is_ok_and(|plan| plan.target.durable_prepare);
@@ -337,7 +348,8 @@ async fn commit(ctx: &TaskContext, writer: &mut dyn TargetWriter) -> Ended {
             Unit::Task(no) => u64::from(no.0),
         };
         let wait = Duration::from_millis(retry::wait_ms(attempt, seed));
-        // What the target held open and no longer has is copied again: no patience brings it back.
+        // A transaction that was only held open and is now lost cannot be committed by retrying.
+        // The partition is copied again.
         let lost = !durable && error.failure.code == Code::TargetRejected;
         if error.class != ErrorClass::Transient || lost || Instant::now() + wait > deadline {
             return failed(error);
@@ -357,7 +369,8 @@ async fn commit_once(writer: &mut dyn TargetWriter) -> Result<()> {
     faults::point(Fault::WorkerAfterCommit).await
 }
 
-/// Best effort: what can't be rolled back dies with the session, or is ended by the next owner.
+/// Rolls back on a best-effort basis. If that fails, the transaction ends with its session or is
+/// resolved by the next owner.
 async fn roll_back(ctx: &TaskContext, writer: &mut dyn TargetWriter) {
     if let Err(error) = ctx.meter.timed(Wait::Target, roll_back_once(writer)).await {
         tracing::warn!(lease = %ctx.lease, %error, "rollback failed");

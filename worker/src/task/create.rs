@@ -1,4 +1,4 @@
-//! Makes the plan's tables at the target, and what they need.
+//! Creates the planned tables on the target, with the objects on which they depend.
 
 use common::code::{Code, ErrorClass};
 use common::remedy::{Action, Remedy};
@@ -17,7 +17,9 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
     made.map_err(|error| advised(ctx, error))
 }
 
-/// Runs on every attempt, because a job can be resumed long after its preflight checks.
+/// Before tables are dropped or truncated, checks that the backup to restore is intact and that no
+/// cutover made the target active. Runs on every attempt, because a job can be resumed long after
+/// its preflight checks.
 async fn check_before_destroying(ctx: &TaskContext) -> Result<()> {
     let (source, target, spec) = (ctx.source()?, ctx.target()?, &ctx.job.spec);
     let tables = ctx.plan()?.tables.iter();
@@ -33,7 +35,8 @@ async fn check_before_destroying(ctx: &TaskContext) -> Result<()> {
     checks::in_the_way(cutover.as_slice()).map_or(Ok(()), Err)
 }
 
-/// A job that is resumed has its plan: it makes the same of a table, whatever the source has by then.
+/// Adds remedies for DDL that the target rejected. A resumed job keeps its plan, so a fix on the
+/// source takes effect only after a restart.
 fn advised(ctx: &TaskContext, mut error: Error) -> Error {
     let (spec, failure) = (&ctx.job.spec, &mut error.failure);
     let is_refused = error.class == ErrorClass::Permanent && failure.code == Code::TargetRejected;

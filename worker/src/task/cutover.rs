@@ -1,5 +1,5 @@
-//! One step of a cutover at one end or both. What the steps are for, and in which order they come, is in
-//! the core's `state/cutover.rs`; how writers are stopped is each connector's `guard.rs`.
+//! Executes one step of a cutover on one or both databases. The replicated state machine determines
+//! the order of steps, and each connector implements the write block.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,7 +36,7 @@ pub async fn run(ctx: &TaskContext, step: Move) -> Result<TaskResult> {
     Ok(result)
 }
 
-/// Where tests end a process that has taken the step.
+/// Returns the fault point that follows a cutover step, at which tests can kill the process.
 fn point_behind(act: &Act) -> Fault {
     match act {
         Act::Look => Fault::CutoverLooked,
@@ -60,12 +60,14 @@ async fn take(ctx: &TaskContext, step: Move) -> Result<TaskResult> {
     Ok(match step.act {
         Act::Look => TaskResult::Checked(Box::pin(look(ctx, &step)).await?),
         Act::Arm => {
-            // Nobody writes at the new side: with its gate closed nobody will by mistake.
+            // Applications do not use the new side yet. Block writes there to prevent accidental
+            // ones.
             End::open(ctx, &step, new)?.arm(ctx, &step, true).await?;
             faults::point(Fault::CutoverArmMidway).await?;
             let (old, new) = (End::open(ctx, &step, old)?, End::open(ctx, &step, new)?);
             old.arm(ctx, &step, false).await?;
-            // Writers will stand for those alone that give out numbers from here on.
+            // Synchronize sequences now, so that only those that advance later add to the write
+            // downtime.
             if let Err(error) = bring_counters(ctx, &step, &old, &new).await {
                 tracing::info!(lease = %ctx.lease, %error, "cannot synchronize sequence values in advance; this will be done while \
                      writes are blocked");
@@ -129,13 +131,14 @@ async fn look(ctx: &TaskContext, step: &Move) -> Result<Vec<Check>> {
     found.extend(unreplicated_children(ctx, step, &old).await?);
     back::only_where_asked(&mut found, ctx.job.spec.cutover.reverse);
     match checks::in_the_way(&found) {
-        // A server that is away for a moment is no reason to refuse.
+        // Retry after a brief server outage instead of refusing the cutover.
         Some(error) if !step.dry_run && error.class == ErrorClass::Transient => Err(error),
         _ => Ok(found),
     }
 }
 
-/// What came to the source's catalogue since the copy. Whatever is led back to has been an applications' database.
+/// Checks for schema changes on the source since the copy. Applies only to the first cutover,
+/// because later ones return to a database that applications have already used.
 async fn definitions(ctx: &TaskContext, step: &Move) -> Option<Check> {
     let plan = ctx.plan().ok()?;
     if !(plan.surveyed && step.is_first) {
@@ -151,7 +154,7 @@ async fn defined_since(ctx: &TaskContext, step: &Move) -> Result<Check> {
     Ok(definitions::foreseen(&changed, plan, &ctx.job.spec))
 }
 
-/// What is read-only as a whole may have the new side in it.
+/// Returns a failed check if making the old side read-only would also make the new side read-only.
 async fn closed_together(ctx: &TaskContext, old: &End, new: &End) -> Result<Vec<Check>> {
     let spec = &ctx.job.spec;
     if old.work.stop != Stop::ReadOnly || spec.source.engine() != spec.target.engine() {
@@ -166,8 +169,8 @@ async fn closed_together(ctx: &TaskContext, old: &End, new: &End) -> Result<Vec<
     Ok(refused.into_iter().collect())
 }
 
-/// What is in the way of following the new side, by whose log the old one is fed afterwards, and of leading
-/// its values back.
+/// Checks that reverse replication is possible: the new side must support CDC, and its values must
+/// convert back to the old side's types.
 async fn way_back(ctx: &TaskContext, step: &Move, old: &End, new: &End) -> Result<Vec<Check>> {
     let (job, plan) = (&ctx.job.spec, ctx.plan()?);
     let closed = step.to == Side::Target && back::closed(plan).is_some();
@@ -197,7 +200,7 @@ async fn way_back(ctx: &TaskContext, step: &Move, old: &End, new: &End) -> Resul
             ..check
         })
         .collect();
-    // The way there was planned when the job began.
+    // The forward direction was already planned when the job started.
     if named.is_empty() && step.to == Side::Target && back::is_mapped(plan) {
         let planned = match Box::pin(led_back(&stream, old, new)).await {
             Err(error) if error.class == ErrorClass::Transient => return Err(error),
@@ -208,7 +211,7 @@ async fn way_back(ctx: &TaskContext, step: &Move, old: &End, new: &End) -> Resul
     Ok(named)
 }
 
-/// The plan of the stream, as it will be made of what is at both ends.
+/// Builds the plan for reverse replication from the current schemas of both sides.
 async fn led_back(stream: &JobSpec, old: &End, new: &End) -> Result<Plan> {
     let (source, target) = (&*new.connector, &*old.connector);
     let mut seen = inspect::look(source, target, stream).await?;
@@ -223,7 +226,7 @@ async fn led_back(stream: &JobSpec, old: &End, new: &End) -> Result<Plan> {
 /// stream has a fixed list of tables, so the parent table would lack those rows on the other side.
 async fn unreplicated_children(ctx: &TaskContext, step: &Move, old: &End) -> Result<Option<Check>> {
     if step.is_first {
-        // Until then the job detects new tables itself.
+        // Before the first cutover, the CDC task detects new tables.
         return Ok(None);
     }
     let (spec, plan) = (&ctx.job.spec, ctx.plan()?);
@@ -264,17 +267,17 @@ async fn unreplicated_children(ctx: &TaskContext, step: &Move, old: &End) -> Res
     ))
 }
 
-/// Tables at the side with the authority that the other one isn't fed with: its stream has those of the
-/// cutover before, and what was made since would stay behind.
+/// Warns about tables on the active side that are not replicated. Replication covers only the
+/// tables of the previous cutover, so newer tables would be missing on the other side.
 async fn left_behind(ctx: &TaskContext, step: &Move, old: &End) -> Vec<Check> {
     if step.is_first {
-        // Whoever follows the source looks for them.
+        // Before the first cutover, the CDC task detects new tables.
         return Vec::new();
     }
     let mut spec = ctx.job.spec.clone();
     if step.to == Side::Source {
         spec.exchange_ends();
-        // They are about the source's names.
+        // The patterns refer to source table names.
         spec.include.clear();
         spec.exclude.clear();
     }
@@ -283,7 +286,7 @@ async fn left_behind(ctx: &TaskContext, step: &Move, old: &End) -> Vec<Check> {
     let seen = match old.connector.inspect(Role::Source, &spec).await {
         Ok(seen) => seen,
         Err(error) => {
-            // No reason to keep applications where they are.
+            // A failed inspection is no reason to refuse the cutover.
             let means = "could not check for tables created since the last cutover";
             return vec![warning(error.failure.code, error.failure.what).means(means)];
         }
@@ -310,7 +313,8 @@ async fn left_behind(ctx: &TaskContext, step: &Move, old: &End) -> Vec<Check> {
     vec![warning(Code::CutoverRefused, found).means(means)]
 }
 
-/// What the old side would have given next isn't given again by the new one.
+/// Advances the new side's sequences and AUTO_INCREMENT values to those of the old side, so that no
+/// value is generated twice.
 async fn bring_counters(ctx: &TaskContext, step: &Move, old: &End, new: &End) -> Result<()> {
     let numbers = old.connector.guardable()?.numbers(&old.work).await?;
     let numbers = carried(&kept(ctx, step)?, step.to, numbers);
@@ -323,7 +327,8 @@ async fn bring_counters(ctx: &TaskContext, step: &Move, old: &End, new: &End) ->
     ctx.meter.timed(Wait::Target, raising).await
 }
 
-/// With both sides closed: what the new one's log has from here on are the applications' own changes.
+/// With writes blocked on both sides, synchronizes sequences and checks for late schema changes.
+/// Returns the new side's log position, after which all changes come from applications.
 async fn settle(ctx: &TaskContext, step: &Move) -> Result<TaskResult> {
     let old = End::open(ctx, step, step.to.other())?;
     let new = End::open(ctx, step, step.to)?;
@@ -335,8 +340,9 @@ async fn settle(ctx: &TaskContext, step: &Move) -> Result<TaskResult> {
     ))
 }
 
-/// An error where a table or a column has come to the source since the cutover looked: its values would stay
-/// behind. The whole catalogue, which may take seconds, is read only where the names give reason to.
+/// Fails if a table or column was added on the source after the pre-cutover checks, because its
+/// data would be lost. Reads the full catalog, which can take seconds, only if an unknown name
+/// appears.
 async fn refuse_late(ctx: &TaskContext, step: &Move, old: &End) -> Result<()> {
     if let Some(error) = checks::in_the_way(unreplicated_children(ctx, step, old).await?.as_slice())
     {
@@ -376,7 +382,8 @@ async fn call(ctx: &TaskContext, step: &Move, kind: HookKind, authority: Side) -
     hook::run(hook, &call, ctx.shared.exec_hooks, &ctx.current()).await
 }
 
-/// The plan without the tables that the source has dropped. Gates and counters know tables by their places in it.
+/// Returns the plan without the tables that were dropped on the source. Write blocks and sequence
+/// values identify tables by their index in this plan.
 fn kept(ctx: &TaskContext, step: &Move) -> Result<Plan> {
     let mut plan = ctx.plan()?.clone();
     let mut numbers = (0u32..).map(TableNo);
@@ -393,7 +400,7 @@ fn at(side: Side, tables: Vec<TablePlan>) -> Vec<TableSchema> {
     tables.into_iter().map(schema).collect()
 }
 
-/// One end of the job, and what its gate is asked with.
+/// One side of a cutover: its connector and the parameters of its write block.
 struct End {
     side: Side,
     connector: Box<dyn Connector>,
@@ -437,13 +444,13 @@ impl End {
         guard.still_guarded(&self.work).await
     }
 
-    /// Makes ready what closes it, or closes it at once.
+    /// Installs the write block on this side, and enables it if `closed` is true.
     async fn arm(&self, ctx: &TaskContext, step: &Move, closed: bool) -> Result<()> {
         if self.work.stop.is_triggers() {
             let guard = self.connector.guardable()?;
             guard.arm(&self.work, closed).await
         } else if closed {
-            // It stands closed since applications were led away.
+            // Writes have been blocked here since the previous cutover.
             self.close(ctx, step).await
         } else {
             Ok(())
@@ -455,7 +462,8 @@ impl End {
         self.connector.guardable()?.close(&self.work).await
     }
 
-    /// Calls the hook that stops writers here and lets them go on, where the user has one for that.
+    /// Calls the user's hook that blocks or unblocks writes, if one is configured and this side is
+    /// the source.
     async fn told(&self, ctx: &TaskContext, step: &Move, kind: HookKind) -> Result<()> {
         match self.side {
             Side::Source => call(ctx, step, kind, Side::Source).await,
@@ -463,9 +471,10 @@ impl End {
         }
     }
 
-    /// Who has written here while the other side had the authority. What can't be told is no reason to stay.
+    /// Checks whether other clients wrote to this side while it was inactive. A failure to find out
+    /// does not prevent the cutover.
     async fn others(&self, ctx: &TaskContext, proven: Proven) -> Result<Check> {
-        // By the numbers that they had when following began.
+        // Include dropped tables, so that table numbers are the same as when CDC started.
         let all = GuardWork {
             tables: at(self.side, ctx.plan()?.tables.clone()),
             ..self.work.clone()

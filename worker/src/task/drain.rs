@@ -1,6 +1,8 @@
-//! The last changes of a source that takes no writes any more. Whoever follows it goes on, so that no
-//! stream has to be opened while writers stand; here the target is watched until it has everything. To seal
-//! it the fence of following is taken: what wakes up later applies nothing.
+//! Waits until the target has applied the last changes of a source whose writes are blocked.
+//!
+//! The running CDC task applies them, so that no stream must be opened during the write downtime;
+//! this task only polls the checkpoint. To seal the target, it then takes over the CDC fence, so
+//! that a stale CDC task cannot apply anything later.
 
 mod late;
 

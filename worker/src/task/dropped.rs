@@ -1,5 +1,7 @@
-//! Drops a table of the target that the source has dropped while it was followed. What is in the way of that is no
-//! reason to fail: everything else is proven by then, and the report names the table.
+//! Drops a target table that was dropped on the source during CDC.
+//!
+//! If the table cannot be dropped, the job does not fail: all other tables are verified by then,
+//! and the report names the table.
 
 use common::code::{Code, ErrorClass};
 use common::id::TableNo;

@@ -1,9 +1,9 @@
-//! Compares one range of a table at both ends, row by row.
+//! Compares one key range of a table between source and target, row by row.
 //!
-//! First both ends are folded into buckets by the key's hash, which needs the same memory for any
-//! range. Only if buckets differ are the hashes of their rows read again and paired, a bounded
-//! number at a time; what is left is looked at again, because either end may have been written to
-//! meanwhile; and of what is a difference then, some rows are read to be told of.
+//! 1. Both sides are checksummed into buckets by key hash, in constant memory.
+//! 2. For differing buckets, row hashes are read again and matched, a bounded number at a time.
+//! 3. Unmatched rows are rechecked, because either side may have been modified meanwhile.
+//! 4. A sample of the confirmed differences is read in full for the report.
 
 mod again;
 pub(crate) mod range;
@@ -38,7 +38,7 @@ pub async fn run(
     Ok(TaskResult::Examined(Box::new(examined)))
 }
 
-/// Compares the range and tells of what differs.
+/// Compares the range and returns the counts of differences, with a sample of the differing rows.
 pub(crate) async fn examine(range: &Range<'_>) -> Result<Examined> {
     let mut told = Vec::new();
     let mut comparison = Comparison::begin(range).await?;
@@ -51,17 +51,18 @@ pub(crate) async fn examine(range: &Range<'_>) -> Result<Examined> {
     Ok(examined)
 }
 
-/// A range whose differences are found part by part, so that their number doesn't matter.
+/// A comparison of one range that yields its differences in chunks, so that memory use does not
+/// depend on their number.
 pub(crate) struct Comparison<'a, 'b> {
     range: &'a Range<'b>,
-    /// What was found so far, without a list.
+    /// The digests and difference counts so far, without sample rows.
     pub examined: Examined,
     like: Buckets,
     parts: Vec<Part>,
 }
 
 impl<'a, 'b> Comparison<'a, 'b> {
-    /// Folds both ends.
+    /// Computes the checksums of both sides and determines which buckets differ.
     pub async fn begin(range: &'a Range<'b>) -> Result<Comparison<'a, 'b>> {
         let mut comparison = Comparison {
             range,
@@ -83,12 +84,12 @@ impl<'a, 'b> Comparison<'a, 'b> {
         comparison.examined.at_source = at_source.digest();
         comparison.examined.at_target = at_target.digest();
         comparison.parts = parts(&at_source.differing(&at_target), PAIRED_ROWS_MAX);
-        // Taken from the end.
+        // Chunks are popped from the end.
         comparison.parts.reverse();
         Ok(comparison)
     }
 
-    /// The next rows that differ, looked at again; None = there are no more.
+    /// Returns the next chunk of differing rows after rechecking them, or `None` at the end.
     pub async fn next(&mut self) -> Result<Option<Vec<Suspect>>> {
         let Some(suspects) = self.next_at_once().await? else {
             return Ok(None);
@@ -98,7 +99,8 @@ impl<'a, 'b> Comparison<'a, 'b> {
         Ok(Some(suspects))
     }
 
-    /// The next rows that were not the same when both ends were read; nobody counts them.
+    /// Returns the next chunk of differing rows without rechecking or counting them, or `None` at
+    /// the end.
     pub async fn next_at_once(&mut self) -> Result<Option<Vec<Suspect>>> {
         match self.parts.pop() {
             Some(part) => paired(self.range, &self.like, &part).await.map(Some),
@@ -107,7 +109,7 @@ impl<'a, 'b> Comparison<'a, 'b> {
     }
 }
 
-/// Rows that are paired at a time: those of some buckets, or of one a slice by the key's hash.
+/// The rows matched in one pass: several buckets, or one hash slice of a large bucket.
 #[derive(Debug, PartialEq, Eq)]
 struct Part {
     buckets: Vec<usize>,
@@ -115,7 +117,7 @@ struct Part {
     slices: u64,
 }
 
-/// Parts with at most about `most` rows of both ends together.
+/// Groups the differing buckets into chunks of at most about `most` rows, counting both sides.
 fn parts(differing: &[(usize, u64)], most: u64) -> Vec<Part> {
     let mut parts: Vec<Part> = Vec::new();
     let mut held = u64::MAX;
@@ -139,7 +141,7 @@ fn parts(differing: &[(usize, u64)], most: u64) -> Vec<Part> {
     parts
 }
 
-/// Reads the rows of a part again and pairs them.
+/// Reads the row hashes of one chunk from both sides and returns the rows that do not match.
 async fn paired(range: &Range<'_>, like: &Buckets, part: &Part) -> Result<Vec<Suspect>> {
     let wanted: HashSet<usize> = part.buckets.iter().copied().collect();
     let collect = async |end: End| {
@@ -157,7 +159,7 @@ async fn paired(range: &Range<'_>, like: &Buckets, part: &Part) -> Result<Vec<Su
     Ok(pair(&mut source, &mut target))
 }
 
-/// Tells of some of the rows: their keys, columns and values.
+/// Reads the given differing rows from both sides and describes their keys, columns and values.
 pub(crate) async fn list(range: &Range<'_>, suspects: &[Suspect]) -> Result<Vec<Difference>> {
     if suspects.is_empty() {
         return Ok(Vec::new());

@@ -1,5 +1,5 @@
-//! The digest of rows that pass by, as the source's canonical types define it: the same for a
-//! copy and for reading either end again.
+//! Computes the digest of a stream of row batches, based on the source's canonical types. The copy
+//! and later reads of either side produce the same digest for the same rows.
 
 use common::digest::{Digest, RowHasher};
 use common::limits;
@@ -9,7 +9,7 @@ use common::value::{DigestColumn, RowBatch};
 
 use crate::connector::{Error, Result};
 
-/// Digest and size of what was read so far.
+/// The running digest and size of the rows read so far.
 pub struct Fingerprint {
     columns: Vec<DigestColumn>,
     hasher: RowHasher,
@@ -18,7 +18,7 @@ pub struct Fingerprint {
 }
 
 impl Fingerprint {
-    /// Of the table's rows, on whichever end they are read.
+    /// Creates an empty digest for the table's rows, valid for both source and target.
     pub fn new(table: &TablePlan) -> Fingerprint {
         let digested = |column: &Column| {
             if table.binary {
@@ -40,8 +40,8 @@ impl Fingerprint {
         }
     }
 
-    /// Adds a batch and hands it back. A huge one is hashed off the async threads: a gigabyte
-    /// takes a tenth of a second and more.
+    /// Adds a batch to the digest and returns both. A huge batch is hashed on a blocking thread,
+    /// because a gigabyte takes 0.1 s or more.
     pub async fn add(mut self, batch: RowBatch) -> Result<(Fingerprint, RowBatch)> {
         if batch.columns() != self.columns.len() {
             let what = format!(

@@ -1,9 +1,12 @@
-//! Follows the source: reads its changes, nets them, applies them at the target with the position
-//! they lead to.
+//! The change data capture (CDC) task: reads the source's changes, reduces them to net changes, and
+//! applies them to the target together with a checkpoint.
 //!
-//! Invariants: what is committed at the target is whole source transactions, in their order, and
-//! the mark beside them says which; after any doubt about a commit the mark is read again, by a new
-//! session under the fence; the source is told that a position is safe only after that commit.
+//! Invariants:
+//!
+//! - The target commits only whole source transactions, in order, in the same transaction as the
+//!   checkpoint.
+//! - If a commit is in doubt, a new session takes over the fence and reads the checkpoint again.
+//! - A position is confirmed to the source only after the target has committed it.
 
 mod drift;
 pub(crate) mod images;
@@ -39,47 +42,52 @@ use crate::meter::Wait;
 use crate::task::catalogue;
 use crate::unit::TaskContext;
 
-/// Everything one follow task works with.
+/// The state of one CDC task.
 struct Follow<'a> {
     ctx: &'a TaskContext,
     source: Arc<dyn Connector>,
     from: Secured,
     to: FollowTo,
-    /// Where to stop; None = never.
+    /// The position at which the task ends, or `None` to run indefinitely.
     stop: Option<Position>,
-    /// Where the log ended when the task began: beyond it the target is as near as it gets, however
-    /// busy the source is.
+    /// The end of the change log when the task started. Past this position, the target counts as
+    /// caught up, however busy the source is.
     end: Position,
-    /// A statement among the rows of a transaction, which is dealt with before these.
+    /// A schema change found inside a transaction. It is handled before that transaction's rows
+    /// when the stream is reopened.
     ahead: Option<Drift>,
-    /// Tables whose rows exchange unique values, or get those that a cascade has freed: their changes stay in the log's order.
+    /// Tables whose changes must be applied in log order, because rows swap unique values or reuse
+    /// values freed by a cascade.
     in_order: BTreeSet<TableNo>,
     show: Show,
-    /// The last commit at the target, for patience.
+    /// The time of the last progress, which limits how long transient errors are retried.
     moved: Instant,
-    /// What the state knows to be left out.
+    /// The suspended and new tables that the leader already knows about.
     apart: Apart,
-    /// Tables of the source's log that aren't the job's.
+    /// Tables that appear in the change log but are not part of the job.
     strangers: BTreeSet<String>,
-    /// When the source was last asked for tables that came; None = not yet.
+    /// The time at which the source's catalog was last polled, or `None` before the first poll.
     looked: Option<Instant>,
-    /// The position never moves beyond `stop`.
+    /// Whether the checkpoint must never move past the stop position.
     exact: bool,
-    /// Somebody waits for the target to be where the source's log ends: it notes that at once.
+    /// Whether to write the checkpoint as soon as the stream is idle, because a cutover is waiting
+    /// for the target to catch up.
     closely: bool,
-    /// Types of the source, as the target has them; see [`labels`].
+    /// The source's user-defined types as last created on the target, for detecting new enum
+    /// values.
     types: Vec<SchemaObject>,
-    /// What the plan's objects are to be, see [`revision`]; None = what they are.
+    /// The updated schema objects for the plan, or `None` if they are unchanged.
     revised: Option<Vec<SchemaObject>>,
 }
 
-/// Why reading the log stopped.
+/// The reason why the task stopped reading a change stream.
 enum Pause {
-    /// Everything that was asked for is applied, or tables came that the state must know of.
+    /// The stop position was reached, or new tables must be reported to the leader.
     There,
-    /// What the statement concerns was altered; everything before it is applied.
+    /// A schema change was found, and all changes before it are applied.
     Drift(Box<Drift>),
-    /// [`Follow::ahead`] is known now, or tables are defined otherwise.
+    /// The stream must be reopened, because DDL was found inside a transaction or table definitions
+    /// changed.
     Again,
 }
 
@@ -96,7 +104,7 @@ pub async fn run(
             let asking = source.followable()?.log_end();
             ctx.meter.timed(Wait::Source, asking).await?
         }
-        // It is asked for once the stream is open.
+        // The real end position is read after the stream is opened.
         _ => from.position.clone(),
     };
     let mut follow = Follow::new(ctx, source, from, to, apart, end);
@@ -104,8 +112,8 @@ pub async fn run(
     follow.run().await
 }
 
-/// Brings the target to just this place, as far as the source's log can be read so: SQLite's tells of
-/// rows as they are when it is read.
+/// Applies changes exactly up to position `end`, as far as the change log allows: SQLite's log
+/// returns rows as they are at read time.
 pub async fn up_to(
     ctx: &TaskContext,
     from: Secured,
@@ -149,7 +157,7 @@ impl<'a> Follow<'a> {
         }
     }
 
-    /// Tries until it is there.
+    /// Applies changes until the task is finished, retrying after transient errors.
     async fn run(mut self) -> Result<TaskResult> {
         let patience = Duration::from_millis(limits::FOLLOW_PATIENCE_MS);
         let mut attempt = 0;
@@ -186,8 +194,8 @@ impl<'a> Follow<'a> {
         self.to != FollowTo::EndOfCopy
     }
 
-    /// From the target's position to the end, or to an error; None = to where a table was altered,
-    /// which is dealt with.
+    /// Opens a stream at the target's checkpoint and applies its changes. Returns the final
+    /// checkpoint, or `None` if the stream must be reopened, for example after a schema change.
     async fn once(&mut self) -> Result<Option<Mark>> {
         let opening = ApplyBuffer::open(self.ctx, self.strict(), &self.from, &self.apart);
         let mut buffer = self.ctx.meter.timed(Wait::Target, opening).await?;
@@ -201,7 +209,7 @@ impl<'a> Follow<'a> {
         self.show.applied(buffer.checkpoint());
         self.looked = None;
         let is_last = matches!(self.to, FollowTo::Now | FollowTo::BeforeCutover);
-        // The keys that are made after a copy are those that the source has by then.
+        // The keys created after the copy must be those that the source has at that time.
         let makes_keys = self.to == FollowTo::EndOfCopy && redefine::is_asked(self.ctx)?;
         let is_to_look = (is_last && !self.exact && self.may_grow()) || makes_keys;
         if is_to_look && self.look_at_tables(&mut buffer).await? {
@@ -216,12 +224,14 @@ impl<'a> Follow<'a> {
         request.strangers.extend(self.strangers.iter().cloned());
         let opening = self.source.followable()?.changes(request);
         let mut stream = self.ctx.meter.timed(Wait::Source, opening).await?;
-        // Not before the log was found to be the one that was read: another may end sooner.
+        // Check this only after the stream has verified the server's identity. Another server's log
+        // may end earlier.
         if self.is_there(&buffer.checkpoint().position) {
             return Ok(Some(buffer.checkpoint().clone()));
         }
         if self.to != FollowTo::Open && !self.exact {
-            // After the stream was opened: what it finds altered then lies before the end.
+            // Read the end after opening the stream, so that schema changes detected on opening lie
+            // before it.
             self.end = self.source.followable()?.log_end().await?;
             self.stop = Some(self.end.clone());
             buffer.checkpoints.record_end_time();
@@ -253,7 +263,8 @@ impl<'a> Follow<'a> {
         }
     }
 
-    /// Keeps the source as it is now for a replay over its copy, which ends beyond that.
+    /// Opens the source snapshot needed to replay changes made during the copy. The replay
+    /// continues past that snapshot. Returns `None` in strict mode.
     async fn hold(&self) -> Result<Option<Held>> {
         if self.strict() {
             Ok(None)
@@ -262,8 +273,8 @@ impl<'a> Follow<'a> {
         }
     }
 
-    /// The state doesn't know yet what isn't followed, and only a task that ends tells it. One that
-    /// has an end goes on to it.
+    /// Returns whether the task must end to report newly suspended or new tables, which the leader
+    /// learns only from task results. A task with a stop position continues to it instead.
     fn has_news(&self, buffer: &ApplyBuffer<'_>) -> bool {
         let found = &buffer.checkpoint().apart;
         let aside = found
@@ -273,8 +284,9 @@ impl<'a> Follow<'a> {
         self.to == FollowTo::Open && (aside || !found.newcomers.is_subset(&self.apart.newcomers))
     }
 
-    /// Asks the source how its tables are defined, and for those that the job's patterns choose and that weren't there
-    /// before. Whether some are defined otherwise: it takes a new set to go on.
+    /// Polls the source's catalog for changed definitions and for new tables that match the job's
+    /// patterns. Returns whether any definition changed, in which case the apply buffer must be
+    /// reopened.
     async fn look_at_tables(&mut self, buffer: &mut ApplyBuffer<'_>) -> Result<bool> {
         let ctx = self.ctx;
         let looking = self.source.inspect(Role::Source, &ctx.job.spec);
@@ -283,11 +295,12 @@ impl<'a> Follow<'a> {
         let (plan, tables) = (ctx.plan()?, seen.tables.clone());
         let cuts_over = self.to == FollowTo::BeforeCutover;
         if self.to != FollowTo::Open && revision::is_asked(plan, &ctx.job.spec) {
-            // What can't be planned is named by whoever looks at the catalogue last.
+            // The final schema verification reports planning errors.
             let now = catalogue::replan(ctx, seen).ok();
             self.revised = now.and_then(|(now, _)| revision::of(plan, now.objects));
         }
-        // No table is copied again within a cutover: it names what is left.
+        // Tables are never reloaded during a cutover, which reports the remaining differences
+        // instead.
         let mut redefined =
             redefine::is_asked(ctx)? && redefine::carry(ctx, buffer, &tables, !cuts_over).await?;
         if !redefined && cuts_over && definitions::makes_keys(plan, &ctx.job.spec) {
@@ -300,8 +313,8 @@ impl<'a> Follow<'a> {
         Ok(redefined)
     }
 
-    /// Whether a row was refused for a constraint that the source has given up, and the target takes it now, or
-    /// needn't.
+    /// Checks whether the target rejected a row because of a constraint that the source has
+    /// dropped. Returns true if a table was altered or suspended, so that CDC can retry.
     async fn was_redefined(&mut self, refused: &Error) -> bool {
         let is_of_table = refused.class == ErrorClass::Permanent && refused.failure.table.is_some();
         let looked = async {
@@ -318,8 +331,9 @@ impl<'a> Follow<'a> {
         })
     }
 
-    /// A task without an end looks for new tables once it has caught up: a large catalogue takes long, and
-    /// what waits to be applied goes first. One that copies them by itself looks again now and then.
+    /// Returns whether a continuous CDC task should poll the source's catalog. Reading a large
+    /// catalog is slow, so the task polls once after catching up, and with `--drift apply` also
+    /// periodically while idle.
     fn is_to_look(&self, idle: bool) -> bool {
         let every = Duration::from_millis(limits::LOOK_FOR_TABLES_MS);
         let spec = &self.ctx.job.spec;
@@ -329,8 +343,9 @@ impl<'a> Follow<'a> {
         is_due && self.to == FollowTo::Open && self.may_grow()
     }
 
-    /// Whether tables may come that the job should have. Those of a part of another job are settled when it
-    /// begins, and to look at a thousand takes seconds, in which a cutover's writers would stand.
+    /// Returns whether the job must pick up new source tables. Reloads and reverse replication have
+    /// a fixed table list, and inspecting a thousand tables would add seconds to a cutover's write
+    /// downtime.
     fn may_grow(&self) -> bool {
         let spec = &self.ctx.job.spec;
         spec.reload.is_none() && spec.reverse.is_none()
@@ -341,7 +356,8 @@ impl<'a> Follow<'a> {
         self.stop.as_ref().is_some_and(there)
     }
 
-    /// Whether this is the end: the log is caught up with where a value was read ahead of it.
+    /// Returns whether the task has reached its stop position and, unless it must stop exactly
+    /// there, every position at which values were read directly from the source.
     fn is_done(&self, buffer: &ApplyBuffer<'_>) -> bool {
         self.is_there(&buffer.pending().position) && (self.exact || buffer.covers_rereads())
     }
@@ -354,7 +370,8 @@ impl<'a> Follow<'a> {
         let mut noted = Instant::now();
         loop {
             let mut next = Some(self.ctx.meter.timed(Wait::Source, reading.next()).await?);
-            // Takes what is at hand, until a transaction ends and there is no more, or enough.
+            // Buffer events until a transaction ends and either no event is ready or the buffer is
+            // full.
             let (mut idle, mut within) = (false, false);
             let (mut pause, mut beyond) = (None, false);
             let gathering = Instant::now();
@@ -412,7 +429,7 @@ impl<'a> Follow<'a> {
     /// Reports progress after a group of events. Returns whether the target has caught up.
     fn report_progress(&mut self, buffer: &ApplyBuffer<'_>, idle: bool) -> bool {
         if idle {
-            // Heard from the source, and nothing waits.
+            // An idle event counts as progress: the source is reachable and nothing is pending.
             self.moved = Instant::now();
         }
         if !buffer.has_work() {
@@ -426,9 +443,11 @@ impl<'a> Follow<'a> {
         caught_up
     }
 
-    /// Keeps the position from moving past the end of [`up_to`]; false if the event must not be taken. That applies
-    /// to events without rows too: the stream skips a table that is being reloaded, and the next stream must deliver
-    /// that table's changes from the end on.
+    /// Keeps the position from moving past the end given to [`up_to`]. Returns false if the event
+    /// must not be processed.
+    ///
+    /// This also applies to events without rows: the stream skips a table that is being reloaded,
+    /// and the next stream must deliver that table's changes from the end position on.
     fn limit_to_end(&self, event: &mut Event) -> Result<bool> {
         let end = self.end.order;
         let position = match event {
@@ -445,7 +464,7 @@ impl<'a> Follow<'a> {
         Ok(position.order <= end)
     }
 
-    /// Whether the event isn't to be taken now, because a table was altered before it.
+    /// Returns the reason to leave the stream if a schema change must be handled before this event.
     fn altered(&mut self, event: &Event, within: bool) -> Option<Pause> {
         match event {
             Event::Begin(origin) => {
@@ -473,12 +492,13 @@ impl<'a> Follow<'a> {
                 buffer.advance(position);
                 Ok(())
             }
-            // The caller's.
+            // The caller handles schema changes.
             Event::Drift(_) => Ok(()),
         }
     }
 
-    /// Everything gathered, and the mark, in one transaction of the target.
+    /// Commits all buffered changes and the checkpoint in one target transaction, then confirms the
+    /// position to the source.
     async fn flush(&mut self, buffer: &mut ApplyBuffer<'_>, reading: &Reading) -> Result<()> {
         let (began, size) = (Instant::now(), buffer.size());
         let writing = buffer.commit();
@@ -491,7 +511,8 @@ impl<'a> Follow<'a> {
         Ok(())
     }
 
-    /// Goes beyond a statement that altered a table, or stops with the position before it.
+    /// Handles a schema change and moves the checkpoint past it, or fails with the checkpoint still
+    /// before it.
     async fn drifted(&mut self, buffer: &mut ApplyBuffer<'_>, drift: &Drift) -> Result<()> {
         let settled = drift::settle(self.ctx, &*self.source, buffer, drift).await?;
         let before = buffer.checkpoint().position.clone();
@@ -513,8 +534,8 @@ impl<'a> Follow<'a> {
     }
 }
 
-/// The next event after the end of a transaction, if there is one. What is far behind waits a
-/// moment for more: others are in its way, and a large set costs the target little more.
+/// Returns the next event after a transaction, if one is ready. A lagging task waits briefly for
+/// more events, because a large batch costs the target little more than a small one.
 async fn more(reading: &mut Reading, gathering: Instant, behind: bool) -> Option<Event> {
     if let Some(event) = reading.at_hand() {
         return Some(event);

@@ -1,4 +1,4 @@
-//! Makes the foreign keys of one table, after every table has its rows and indexes.
+//! Creates the foreign keys of one table, after all tables have their rows and indexes.
 
 use common::engine::keys;
 use common::id::TableNo;
@@ -16,7 +16,7 @@ pub async fn run(ctx: &TaskContext, table: TableNo) -> Result<TaskResult> {
     let (mut tables, at) = (plan.tables.clone(), table.0 as usize);
     let mut notes = Vec::new();
     if let Some(own) = tables.get_mut(at) {
-        // Those that aren't followed any more may never have got all their rows, nor their keys.
+        // Suspended tables may lack rows or keys, so they cannot be referenced.
         notes = cut(own, &at_target(plan, mark.apart.aside.keys()));
         let altered = at_target(plan, mark.altered.keys());
         notes.extend(cut_unfit(&mut own.target, &altered, plan));
@@ -53,7 +53,8 @@ fn refers(key: &ForeignKey, table: &TableSchema) -> bool {
     table.name == key.references_table && (schema.is_none() || *schema == table.schema)
 }
 
-/// Removes the keys that another engine can't have since their table was `altered`, as a new plan would, and says why.
+/// Removes the foreign keys that the target engine cannot create because their parent table was
+/// altered, as a new plan would. Returns a note for each.
 fn cut_unfit(table: &mut TableSchema, altered: &[&TableSchema], plan: &Plan) -> Vec<String> {
     let (mut notes, to) = (Vec::new(), plan.target.engine);
     if plan.source.engine == to || plan.target.archive.is_some() {
@@ -69,7 +70,8 @@ fn cut_unfit(table: &mut TableSchema, altered: &[&TableSchema], plan: &Plan) -> 
     notes
 }
 
-/// Removes the keys that refer to one of `left`, and says which.
+/// Removes the foreign keys that reference one of the given suspended tables. Returns a note for
+/// each.
 fn cut(table: &mut TablePlan, left: &[&TableSchema]) -> Vec<String> {
     let is_to_left = |key: &mut ForeignKey| left.iter().any(|one| refers(key, one));
     let name = table.target.full_name();

@@ -1,6 +1,8 @@
-//! Makes the primary key and the indexes of one table and sets what its ids go on from. Where the
-//! source was followed, it has given out more since the plan was made, also for rows that are gone;
-//! that isn't in its log.
+//! Creates the primary key and indexes of one table, and sets its next auto-increment value.
+//!
+//! With CDC or a snapshot, that value is read from the source again. The source may have generated
+//! more values since planning, even for rows that no longer exist, and the change log does not
+//! record that.
 
 use common::change::FollowMode;
 use common::code::Code;
@@ -13,7 +15,8 @@ use crate::meter::Wait;
 use crate::task::altered;
 use crate::unit::TaskContext;
 
-/// The primary key of a table that was filled without it. Rows that break it were read when the source had another.
+/// Creates the primary key of a table that was loaded without it. On failure, checks whether the
+/// source's primary key changed during the copy.
 pub async fn key(ctx: &TaskContext, table: TableNo) -> Result<TaskResult> {
     match ctx.define(TaskKind::Key { table }).await {
         Err(error) => Err(altered::if_changed(ctx, &ctx.table(table)?, error, false).await),
@@ -34,7 +37,8 @@ pub async fn run(ctx: &TaskContext, table: TableNo) -> Result<TaskResult> {
     made.await.map_err(|error| advised(ctx, table, error))
 }
 
-/// A unique key that the source has too is broken by rows that the log didn't tell of: to try again mends nothing.
+/// Adds the reload remedy if a unique index may have been rejected. If the source has the same key,
+/// duplicates come from unlogged changes, and a retry cannot help.
 fn advised(ctx: &TaskContext, table: TableNo, mut error: Error) -> Error {
     let (spec, code) = (&ctx.job.spec, error.failure.code);
     let (Ok(plan), Ok(table)) = (ctx.plan(), ctx.table(table)) else {
@@ -65,7 +69,8 @@ async fn refresh(ctx: &TaskContext, table: &mut TablePlan) -> Result<()> {
         target.auto_increment = target.auto_increment.max(next);
     }
     if ctx.job.spec.has_rows() {
-        // Whoever brought the rows has made the indexes, and nothing else carries the numbers.
+        // The rows and indexes were loaded by another tool, so only the auto-increment value is
+        // updated.
         target.indexes.clear();
         target.native_ddl = None;
     }

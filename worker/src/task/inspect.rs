@@ -1,5 +1,6 @@
-//! Looks at both ends and changes nothing: the catalog of the chosen tables with their cuts, the
-//! source's mark, and what stands in the job's way. Serves the task and [`crate::preview`].
+//! Inspects source and target before planning. Collects the selected tables with their key samples,
+//! the source's write counters, and any problems that block the job. Used by the inspect task and
+//! by `sterna plan`.
 
 mod choice;
 mod cut;
@@ -34,7 +35,7 @@ pub async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
     let (source, target) = (ctx.source()?, ctx.target()?);
     let spec = &ctx.job.spec;
     for rule in &spec.rules {
-        // A salt that isn't there is better found before the first table is made.
+        // Detect a missing salt before any table is created.
         shaped::salts(rule, &ctx.shared.secrets)?;
     }
     let mut seen = look(&*source, &*target, spec).await?;
@@ -67,31 +68,32 @@ pub async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
     Ok(TaskResult::Inspected(Box::new(catalog)))
 }
 
-/// Whether the source's log can be followed, and how its tables are cut.
+/// The source's CDC availability and the key samples of its tables.
 struct Asked {
     log: Option<LogFacts>,
     tables: Vec<InspectedTable>,
     notes: Vec<String>,
 }
 
-/// Both ends, before anything is sampled.
+/// The result of inspecting both databases, before keys are sampled.
 pub struct Seen {
     at_source: Inspection,
     target: EndpointFacts,
     tables: Vec<TableSchema>,
-    /// Notes for a source whose log has no cascades.
+    /// Notes that apply only if the source's change log omits foreign key cascades.
     cascaded: Vec<String>,
-    /// All that the target has.
+    /// The names of all tables on the target.
     at_target: Vec<TableRef>,
     notes: Vec<String>,
-    /// Of the target, about how the job will go.
+    /// Notes about target properties that affect how the job runs.
     pub target_notes: Vec<String>,
     there: Option<Box<There>>,
-    /// Stops a job, not a plan: tables that are at the target already.
+    /// The failure for target tables that exist, or are missing, contrary to the target mode. It
+    /// stops a job but not `sterna plan`.
     pub in_the_way: Option<Failure>,
 }
 
-/// Asks both ends at once what they hold.
+/// Inspects source and target concurrently and selects the job's tables.
 pub async fn look(source: &dyn Connector, target: &dyn Connector, spec: &JobSpec) -> Result<Seen> {
     let spec = &spec.known_ends();
     let at_source = async {
@@ -99,7 +101,7 @@ pub async fn look(source: &dyn Connector, target: &dyn Connector, spec: &JobSpec
         faults::point(Fault::InspectMidway).await?;
         Ok(inspection)
     };
-    // Whoever only compares needs nothing that a target must have; a repair writes.
+    // A job that only compares needs no write access to the target. A repair does.
     let role = if only_reads(spec) {
         Role::Source
     } else {
@@ -159,7 +161,8 @@ pub async fn look(source: &dyn Connector, target: &dyn Connector, spec: &JobSpec
     })
 }
 
-/// What `require-empty` refuses: tables that are there already, or aren't where rows are to go.
+/// Returns a failure if target tables already exist in `require-empty` mode, or are missing for a
+/// job that skips the copy.
 async fn in_the_way(
     target: &dyn Connector,
     spec: &JobSpec,
@@ -167,7 +170,7 @@ async fn in_the_way(
     from: Engine,
     to: Engine,
 ) -> Result<Option<Failure>> {
-    // Others are about what is at the target, or made beside it.
+    // Verify and repair jobs use existing tables, and reloads use staging tables.
     let is_made = spec.purpose.is_migration() && spec.reload.is_none();
     if !is_made || (spec.target_mode != TargetMode::RequireEmpty && !spec.has_rows()) {
         return Ok(None);
@@ -185,12 +188,13 @@ async fn in_the_way(
     })
 }
 
-/// Whether the rules of a job had changed its tables before it was led back.
+/// Returns whether the job is the reverse replication of a job with transformation rules.
 fn was_changed(spec: &JobSpec) -> bool {
     spec.reverse.is_some() && !spec.rules.is_empty()
 }
 
-/// The tables at the target that rows of unlike ones go to: their own types count.
+/// Returns the existing target tables into which the job loads differently defined source tables.
+/// Their column types determine the mapping.
 async fn own_tables(
     target: &dyn Connector,
     spec: &JobSpec,
@@ -209,7 +213,8 @@ async fn own_tables(
         .map(|there| there.name.to_ascii_lowercase())
         .collect();
     let whole = if to.facts().takes_any_value {
-        // Nothing more is to be known of it, and its file may not be there yet.
+        // Another inspection would add nothing for this engine, and the database file may not exist
+        // yet.
         seen
     } else {
         target.inspect(Role::Source, spec).await?.tables
@@ -230,7 +235,8 @@ fn only_reads(spec: &JobSpec) -> bool {
     }
 }
 
-/// Two ends that fail are told of at once; what the job does about it is decided by the first.
+/// Combines a source error and a target error into one. The first determines the error class and
+/// code.
 fn both(mut first: Error, second: Error) -> Error {
     let fixes = second.failure.remedies();
     let Failure { code, what, .. } = second.failure;
@@ -244,7 +250,8 @@ fn both(mut first: Error, second: Error) -> Error {
 }
 
 impl Seen {
-    /// What `sterna check` would say of these ends and tables; only what is hidden where the job only reads.
+    /// Runs the preflight checks for these databases and tables. A read-only job checks only for
+    /// objects that the accounts cannot see.
     pub async fn checks(
         &self,
         source: &dyn Connector,
@@ -269,13 +276,14 @@ impl Seen {
         checks::before_job((source, from), (target, to), spec, tables, objects).await
     }
 
-    /// See [`Connector::check_rows`].
+    /// Runs the preflight checks that scan source rows. See [`Connector::check_rows`].
     pub async fn check_rows(&self, source: &dyn Connector) -> Vec<Check> {
         let to = self.target.engine;
         source.check_rows(self.tables.clone(), to).await
     }
 
-    /// What the plan is made from: the chosen tables with their cuts.
+    /// Samples the keys of the selected tables and returns the catalog from which the plan is
+    /// built.
     pub async fn catalog(
         self,
         source: &dyn Connector,
@@ -286,14 +294,14 @@ impl Seen {
         Ok(self.into_catalog(asked))
     }
 
-    /// What is asked of the source once its tables are known.
+    /// Determines whether CDC is possible for the selected tables, and samples their keys.
     async fn ask(&self, source: &dyn Connector, spec: &JobSpec, slots: u32) -> Result<Asked> {
         let log = match spec.follow {
             _ if !spec.purpose.is_migration() => None,
-            // An archive doesn't change.
+            // An archive does not change.
             _ if self.at_source.facts.archive.is_some() => None,
             FollowMode::Off => None,
-            // No change of a table is to be replayed.
+            // Without tables, there are no changes to replay.
             _ if self.tables.is_empty() => None,
             FollowMode::Auto if spec.snapshot.always => Some(LogFacts::OnRequest),
             _ => Some(match source.followable() {
@@ -332,7 +340,8 @@ impl Seen {
     }
 }
 
-/// A table that is there is in the way even if it is empty: its columns may be others.
+/// Returns a failure if any of the tables exists on the target. An empty table counts too, because
+/// its columns may differ.
 fn refuse_occupied(names: &[String], occupied: &[Occupied]) -> Option<Failure> {
     let there: Vec<(&String, Occupied)> = names
         .iter()

@@ -1,9 +1,9 @@
-//! Puts tables that another job has copied again in the place of the old ones. Both jobs stand still
-//! meanwhile, so it is over in a moment: the copy is brought to the log's end, the tables are exchanged,
-//! and the mark says from where on the job follows them.
+//! Swaps the staging tables of a reload in for the live tables. Both jobs pause briefly: the
+//! staging tables catch up to the end of the change log, the tables are swapped, and the checkpoint
+//! records the position from which the main job replicates them.
 //!
-//! The mark names the tables before they are exchanged and again after it, so that whoever repeats this
-//! knows what is left to do. It begins by raising the job's follow fence: nobody else writes its mark.
+//! The checkpoint is written before and after the swap, so a retry knows which steps remain. The
+//! task first raises the main job's CDC fence, so no other task can write that checkpoint.
 
 mod foreign_keys;
 
@@ -31,7 +31,7 @@ pub async fn run(ctx: &TaskContext, join: Join) -> Result<TaskResult> {
     let contexts = &ctx.shared.contexts;
     let job = contexts.get(join.job, &join.uid, (0, true)).await?;
     let mut buffer = ApplyBuffer::open(ctx, true, &join.from, &join.apart).await?;
-    // What another owner of this task has begun is ended.
+    // Finish a swap that a previous owner of this task started.
     let known =
         { buffer.checkpoint().joining.as_deref() }.filter(|joining| joining.job == join.uid);
     let joining = match known.cloned() {
@@ -61,12 +61,12 @@ pub async fn run(ctx: &TaskContext, join: Join) -> Result<TaskResult> {
             joining
         }
     };
-    // None are left where all was done before, and the answer was lost.
+    // The list is empty if an earlier attempt completed the swap but its result was lost.
     if !joining.tables.is_empty() {
         faults::point(Fault::JoinBeforeExchange).await?;
         let exchanges = exchanges(&job, &joining, &buffer.suspended_targets())?;
         if let Err(error) = buffer.table_editor().swap(&exchanges).await {
-            // For good: something is in the way, and nothing was changed.
+            // After a permanent error no table was changed, so cancel the swap.
             if error.class == ErrorClass::Permanent {
                 drop(buffer);
                 let mut buffer = ApplyBuffer::open(ctx, true, &join.from, &join.apart).await?;
@@ -86,7 +86,8 @@ fn planned(job: &JobContext) -> Result<&Plan> {
     job.plan.as_ref().ok_or_else(missing)
 }
 
-/// Which numbers the copied tables have in the job: those they had, or the next ones.
+/// Assigns each reloaded table its number in the main job: its existing number, or the next free
+/// one for a new table.
 fn placed(plans: &[TablePlan], copied: &Plan) -> BTreeMap<TableNo, TablePlan> {
     let mut next = plans.len() as u32;
     let mut placed = BTreeMap::new();
@@ -106,7 +107,8 @@ fn placed(plans: &[TablePlan], copied: &Plan) -> BTreeMap<TableNo, TablePlan> {
     placed
 }
 
-/// All tables that the job will follow, by their numbers.
+/// Returns the tables that the job will replicate after the swap, indexed by table number, with
+/// `None` for suspended tables.
 fn watched(
     buffer: &ApplyBuffer<'_>,
     joined: &BTreeMap<TableNo, TablePlan>,
@@ -125,8 +127,8 @@ fn watched(
     tables
 }
 
-/// Brings the copy to where the log ends now, under the fence of its own job. That is beyond the mark
-/// of the job it is for, which nobody moves any more.
+/// Applies changes to the staging tables up to the current end of the change log, under the reload
+/// job's fence. Returns that position, which is past the checkpoint of the paused main job.
 async fn replay(ctx: &TaskContext, join: &Join, job: &Arc<JobContext>) -> Result<Position> {
     let Unit::Task(own) = ctx.lease.unit else {
         return Err(Error::permanent(Code::Internal, "a table swap requires a task lease, but the work unit is a partition"));
@@ -134,7 +136,8 @@ async fn replay(ctx: &TaskContext, join: &Join, job: &Arc<JobContext>) -> Result
     let copy = TaskContext {
         lease: Lease {
             job: join.job,
-            // Higher than that of any task before, also of an earlier one like this.
+            // This number exceeds that of every earlier task of the reload, including earlier
+            // swaps.
             unit: Unit::Task(TaskNo(join.tasks + own.0)),
             epoch: ctx.lease.epoch,
         },
@@ -157,9 +160,9 @@ async fn replay(ctx: &TaskContext, join: &Join, job: &Arc<JobContext>) -> Result
     }
 }
 
-/// Brings everything else to the same place, so that whoever reads the target sees whole transactions
-/// before the exchange and after it. What is in the way of that is the job's own business, and met again
-/// when it goes on: the copy is taken in all the same.
+/// Advances the main job's tables to the position of the staging tables, so that readers see whole
+/// transactions before and after the swap. An error does not prevent the swap; the main job
+/// encounters it again when it resumes.
 async fn meet(ctx: &TaskContext, join: &Join, at: Position) {
     let met = follow::up_to(ctx, join.from.clone(), join.apart.clone(), at);
     if let Err(error) = met.await {

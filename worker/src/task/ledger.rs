@@ -10,7 +10,8 @@ use common::task::TaskKind;
 use crate::connector::{Error, Result};
 use crate::unit::TaskContext;
 
-/// Runs the check if `task` ends the copy, starts CDC or completes the job.
+/// Checks the target's ledger for lost commits if `task` ends the copy, starts CDC or completes the
+/// job.
 pub async fn check_before(ctx: &TaskContext, task: &TaskKind) -> Result<()> {
     let spec = &ctx.job.spec;
     let is_due = match task {

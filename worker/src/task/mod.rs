@@ -1,5 +1,5 @@
-//! The units of work: one file per task, each a straight line from the lease to what came of it.
-//! Here: what each needs before it begins, and which file runs it.
+//! The tasks that a worker runs, grouped by phase. This module fetches the job context that a work
+//! unit needs and dispatches the unit to the function for its kind.
 
 mod altered;
 mod catalogue;
@@ -51,7 +51,7 @@ use crate::unit::{Ended, Shared, TaskContext, UnitInput, failed};
 use crate::waits;
 use crate::word::stopped;
 
-/// Runs one unit to its end. Never fails: what goes wrong is an outcome.
+/// Runs one work unit to completion. Errors are returned as part of the outcome.
 pub fn run(input: UnitInput) -> BoxFuture<'static, Ended> {
     async move {
         let lease = input.directive.lease;
@@ -104,7 +104,7 @@ pub fn run(input: UnitInput) -> BoxFuture<'static, Ended> {
     .boxed()
 }
 
-/// The job as a unit has to see it, and the servers that the unit may connect to.
+/// Returns the job context for a work unit, and the servers to which the unit may connect.
 async fn fetch_job(
     directive: &Directive,
     shared: &Shared,
@@ -133,7 +133,7 @@ async fn run_task(ctx: &TaskContext, kind: TaskKind) -> Ended {
         faults::point(Fault::WorkerAfterTask).await?;
         Ok(result)
     };
-    // A task is repeatable: dropped half way, the next owner runs it again.
+    // Tasks are idempotent, so an interrupted task is simply run again by its next owner.
     tokio::select! {
         biased;
         () = stopped(&mut word) => Ended::Said(Outcome::Released),
@@ -211,7 +211,8 @@ async fn dispatch(ctx: &TaskContext, kind: TaskKind) -> Result<TaskResult> {
     }
 }
 
-/// The job as a task has to see it.
+/// Returns the job context with the plan that the task needs: with staging tables for a reload, or
+/// with the schema changes applied during CDC.
 async fn as_it_is_for(
     task: &TaskKind,
     job: Arc<JobContext>,
@@ -219,7 +220,7 @@ async fn as_it_is_for(
     pins: &ServerPins,
 ) -> Result<Arc<JobContext>> {
     match task {
-        // If the target is gone, by the tables that are known without it.
+        // If the target is unreachable, use the tables of the original plan.
         TaskKind::Cutover(step) if matches!(step.act, Act::Lift { .. }) => {
             Ok(as_followed(Arc::clone(&job), shared, pins)
                 .await
@@ -230,7 +231,7 @@ async fn as_it_is_for(
     }
 }
 
-/// A job that copies tables again works beside those that are there.
+/// Redirects the plan of a reload job to its staging tables. Other jobs are returned unchanged.
 fn beside(job: Arc<JobContext>) -> Arc<JobContext> {
     let (Some(reload), Some(plan)) = (&job.spec.reload, &job.plan) else {
         return job;
@@ -240,7 +241,8 @@ fn beside(job: Arc<JobContext>) -> Arc<JobContext> {
     Arc::new(aside)
 }
 
-/// The plan as the target's mark has it: that knows what was altered, and what came, since.
+/// Updates the job's plan with the altered and added tables recorded in the target's CDC
+/// checkpoint.
 async fn as_followed(
     job: Arc<JobContext>,
     shared: &Shared,
@@ -289,7 +291,7 @@ fn needs_plan(kind: &TaskKind) -> bool {
     }
 }
 
-/// Works on tables that may have been altered, or have come, while the job followed.
+/// Returns whether the task works on tables that may have been altered or added during CDC.
 fn is_after_following(kind: &TaskKind) -> bool {
     if let TaskKind::Cutover(step) = kind {
         return !step.act.lets_go();

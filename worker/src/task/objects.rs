@@ -1,5 +1,6 @@
-//! Makes what had to wait for the data: views, triggers, sequence values, …. The source's sequences may have
-//! moved since the plan was made, and no log tells that. See also [`common::revision`].
+//! Creates the schema objects that must follow the data, such as views, triggers and sequence
+//! values. Sequence values are read from the source again, because they may have advanced since
+//! planning and the change log omits them.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +18,7 @@ use crate::unit::TaskContext;
 pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
     let plan = ctx.plan()?;
     let mut objects = plan.objects.clone();
-    // Where the source has made a table in the place of a view since then, the target has that.
+    // Skip views that the source has replaced with tables, which the target already has.
     let tables = plan.tables.iter().map(|table| table.target.full_name());
     let tables: BTreeSet<String> = tables.collect();
     objects.retain(|object| !object.kind.ends_with("view") || !tables.contains(&object.name));
@@ -26,7 +27,8 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
         _ => refresh(ctx, &mut objects).await?,
     }
     if ctx.job.spec.grants {
-        // Not in the plan, which is stored and shown.
+        // Accounts contain password hashes, so they are not in the plan, which is stored and
+        // displayed.
         let source = ctx.source()?;
         let asking = source.accounts(plan, &ctx.job.spec);
         objects.extend(ctx.meter.timed(Wait::Source, asking).await?);
@@ -36,7 +38,8 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
     if plan.former.is_none() {
         return Ok(done);
     }
-    // The target may have refused what was revised, and a cutover looks at no catalogue after this.
+    // The target may have rejected revised objects, and a cutover does not verify the schema after
+    // this step.
     match Box::pin(catalogue::run(ctx, None)).await {
         Err(error) if error.class == ErrorClass::Permanent => Ok(done),
         surveyed => surveyed,
@@ -49,7 +52,8 @@ async fn refresh(ctx: &TaskContext, objects: &mut Vec<SchemaObject>) -> Result<(
     ctx.meter.timed(Wait::Source, refreshing).await
 }
 
-/// Without a log too, rows are read later than the plan: those that came between have had their keys.
+/// Reads the current sequence values from the source. Even without CDC, the copy may include rows
+/// that were inserted after planning.
 async fn refresh_values(ctx: &TaskContext, objects: &mut [SchemaObject]) -> Result<()> {
     let values = Vec::from_iter(objects.iter_mut().filter(|object| object.is_value()));
     if values.is_empty() {
@@ -63,10 +67,11 @@ async fn refresh_values(ctx: &TaskContext, objects: &mut [SchemaObject]) -> Resu
     Ok(())
 }
 
-/// Removes those that would act on what is applied at the target, or beside it.
+/// Drops the target objects, such as triggers and scheduled events, that would modify data while
+/// changes are being applied.
 pub async fn take_back(ctx: &TaskContext) -> Result<TaskResult> {
     let plan = ctx.plan()?;
-    // No target has one of this kind, so its statements are run.
+    // No existing object has this kind, so the statements are always executed.
     let removal = |object: &SchemaObject| SchemaObject {
         kind: format!("removal of {}", object.kind),
         statements: object.undo.clone(),

@@ -1,5 +1,5 @@
-//! Copies what a server keeps beside its tables. No log tells of it, so it is copied last, and looked at again
-//! until a look finds nothing that differs: the last one is the proof.
+//! Copies PostgreSQL large objects. The change log omits them, so they are copied last, in repeated
+//! passes until one finds no difference. That last pass also serves as verification.
 
 use common::code::Code;
 use common::task::{TaskKind, TaskResult};
@@ -12,12 +12,12 @@ use crate::meter::Wait;
 use crate::pace::UnitPace;
 use crate::unit::TaskContext;
 
-/// Somebody writes faster than that is looked at.
+/// Maximum number of passes before the task fails because large objects keep changing.
 const LOOKS_MAX: usize = 5;
 
-/// See [`TaskKind::LargeObjects`].
+/// Copies the large objects once or, if `last` is true, until a pass finds no difference.
 pub async fn run(ctx: &TaskContext, last: bool) -> Result<TaskResult> {
-    // Given back it would read all from the beginning, and with a pause now and then it might never end.
+    // A task that is released at each throttle pause would start over and might never finish.
     let pace = UnitPace::patient(ctx.shared.paces.of(ctx.lease.job));
     for _ in 0..LOOKS_MAX {
         if !look(ctx, &pace).await? || !last {
@@ -28,7 +28,8 @@ pub async fn run(ctx: &TaskContext, last: bool) -> Result<TaskResult> {
     Err(Error::permanent(Code::SourceChanged, what))
 }
 
-/// Reads all of them, and writes those that the target has otherwise; whether there were any.
+/// Reads all large objects and writes those that differ on the target. Returns whether any
+/// differed.
 async fn look(ctx: &TaskContext, pace: &UnitPace) -> Result<bool> {
     let (source, snapshot, target) = (ctx.source()?, ctx.snapshot()?, ctx.target()?);
     let work = ctx.work(TaskKind::Objects, Vec::new(), Vec::new())?;
@@ -47,7 +48,7 @@ async fn look(ctx: &TaskContext, pace: &UnitPace) -> Result<bool> {
         let putting = target.writable()?.put_pieces(&work, &pieces);
         changed |= ctx.meter.timed(Wait::Target, putting).await?;
         ctx.meter.add_rows(0, bytes);
-        // Each is a row to its server. Nothing is open now.
+        // Count each chunk as one row. No transaction is open during the wait.
         let (worked, size) = (began.elapsed(), (pieces.len() as u64, bytes));
         pace.pass(&ctx.shared.fresh, worked, &End::ALL, size).await;
     }

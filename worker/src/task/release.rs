@@ -1,4 +1,4 @@
-//! The end of following: the source forgets us.
+//! Ends CDC on the source by removing the job's replication slot, publication or triggers.
 
 use common::task::TaskResult;
 

@@ -1,9 +1,9 @@
-//! Makes one range of a table at the target equal to the source's, then compares it again.
+//! Repairs one key range of a target table to match the source, then compares it again.
 //!
-//! What differs is found as a verify job finds it, part by part. Of a part, rows that are too many or
-//! other than at the source go first, then rows come: so a unique value may pass from one row to
-//! another. Both go through the applier that following uses: fenced, with every count checked. A
-//! run that was cut off anywhere is repeated: what it committed is equal by then.
+//! Differences are found in chunks, as in a verify job. In each chunk, extra and differing rows are
+//! deleted before source rows are inserted, so a unique value can move between rows. Writes use the
+//! CDC applier, which is fenced and checks every row count. An interrupted repair can be repeated
+//! safely.
 
 mod rows;
 

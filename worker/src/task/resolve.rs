@@ -1,4 +1,5 @@
-//! Ends every transaction the job may have left at the target, and lets none come late.
+//! Commits or rolls back every transaction that the job left on the target, and fences out late
+//! writes.
 
 use common::code::Code;
 use common::epoch::Unit;
@@ -31,7 +32,7 @@ pub async fn run(
     let target = ctx.target()?;
     let reload = ctx.job.spec.reload.as_ref();
     if let Some(reload) = reload.filter(|_| drop_bookkeeping) {
-        // Its own tables go with it, and what it took the place of.
+        // Drop the reload's staging tables and the old tables that it replaced.
         let first = ResolveWork {
             drop_bookkeeping: false,
             ..work.clone()

@@ -1,5 +1,9 @@
-//! P0: the source keeps its log from here on, and nothing that was open then is still open. A position
-//! that was only read before a SELECT says nothing of transactions that were open.
+//! Establishes the CDC start position. The source retains its change log from that position, and
+//! all transactions that were open at that position have ended before the copy starts. Merely
+//! reading the position before a SELECT would not account for open transactions.
+//!
+//! The change log does not cover the time between planning and the start position, so the source's
+//! catalog is read again to find tables that were altered in between.
 
 mod outdated;
 
@@ -15,7 +19,8 @@ use crate::unit::TaskContext;
 pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
     let source = ctx.source()?;
     if let Some(text) = &ctx.job.spec.from {
-        // The rows are at the target already: nothing is read, so nothing is waited for.
+        // The target already has the rows. Nothing is copied, so there is no need to wait for open
+        // transactions.
         let found = ctx
             .meter
             .timed(Wait::Source, source.followable()?.log_position(text));
@@ -25,7 +30,8 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
         return chain::secured(ctx, since).await.map(TaskResult::Secured);
     }
     if let Some(reload) = &ctx.job.spec.reload {
-        // Whatever is open when that is done has ended when our own place is secured.
+        // Publish first: transactions that are open now will have ended once the reload has its
+        // start position.
         let (tables, sets) = (&ctx.plan()?.tables, ctx.job.spec.set_replica_identity);
         source
             .followable()?
@@ -45,7 +51,7 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
         }
         secured => secured?,
     };
-    // Last: what was made here moves it too.
+    // Read the write counters last, because the CDC setup also changes them.
     let looking = futures::future::try_join(source.mark(), outdated::tables(ctx, &*source));
     let (mark, outdated) = ctx.meter.timed(Wait::Source, Box::pin(looking)).await?;
     let Some(first) = outdated.first() else {
@@ -63,13 +69,14 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
     })
 }
 
-/// A table or a column went between the plan and now: no attempt mends that, and nothing is copied yet.
+/// Replaces `error` with a specific one if a planned table or column no longer exists. A retry
+/// cannot help in that case, and nothing has been copied yet.
 async fn if_changed(ctx: &TaskContext, source: &dyn Connector, error: Error) -> Error {
     let spec = &ctx.job.spec;
     let (Ok(plan), Ok(seen)) = (ctx.plan(), source.inspect(Role::Source, spec).await) else {
         return error;
     };
-    // Only triggers name columns; whatever else is in the way may be mended.
+    // Only capture triggers refer to columns. Other errors may be fixable without a new plan.
     let is_of_column = error.failure.code == Code::SourceFailed;
     let gone = plan.tables.iter().find_map(|table| {
         let name = table.source.full_name();

@@ -1,8 +1,9 @@
-//! Asks whether the source has moved since the mark taken before the copy. A source on the
-//! target's own server moves by our writes: that reads as unknown, never as unmoved.
+//! Checks whether the source was modified during a copy without CDC, by comparing its write
+//! counters. If the target is on the same server, the job's own writes change the counters, and the
+//! result is unknown.
 //!
-//! What has moved may have been altered too. Reading the rows again proves the columns that were
-//! copied; of one that was added meanwhile, or has another type, nothing else would tell.
+//! A modified source may also have been altered, so its catalog is checked too. Re-reading rows
+//! verifies only the copied columns and would miss an added column or a changed type.
 
 use common::schema::SourceMark;
 use common::task::{Settled, TaskResult};
@@ -18,7 +19,7 @@ pub async fn run(ctx: &TaskContext, before: Option<SourceMark>) -> Result<TaskRe
         Some(_) => source.mark().await?,
         None => None,
     };
-    // Where some tables are others than those the mark speaks of, all are read again.
+    // If the write counters do not cover every table, all tables are read again.
     let plan = ctx.plan()?;
     let covers_all = covered(plan).len() == plan.tables.len();
     if before.is_some() && now == before && covers_all {

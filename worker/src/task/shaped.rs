@@ -1,5 +1,6 @@
-//! Rows of the source after the job's rules and the guards of the target's types: what is written,
-//! and what every digest is about. Knows no rule itself, see `common::transform`.
+//! Wraps a source reader to apply the job's transformation rules and the value checks for the
+//! target's types. The resulting rows are the ones that are written and digested. [`Transform`]
+//! implements the rules.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,8 @@ use crate::connector::{Connector, Error, ReadRequest, Result, SourceReader};
 use crate::secret::Secrets;
 use crate::unit::TaskContext;
 
-/// What rows go through on their way; None = they travel as they are read.
+/// Compiles the table's transformation rules and value checks. Returns `None` if its rows are
+/// copied unchanged.
 pub fn transform(ctx: &TaskContext, table: &TablePlan) -> Result<Option<Transform>> {
     let salts = match &table.rule {
         Some(rule) => salts(rule, &ctx.shared.secrets)?,
@@ -31,7 +33,7 @@ pub fn transform(ctx: &TaskContext, table: &TablePlan) -> Result<Option<Transfor
     Ok(transform.map(|transform| transform.freed(freed)))
 }
 
-/// The salts of a rule's masked columns, by column.
+/// Resolves the salts of a rule's hash-masked columns, keyed by column name.
 pub fn salts(rule: &TableRule, secrets: &Secrets) -> Result<BTreeMap<String, Vec<u8>>> {
     let mut salts = BTreeMap::new();
     for change in &rule.columns {
@@ -52,8 +54,9 @@ pub fn salts(rule: &TableRule, secrets: &Secrets) -> Result<BTreeMap<String, Vec
     Ok(salts)
 }
 
-/// Opens the source's rows as they are written. A batch of which nothing goes on comes as an empty one: to read
-/// it was work, too. `left_out` is told how many rows, and bytes, don't go on.
+/// Opens a reader of transformed source rows. The callback receives the number of rows and bytes
+/// filtered out of each batch. A fully filtered batch is returned empty, so that throttling
+/// accounts for reading it.
 pub async fn read(
     source: &dyn Connector,
     request: ReadRequest,
@@ -63,8 +66,8 @@ pub async fn read(
     Ok(with_rules(source.read(request).await?, transform, left_out))
 }
 
-/// Like [`read`], for a copy of the rows: in the job's snapshot if it has one, and failing at the end if the server
-/// counted other rows than it sent.
+/// Opens a reader of transformed source rows for the copy. It uses the job's snapshot, if any, and
+/// fails at the end if the number of rows differs from the server's count.
 pub fn read_for_copy<F: Fn((u64, u64)) + Send + 'static>(
     ctx: &TaskContext,
     request: ReadRequest,
@@ -136,7 +139,7 @@ fn with_rules(
 
 struct Shaped {
     reader: Box<dyn SourceReader>,
-    /// None while it is at work, and after an error.
+    /// The compiled rules. `None` while a blocking task is using them, or after that task was lost.
     transform: Option<Transform>,
     left_out: Box<dyn Fn((u64, u64)) + Send>,
 }
@@ -160,7 +163,8 @@ impl SourceReader for Shaped {
             return Err(Error::permanent(Code::Internal, what));
         };
         let (before, read) = (transform.left_out(), batch.bytes());
-        // Off the async threads: an expression takes microseconds a row, a batch has thousands.
+        // Use a blocking thread: an expression takes microseconds per row, and a batch has
+        // thousands of rows.
         let work = tokio::task::spawn_blocking(move || {
             let batch = transform.apply(batch);
             (transform, batch)

@@ -1,4 +1,5 @@
-//! The tasks of snapshot mode: see [`SnapshotTask`].
+//! The tasks of a copy from a consistent snapshot: opening and holding the snapshot, counting rows,
+//! rechecking and discarding partitions, and detecting later writes. See [`SnapshotTask`].
 
 mod open;
 
@@ -22,7 +23,8 @@ use crate::task::examine::range::at_target;
 use crate::task::{altered, catalogue, verify};
 use crate::unit::TaskContext;
 
-/// Small tables that are counted in one transaction, which keeps their locks.
+/// Maximum number of small tables counted in one transaction, which holds their locks until it
+/// ends.
 const COUNTED_TOGETHER: usize = 32;
 const SMALL_TABLE_BYTES: u64 = 16 << 20;
 /// The first interval at which a source is polled for writes; later ones double.
@@ -50,7 +52,7 @@ pub async fn run(ctx: &TaskContext, task: SnapshotTask) -> Result<TaskResult> {
     result.map(TaskResult::Snapshot)
 }
 
-/// Ends only with an error.
+/// Keeps the snapshot's sessions alive. Returns only on error.
 async fn hold(ctx: &TaskContext) -> Result<TaskResult> {
     let snapshot = ctx.shared.snapshots.of_job(ctx.lease.job)?;
     loop {
@@ -63,7 +65,7 @@ async fn count(ctx: &TaskContext, check_schema: bool) -> Result<SnapshotResult> 
     let schema_as_planned = !check_schema || has_planned_schema(ctx).await?;
     let snapshot = ctx.shared.snapshots.of_job(ctx.lease.job)?;
     let mut tables = Vec::new();
-    // A task that is given back at each pause of the throttle would start over and might never finish.
+    // A task that is released at each throttle pause would start over and might never finish.
     let pace = UnitPace::patient(ctx.shared.paces.of(ctx.lease.job));
     let chunks = ctx.plan()?.tables.chunks(COUNTED_TOGETHER);
     let chunks: Vec<&[TablePlan]> = chunks.flat_map(|chunk| chunk.chunk_by(are_small)).collect();

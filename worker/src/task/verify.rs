@@ -1,5 +1,5 @@
-//! Reads one table, or a part of it, at the target or again at the source, and says its digest. The state
-//! compares it with what was read while copying.
+//! Reads a table, or a part of it, from the target or again from the source, and returns its
+//! digest. The leader compares the result with the digest computed during the copy.
 
 use std::sync::Arc;
 
@@ -20,13 +20,13 @@ use crate::task::scan::RangeScan;
 use crate::task::shaped;
 use crate::unit::TaskContext;
 
-/// What is read of the table.
+/// The part of a table whose digest is computed.
 pub enum Part {
-    /// These ranges of it, or all.
+    /// The given key ranges, or the whole table for `None`.
     Ranges(Option<PartitionSpec>),
-    /// What some partitions have written: at an archive, whose rows have no order.
+    /// The rows written by a range of partitions. Used for archives, whose rows are unordered.
     Written(task::Part),
-    /// Ranges of the target's own, of a table of so many rows.
+    /// Key ranges sampled from the target, with the table's expected row count.
     Cut(TargetCut, u64),
 }
 
@@ -72,7 +72,8 @@ pub async fn run(
     Ok(TaskResult::Digested(digest))
 }
 
-/// Bounds of about so many parts of the target's table, and no more than are worth their place in the log.
+/// Samples bounds that split the target table into about `parts` ranges. Their number and size are
+/// limited, because they are stored in the Raft log.
 async fn cut(ctx: &TaskContext, table: &TablePlan, rows: u64, parts: u32) -> Result<KeySample> {
     let made = TableSchema {
         rows_estimate: rows,
@@ -91,7 +92,7 @@ async fn cut(ctx: &TaskContext, table: &TablePlan, rows: u64, parts: u32) -> Res
     Ok(found)
 }
 
-/// The digest of the rows of `request`.
+/// Reads the rows of `request` and returns their digest.
 async fn digest_of(
     ctx: &TaskContext,
     table: &TablePlan,
@@ -104,7 +105,7 @@ async fn digest_of(
     request.room = Room::for_rows_of(&table.source);
     let mut scan = if at_source {
         let transform = shaped::transform(ctx, table)?;
-        // How many are left out was told when they were copied.
+        // Filtered rows were already counted in the metrics during the copy.
         let pace = Arc::clone(&ctx.pace);
         let left_out = move |(rows, bytes)| pace.left_out(rows, bytes);
         let opening = shaped::read_for_copy(ctx, request, transform, left_out)?;

@@ -1,4 +1,5 @@
-//! The questions: one task for each server or other party, so that nobody waits for another's answer.
+//! Polls the inputs of throttling: server metrics, replica lag, read latency, an HTTP endpoint and
+//! a command. Each is polled in its own task, so a slow one does not delay the others.
 
 use std::process::Stdio;
 use std::sync::Arc;
@@ -20,22 +21,24 @@ use crate::secret::Secrets;
 
 const EVERY: Duration = Duration::from_secs(1);
 const DEADLINE: Duration = Duration::from_secs(3);
-/// Before a server that couldn't be reached is asked again.
+/// Delay before reconnecting to an unreachable server.
 const AGAIN: Duration = Duration::from_secs(2);
-/// Small reads are told of together, this often.
+/// Interval over which read latencies are averaged and reported.
 const PROBE_EVERY: Duration = Duration::from_millis(250);
-/// One that takes longer is told of before it ends: it doesn't wait for a lock.
+/// Duration after which an unfinished read is reported as slow. It exceeds the lock timeout, so
+/// such a read is not waiting for a lock.
 const HANGS: Duration = LOCK_WAIT.saturating_add(PROBE_EVERY);
-/// The first look is shorter: a job waits for it.
+/// Length of the first measurement window, which is shorter because the job waits for it.
 const FIRST_PROBE: Duration = Duration::from_millis(120);
-/// Between two counts of what others do.
+/// Interval between samples of other clients' statement count.
 const COUNT_EVERY: Duration = Duration::from_secs(1);
 const BETWEEN_READS: Duration = Duration::from_millis(20);
-/// Where next to nobody else works it doesn't matter what they take.
+/// Statements per second from other clients up to which the server counts as idle. Latency matters
+/// little then, so it is measured less often.
 const ALONE: u64 = 5;
 const BETWEEN_READS_ALONE: Duration = Duration::from_millis(125);
 
-/// Begins to ask; dropping the set ends it.
+/// Starts the polling tasks for one job. Dropping the returned set stops them.
 pub fn begin(watch: &Watch, asks: Asks, secrets: &Secrets, answers: &Arc<Answers>) -> JoinSet<()> {
     let mut asking = JoinSet::new();
     let server = |endpoint: &Endpoint| Server {
@@ -95,7 +98,7 @@ pub fn begin(watch: &Watch, asks: Asks, secrets: &Secrets, answers: &Arc<Answers
     asking
 }
 
-/// One that is asked again and again.
+/// The connection settings of a server that is polled.
 struct Server {
     endpoint: Endpoint,
     secrets: Secrets,
@@ -109,7 +112,7 @@ impl Server {
     }
 }
 
-/// An answer, or why there is none.
+/// Runs a measurement with a timeout. Returns its value, or the reason why it is unavailable.
 async fn answer(asking: impl Future<Output = Result<Level>>) -> Answer {
     match timeout(DEADLINE, asking).await {
         Ok(Ok(level)) => Answer::Level(level),
@@ -118,7 +121,8 @@ async fn answer(asking: impl Future<Output = Result<Level>>) -> Answer {
     }
 }
 
-/// `listed`: the replica that the server is asked for, by name, where it isn't one itself.
+/// Polls one server for load metrics or replica lag. `listed` names a replica whose lag this server
+/// reports; without it, the server's own lag is measured.
 async fn ask_server(
     server: Server,
     subjects: Vec<Subject>,
@@ -148,7 +152,7 @@ async fn ask_server(
 }
 
 async fn ask_address(address: String, answers: Arc<Answers>) {
-    // The program's own TLS, as for databases; somebody may have chosen it already.
+    // Use the same TLS provider as for databases. It may be installed already.
     let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
     let client = { reqwest::Client::builder() }
         .timeout(DEADLINE)
@@ -203,8 +207,8 @@ async fn run(command: &str) -> Answer {
     }
 }
 
-/// Finds out whether both ends are at one server that has two names: what is sent to the target is no work of
-/// others at the source then.
+/// Detects whether source and target are one server with two addresses. If so, the job's statements
+/// on the target must not count as other clients' activity on the source.
 async fn compare(source: Server, target: Server, answers: Arc<Answers>) {
     loop {
         match is_also(&source, &target).await {
@@ -215,7 +219,7 @@ async fn compare(source: Server, target: Server, answers: Arc<Answers>) {
     }
 }
 
-/// The other name of the source's server.
+/// Registers and returns the target's address if it is an alias of the source server.
 async fn is_also(source: &Server, target: &Server) -> Result<Option<String>> {
     let (mut one, mut other) = (source.gauge().await?, target.gauge().await?);
     if one.server() == other.server() {
@@ -229,7 +233,8 @@ async fn is_also(source: &Server, target: &Server) -> Result<Option<String>> {
     Ok(Some(other.server().to_owned()))
 }
 
-/// Reads as small as applications do them, and counts what others do.
+/// Continuously measures the latency of small reads and the statement rate of other clients,
+/// reconnecting after errors.
 async fn time_reads(server: Server, table: Option<TableRef>, answers: Arc<Answers>) {
     loop {
         let read = async { read_on(server.gauge().await?, table.as_ref(), &answers).await };
@@ -256,7 +261,8 @@ async fn read_on(
         while began.elapsed() < lasts {
             let read = match (time_read(&mut *gauge, table, others, answers).await?, last) {
                 (Some(read), _) => read,
-                // Of a table that is locked only what was read before tells anything.
+                // The table is locked, which says nothing about load, so reuse the previous
+                // latency.
                 (None, Some(last)) => last,
                 (None, None) => {
                     let read = time_read(&mut *gauge, None, others, answers).await?;
@@ -292,8 +298,8 @@ fn probe(read: Duration, others: u64) -> Probe {
     }
 }
 
-/// What one read takes; None = it waited for a lock. One that hangs at a server that can't keep up is told of
-/// meanwhile.
+/// Returns the duration of one read, or `None` if it timed out on a lock. While a read hangs on an
+/// overloaded server, its elapsed time is reported periodically.
 async fn time_read(
     gauge: &mut dyn Gauge,
     table: Option<&TableRef>,
@@ -318,7 +324,8 @@ mod tests {
     use super::*;
     use crate::meter::locked;
 
-    /// Answers at once, but for a table that is locked after some reads.
+    /// A fake load probe that responds immediately until its table becomes locked after three
+    /// reads.
     struct Locked {
         reads: u32,
     }
@@ -364,7 +371,7 @@ mod tests {
     async fn a_table_that_is_locked_makes_no_server_slow() {
         let answers = Answers::default();
         let reading = read_on(Box::new(Locked { reads: 0 }), None, &answers);
-        // It reads until it is dropped.
+        // The probe loop runs until it is dropped.
         assert!(timeout(LOCKED_FOR * 3, reading).await.is_err());
         let (probe, _) = locked(&answers.probe).expect("a latency measurement was recorded");
         assert!(

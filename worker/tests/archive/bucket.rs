@@ -1,4 +1,5 @@
-//! Objects: created once, found again whatever the line does, and damage named.
+//! Tests of archive object storage: objects are created only once, requests survive network faults,
+//! and corruption is reported.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use super::proxy::{Proxy, Trap};
 use super::s3::S3;
 use super::{open, open_with, text};
 
-/// The same on every store.
+/// Asserts the behavior that every object store must have.
 async fn keeps_objects(archive: &Bucket) {
     archive
         .reach(Role::Target)
@@ -97,11 +98,12 @@ async fn what_a_line_loses_is_found_again() {
     };
     let line = Proxy::to(server.port).await;
     let archive = open(&S3::url(line.port, "shop"));
-    // The work was done and its answer lost: the second try finds an object, which is our own.
+    // The request succeeds but its response is lost. The retry finds the object that the first
+    // attempt created.
     line.trap(b"PUT /test/shop/answer", Trap::LoseAnswer);
     let created = archive.create("answer", text("one")).await;
     assert_eq!(created.expect("found again"), Created::New);
-    // The server gets the beginning of an upload.
+    // The server receives only the beginning of the upload.
     let long = format!("{}the end, the end", "x".repeat(3 << 20));
     line.trap(b"the end", Trap::LoseRequest);
     let stored = archive.write("cut", text(&long)).await.expect("sent again");

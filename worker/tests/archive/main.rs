@@ -1,10 +1,10 @@
-//! Archives where they lie: a folder of this machine, and a real S3 server behind a line that a test
-//! breaks.
+//! Tests of archive storage in a local directory and on a real S3 server behind a fault-injecting
+//! proxy.
 
 mod bucket;
 #[path = "../../../tests/harness/ports.rs"]
 mod ports;
-// The integration tests break a line in more ways.
+// Some proxy faults are used only by the integration tests.
 #[allow(dead_code)]
 #[path = "../../../tests/harness/proxy.rs"]
 mod proxy;
@@ -19,7 +19,8 @@ use common::job::{Endpoint, SecretRef};
 use worker::connector::archive::Bucket;
 use worker::secret::Secrets;
 
-/// The archive of a URL. Keys are given here, so that the process's environment counts for nothing.
+/// Opens the archive at a URL with explicit credentials, so that environment variables have no
+/// effect.
 fn open(url: &str) -> Bucket {
     open_with(url, "secret")
 }

@@ -1,4 +1,5 @@
-//! Backups in an archive: which one a URL means, and who decides whether one becomes whole.
+//! Tests of the backup catalog: selecting the backup for a URL, completing or abandoning a backup,
+//! and detecting corruption.
 
 use std::path::Path;
 
@@ -25,7 +26,7 @@ fn name(day: u64) -> String {
     )
 }
 
-/// A backup of one table, written but for its manifest.
+/// Writes a backup of one table without publishing its manifest.
 async fn written(archive: &Bucket, day: u64) -> (Bucket, Manifest) {
     let backup = archive.within(&name(day));
     let schema = backup.write(SCHEMA, text("{}")).await.expect("written");
@@ -93,7 +94,7 @@ async fn the_newest_whole_backup_is_what_an_archive_means() {
         .await
         .expect("the backup is complete");
     assert_eq!(said, name(1));
-    // As of a moment that an earlier backup holds than the URL leads to.
+    // A point-in-time restore can need an earlier backup than the one that the URL names.
     let beside = shelf::chain(&archive.within(&name(2)), &name(1)).await;
     assert_eq!(beside.expect("the backup is complete")[0].name, name(1));
     let open = shelf::choose(&archive.within(&name(3)))
@@ -103,7 +104,7 @@ async fn the_newest_whole_backup_is_what_an_archive_means() {
     let found = shelf::backups(&archive).await.expect("listed");
     let whole = found.iter().map(|one| matches!(one.state, State::Whole(_)));
     assert_eq!(whole.collect::<Vec<_>>(), [true, true, false]);
-    // A damaged one isn't passed over in silence for an older one.
+    // A corrupt backup must not be silently skipped in favor of an older one.
     std::fs::write(place.path().join(name(2)).join(MANIFEST), "{").expect("written");
     let damaged = shelf::choose(&archive).await.expect_err("it can't be read");
     assert_eq!(damaged.failure.code, Code::ArchiveDamaged);
@@ -113,7 +114,7 @@ async fn the_newest_whole_backup_is_what_an_archive_means() {
 async fn the_newest_backup_is_the_one_with_the_latest_changes() {
     let place = tempfile::tempdir().expect("a folder");
     let archive = folder(place.path());
-    // The second took long: another was made meanwhile.
+    // The third backup started and finished while the second was running.
     for (day, ended) in [(1, 2), (2, 9), (3, 4)] {
         let (backup, mut manifest) = written(&archive, day).await;
         manifest.ended = Moment(Millis(ended * DAY));
@@ -121,7 +122,7 @@ async fn the_newest_backup_is_the_one_with_the_latest_changes() {
     }
     let (_, newest, _) = shelf::choose(&archive).await.expect("complete backups exist");
     assert_eq!(newest, name(2));
-    // One that goes on from there has more, also if its machine's clock is behind.
+    // An incremental backup is newer than its parent, even if its machine's clock is behind.
     let (backup, mut manifest) = written(&archive, 4).await;
     manifest.began = Moment(Millis(8 * DAY));
     (manifest.kind, manifest.parent) = (Kind::Incremental, Some(name(2)));
@@ -195,7 +196,7 @@ async fn a_flipped_bit_and_a_missing_object_are_found() {
     assert_eq!(gone.damages[0].what, "is missing");
 }
 
-/// S3 lists a thousand names at a time.
+/// S3 returns at most 1,000 keys per list request.
 #[tokio::test]
 async fn a_long_list_of_backups_is_whole() {
     let place = tempfile::tempdir().expect("a folder");
@@ -205,7 +206,7 @@ async fn a_long_list_of_backups_is_whole() {
     let archive = open(&S3::url(server.port, "shop"));
     let (backup, manifest) = written(&archive, 1).await;
     shelf::publish(&backup, &manifest).await.expect("whole");
-    // An object is a file.
+    // The test server stores each object as a file.
     let manifest = server.folder().join("shop").join(name(1)).join(MANIFEST);
     for day in 2..=1_100 {
         let backup = server.folder().join("shop").join(name(day));

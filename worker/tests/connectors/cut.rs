@@ -1,10 +1,10 @@
-//! A crash at any step: work that is dropped after so many polls, in the middle of whatever it does.
+//! Simulates a crash at any await point by dropping a future after a given number of polls.
 
 use std::future::poll_fn;
 use std::pin::pin;
 use std::task::Poll;
 
-/// Polls `work` at most `polls` times; None = it was cut off.
+/// Polls `work` at most `polls` times. Returns `None` if it was dropped before finishing.
 pub async fn cut<F: Future>(polls: usize, work: F) -> Option<F::Output> {
     let mut work = pin!(work);
     let mut left = polls;

@@ -1,4 +1,5 @@
-//! The servers of the integration tests, which ask more of these files than the tests here.
+//! Server fixtures shared with the integration tests. The connector tests use only some of their
+//! functions.
 
 #![allow(dead_code)]
 

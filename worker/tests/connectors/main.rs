@@ -1,6 +1,6 @@
-//! Every connector against real servers and files, private ones. `conformance` is what each of them must
-//! be and do, written against the traits; an engine's own folder has what only it has, and `ground`, by
-//! which it joins the suite.
+//! Tests of every connector against private database servers and files. The conformance suite tests
+//! the behavior required by the connector traits. Each engine's module contains its specific tests
+//! and its backend for that suite.
 
 mod conformance;
 mod cut;

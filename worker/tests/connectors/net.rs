@@ -1,4 +1,4 @@
-//! Net changes for tests of targets, and a table in memory that they are applied to as well.
+//! Builds net change sets for applier tests, with an in-memory model of the expected table.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use common::value::RowBatch;
 pub type Cell = Option<Vec<u8>>;
 pub type Row = Vec<Cell>;
 
-/// No change at all, of a table of `columns` copied columns whose key has `key`.
+/// Returns an empty change set for a table with `columns` copied columns and `key` key columns.
 pub fn none(table: u32, columns: usize, key: usize) -> NetChanges {
     NetChanges {
         table: TableNo(table),
@@ -30,7 +30,7 @@ pub fn push(batch: &mut RowBatch, row: &[Cell]) {
     }
 }
 
-/// A batch's rows.
+/// Returns the rows of a batch as owned values.
 pub fn rows(batch: &RowBatch) -> Vec<Row> {
     let cells: Vec<Cell> = batch.cells().map(|cell| cell.map(<[u8]>::to_vec)).collect();
     cells
@@ -43,7 +43,7 @@ pub fn text(value: impl ToString) -> Cell {
     Some(value.to_string().into_bytes())
 }
 
-/// Small, fast, good enough, and the same every time.
+/// A small deterministic xorshift random number generator.
 pub struct Dice(pub u64);
 
 impl Dice {
@@ -55,14 +55,15 @@ impl Dice {
     }
 }
 
-/// The table `(id, u UNIQUE, a, b)` as it should be: key `id`, unique `u`.
+/// The expected contents of a table `(id, u, a, b)` with primary key `id` and unique column `u`.
 #[derive(Default)]
 pub struct Model {
     pub rows: BTreeMap<u64, Row>,
 }
 
 impl Model {
-    /// Some changes: rows that go, come, swap their unique values, are patched.
+    /// Applies random deletes, inserts, unique value swaps and partial updates to the model, and
+    /// returns them as a change set.
     pub fn step(&mut self, dice: &mut Dice, size: u64) -> NetChanges {
         let mut net = none(0, 4, 1);
         let mut touched = std::collections::BTreeSet::new();
@@ -90,7 +91,7 @@ impl Model {
                 }
                 _ => continue,
             };
-            // Both were updated: each has the other's unique value now.
+            // Update both rows so that they swap their unique values.
             let (a, b) = (self.rows[&left][1].clone(), self.rows[&right][1].clone());
             for (id, unique) in [(left, b), (right, a)] {
                 push(&mut net.deletes, &[text(id)]);

@@ -1,4 +1,4 @@
-//! Applications that write all the time, while a test stops them and lets them go on.
+//! Simulated applications that write continuously while a test blocks and unblocks writes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
@@ -15,10 +15,10 @@ use worker::connector::{ChangeStream, Current, GuardWork};
 
 const PATIENCE: Duration = Duration::from_secs(240);
 
-/// What one of them has seen.
+/// The counters and stop flag of one simulated application.
 #[derive(Default)]
 pub struct Writer {
-    /// Which one it is.
+    /// The writer's index in its group.
     pub no: usize,
     written: AtomicU64,
     refused: AtomicU64,
@@ -30,7 +30,8 @@ impl Writer {
         !self.is_over.load(SeqCst)
     }
 
-    /// An attempt that was begun after the last one; false = it was refused.
+    /// Records whether a write attempt succeeded or was rejected. A writer's attempts must be
+    /// sequential.
     pub fn note(&self, is_written: bool) {
         if is_written {
             self.written.fetch_add(1, SeqCst)
@@ -40,7 +41,7 @@ impl Writer {
     }
 }
 
-/// All of them.
+/// A group of simulated applications.
 pub struct Writers(Vec<Arc<Writer>>);
 
 impl Writers {
@@ -56,12 +57,13 @@ impl Writers {
         self.0.iter().cloned()
     }
 
-    /// Until each has tried twice more, and was refused: the second attempt was begun after now.
+    /// Waits until every writer has been rejected twice more, which guarantees that one rejected
+    /// attempt started after this call.
     pub async fn are_refused(&self) {
         self.moved(|writer| writer.refused.load(SeqCst)).await;
     }
 
-    /// Until each has written again.
+    /// Waits until every writer has committed two more writes.
     pub async fn write(&self) {
         self.moved(|writer| writer.written.load(SeqCst)).await;
     }
@@ -97,7 +99,7 @@ pub fn guard_work(job: &JobUid, turn: u64, tables: &[TableSchema]) -> GuardWork 
     }
 }
 
-/// Rows that came, as the log has them up to `end`.
+/// Counts the inserted rows in a change stream up to `end`.
 pub async fn inserted(stream: &mut dyn ChangeStream, end: &Position) -> usize {
     let mut rows = 0;
     let reading = async {

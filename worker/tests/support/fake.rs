@@ -1,5 +1,5 @@
-//! A coordinator for tests: says what it is told to, remembers what it hears.
-// The tests of the session and those of the whole way each use a part of it.
+//! A fake coordinator that sends the directives a test sets and records the reports it receives.
+// The session tests and the job lifecycle tests each use only part of this module.
 #![allow(dead_code)]
 
 use std::net::SocketAddr;
@@ -23,15 +23,15 @@ use tonic::{Request, Response, Status, Streaming};
 const DIRECTIVES_EVERY: Duration = Duration::from_millis(20);
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// What the coordinator does.
+/// The behavior of the fake coordinator.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Role {
     Leads {
         term: u64,
     },
-    /// Refuses, pointing to somebody.
+    /// Rejects sessions, optionally redirecting to the given leader address.
     Follows(Option<String>),
-    /// Streams stay open and say nothing.
+    /// Keeps streams open but sends nothing.
     Mute,
 }
 
@@ -40,16 +40,16 @@ struct Inner {
     wanted: Vec<Directive>,
     self_stop_ms: u64,
     keep_ms: u64,
-    /// `seq` of the newest report.
+    /// The sequence number of the latest acknowledged report.
     heard: u64,
-    /// It takes in no report, and says so.
+    /// If true, directives do not acknowledge new reports.
     deaf: bool,
     context: Option<JobContext>,
     report: Option<Report>,
     sessions: u32,
 }
 
-/// Its handle; the server ends with it.
+/// A handle to the fake coordinator. Dropping it stops the server.
 pub struct Fake {
     inner: Arc<Mutex<Inner>>,
     address: SocketAddr,
@@ -128,24 +128,24 @@ impl Fake {
         self.inner.lock().expect("as above").sessions
     }
 
-    /// The newest report; a new one must come for the next call.
+    /// Returns the latest report, unless it has been cleared.
     fn heard(&self) -> Option<Report> {
         self.inner.lock().expect("as above").report.clone()
     }
 
-    /// Forgets what it heard, so that the next answer is a fresh one.
+    /// Clears the latest report, so that the next wait sees only a newer one.
     pub fn forget(&self) {
         self.change(|inner| inner.report = None);
     }
 
-    /// Waits for a report that `fits`.
+    /// Waits for a report that satisfies `fits`.
     pub async fn report(&self, what: &str, fits: impl Fn(&Report) -> bool) -> Report {
         let found = until(what, || self.heard().filter(|report| fits(report))).await;
         self.forget();
         found
     }
 
-    /// Waits for a word about `lease`.
+    /// Waits for an acknowledgment of `lease` and returns its outcome.
     pub async fn ack(&self, lease: Lease) -> Outcome {
         let said = |report: &Report| -> Option<Outcome> {
             let ack: Option<&Ack> = report.acks.iter().find(|ack| ack.lease == lease);
@@ -157,7 +157,7 @@ impl Fake {
     }
 }
 
-/// Polls until there is an answer.
+/// Polls until the closure returns a value. Panics on timeout.
 pub async fn until<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + PATIENCE;
     loop {
@@ -223,7 +223,7 @@ fn refusal(leader: Option<&str>) -> Status {
     status
 }
 
-/// Hears reports, and answers at each tick what it wants.
+/// Records incoming reports until the next tick, then yields the current directives.
 async fn next(mut at: Attending) -> Option<(Result<v1::Directives, Status>, Attending)> {
     if at.ended {
         return None;

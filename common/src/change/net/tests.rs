@@ -1,4 +1,5 @@
-//! A net set does to a table what its changes do one by one; a naive map is the judge.
+//! Tests that net changes have the same effect as the individual changes, using a simple map as the
+//! reference model.
 
 use std::collections::BTreeMap;
 
@@ -6,13 +7,13 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// Key, a value that is always logged, one that may be left out.
+/// A model table. Maps each key to a value that is always logged and a value that the log may omit.
 type Rows = BTreeMap<u8, (u8, u8)>;
 
 #[derive(Clone, Copy, Debug)]
 enum Act {
     Insert(u8, u8, u8),
-    /// Key, new key, value; the other value, or as it was.
+    /// Old key, new key, the first value, and the second value (`None` if unchanged).
     Update(u8, u8, u8, Option<u8>),
     Delete(u8),
     Truncate,
@@ -23,7 +24,7 @@ fn act() -> impl Strategy<Value = Act> {
     prop_oneof![
         6 => (key.clone(), any::<u8>(), any::<u8>()).prop_map(|(k, a, b)| Act::Insert(k, a, b)),
         9 => (key.clone(), 0..12u8, any::<u8>(), any::<Option<u8>>()).prop_map(|(k, to, a, b)| {
-            // Mostly the same key.
+            // Many updates keep the key.
             Act::Update(k, if to < 6 { to } else { k }, a, b)
         }),
         4 => key.prop_map(Act::Delete),
@@ -39,10 +40,11 @@ fn row(key: u8, a: u8, b: u8) -> Row {
     vec![cell(key), cell(a), cell(b)]
 }
 
-/// What the log has of an act.
+/// The change log record of an operation.
 type Logged = (Op, Option<Row>, Option<Row>, Vec<u32>);
 
-/// The change as the log has it, if it is a valid one for `rows`, which then have it.
+/// Applies the operation to `rows` and returns its change log record, or `None` if it is not valid
+/// for `rows`.
 fn happen(rows: &mut Rows, act: Act) -> Option<Logged> {
     match act {
         Act::Truncate => {
@@ -79,7 +81,7 @@ fn first(cell: &Option<Vec<u8>>) -> u8 {
     cell.as_ref().map_or(0, |cell| cell[0])
 }
 
-/// What a target does with a set; the keys of patches that found nothing.
+/// Applies net changes as a target would. Returns the keys of patches that matched no row.
 fn apply(rows: &mut Rows, net: &NetChanges) -> Vec<u8> {
     if net.truncate {
         rows.clear();
@@ -117,7 +119,7 @@ fn apply(rows: &mut Rows, net: &NetChanges) -> Vec<u8> {
     missed
 }
 
-/// Gives a change to a net, which is handed on before if it has no room.
+/// Adds a change to the compactor, flushing first if necessary.
 fn gather(net: &mut Net, (op, old, new, unchanged): Logged, mut hand_on: impl FnMut(NetChanges)) {
     if !net.has_room(old.as_ref(), new.as_ref(), &unchanged) {
         hand_on(net.take());
@@ -126,8 +128,9 @@ fn gather(net: &mut Net, (op, old, new, unchanged): Logged, mut hand_on: impl Fn
     net.add(op, old, new, &unchanged).expect("valid");
 }
 
-/// Each row was copied at a moment of its own before `kept`, which is the snapshot that rows are read from.
-/// The replay over them ends at `end`; what follows is strict, as if nothing had been.
+/// A replay scenario. Each row was copied at its own time, before the snapshot from which missing
+/// rows are read. The replay ends `end` changes after the snapshot; later changes are applied in
+/// strict mode.
 #[derive(Clone, Debug)]
 struct Replay {
     acts: Vec<Act>,
@@ -137,7 +140,8 @@ struct Replay {
     cut: usize,
 }
 
-/// Where rows are read whose values weren't sent: of all states, with the place of the one that is kept.
+/// Selects the source state from which omitted values are read, given all states and the index of
+/// the snapshot.
 type Reads = fn(&[Rows], usize) -> Option<&Rows>;
 
 const KEPT: Reads = |states, kept| states.get(kept);
@@ -198,7 +202,7 @@ impl Replay {
     }
 }
 
-/// Bugs planted where values that weren't sent are read.
+/// Injects bugs into the reading of omitted values and expects the property test to detect them.
 #[test]
 fn a_value_read_at_another_moment_is_noticed() {
     let planted: [(&str, Reads); 3] = [
@@ -253,7 +257,7 @@ proptest! {
         replay.run(KEPT)?;
     }
 
-    /// The value in the middle is a unique one. No row may have that of another at any moment.
+    /// The second column is unique, so no two rows may share its value at any time.
     #[test]
     fn values_of_a_unique_key_change_hands_in_order(
         acts in prop::collection::vec(act(), 1..90),
@@ -284,7 +288,7 @@ proptest! {
     }
 }
 
-/// [`apply`], statement by statement, each of which leaves the unique values unique.
+/// Applies net changes one statement at a time and checks the unique column after each.
 fn apply_uniquely(rows: &mut Rows, mut set: NetChanges) {
     let patches = std::mem::take(&mut set.patches);
     let mut check = |set: &NetChanges| {

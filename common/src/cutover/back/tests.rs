@@ -1,4 +1,4 @@
-//! Jobs there and back, by their plans alone.
+//! Tests of reverse replication planning.
 
 use super::*;
 use crate::check::Grade;
@@ -6,7 +6,7 @@ use crate::engine::catalogue;
 use crate::job::Endpoint;
 use crate::schema::{CanonicalType, Engine};
 
-/// One that renames a table and the column that counts.
+/// Returns a job that renames a table and its auto-increment column.
 pub fn job(from: Engine, to: Engine) -> JobSpec {
     let mut spec = plain(from, to);
     spec.rules = vec![TableRule {
@@ -45,7 +45,7 @@ fn column(name: &str, native: &str, canonical: CanonicalType) -> Column {
     }
 }
 
-/// The plan for a table `customer` whose key counts, with a name and whatever else.
+/// Plans a table `customer` with an auto-increment key, a name column and the columns in `more`.
 fn with(spec: &JobSpec, more: Vec<Column>) -> Plan {
     let ends = [&spec.source, &spec.target].map(|end| end.engine().expect("a database"));
     let facts = ends.map(|engine| EndpointFacts {
@@ -167,7 +167,8 @@ fn what_is_lost_on_the_way_there_is_named() {
     assert_eq!(found.as_deref(), Some("customer.name is not copied"));
 }
 
-/// Losses that were accepted are at the source still, and nobody takes them for differences.
+/// The source keeps the original values of columns with accepted losses, which must not be reported
+/// as differences.
 #[test]
 fn accepted_losses_are_not_compared() {
     let mut spec = plain(Engine::Mysql, Engine::Postgres);
@@ -199,7 +200,7 @@ fn every_type_goes_there_and_back() {
         for to in Engine::ALL.into_iter().filter(|to| *to != from) {
             for entry in catalogue::of(from) {
                 if entry.canonical == CanonicalType::Any {
-                    // It has no type at another engine without a cast.
+                    // This type cannot be mapped to another engine without a cast.
                     continue;
                 }
                 let spec = plain(from, to);

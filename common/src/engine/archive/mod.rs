@@ -1,8 +1,8 @@
-//! An archive: no engine of its own, but a place in which the tables of any are kept as they are. To
-//! whoever plans it is what it was made from, or what is put into it.
+//! Archives as job endpoints. An archive is not an engine: the planner treats it as the engine
+//! whose tables it stores.
 //!
-//! Its URL says where it is. Once a job is planned, `#` and what stands behind it say which of its
-//! backups the job is about, and whose tables these are; nobody types that.
+//! The URL gives the archive's location. After planning, Sterna appends an internal `#` fragment
+//! that identifies the backup and its engine.
 
 mod until;
 
@@ -11,17 +11,18 @@ use super::url::{decoded, encoded};
 use crate::archive::is_archive;
 use crate::schema::{EndpointFacts, Engine};
 
-/// In place of a key's columns: tables are read in runs of their objects, counted from 0 ...
+/// Pseudo key column for reading an archived table by ranges of its data files, numbered from 0.
 pub const OBJECTS: &str = "object of the archive";
-/// ... or by the partitions that a job has written.
+/// Pseudo key column for reading an archived table by the partitions that a job wrote.
 pub const PARTITIONS: &str = "partition of the archive";
 
-/// Where it is, without what a plan has added.
+/// Returns the archive URL without the fragment added by planning.
 pub fn place(url: &str) -> &str {
     url.split_once('#').map_or(url, |(place, _)| place)
 }
 
-/// What the database at a server is called; None = the URL is of a file or of an archive, or names none.
+/// Returns the database name in a server URL. Returns `None` for files, archives and URLs without a
+/// database.
 pub fn database(url: &str) -> Option<String> {
     let (_, rest) = url.split_once("://").filter(|_| !is_archive(url))?;
     let (server, path) = rest.split(['?', '#']).next()?.split_once('/')?;
@@ -29,20 +30,20 @@ pub fn database(url: &str) -> Option<String> {
     is_named.then(|| decoded(path))
 }
 
-/// What a plan knows of an archive.
+/// The details that planning adds to an archive URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Planned<'a> {
-    /// Of its tables.
+    /// The engine of the archived tables.
     pub engine: Engine,
-    /// Of the server that they are from.
+    /// The version of the server that the tables came from.
     pub version: String,
-    /// See [`EndpointFacts::schema`].
+    /// The default schema of the archived database; see [`EndpointFacts::schema`].
     pub schema: Option<String>,
-    /// See [`Named`]; empty before one is chosen.
+    /// The backup, in the text form of [`Named`]; empty until one is chosen.
     pub backup: &'a str,
 }
 
-/// What a plan has added to the URL.
+/// Parses the fragment that planning added to an archive URL.
 pub fn planned(url: &str) -> Option<Planned<'_>> {
     let (_, added) = url.split_once('#').filter(|_| is_archive(url))?;
     let (server, backup) = added.split_once('/')?;
@@ -57,7 +58,8 @@ pub fn planned(url: &str) -> Option<Planned<'_>> {
     })
 }
 
-/// The URL with what a plan knows of this end.
+/// Appends the engine, version, schema and backup in `facts` to an archive URL. Other URLs are
+/// returned unchanged.
 pub fn as_planned(url: &str, facts: &EndpointFacts) -> String {
     let Some(backup) = &facts.archive else {
         return url.to_owned();
@@ -67,7 +69,7 @@ pub fn as_planned(url: &str, facts: &EndpointFacts) -> String {
     with(url, facts.engine, &known.join(":"), backup)
 }
 
-/// The URL of an archive that takes tables of `engine`.
+/// Returns the URL of an archive that will receive tables of `engine`.
 pub fn taking(url: &str, engine: Engine) -> String {
     with(url, engine, "", "")
 }

@@ -1,5 +1,6 @@
-//! As of when an archive is read. Whoever asks says it in the URL, `?to-time=…` or `?to-position=…`; a plan
-//! names the backup in which that lies, and how many of its transactions come before it.
+//! Recovery targets for point-in-time restore. The user specifies one in the archive URL with
+//! `?to-time=…` or `?to-position=…`. The plan resolves it to a backup and a number of transactions
+//! within that backup.
 
 use std::fmt;
 
@@ -13,17 +14,17 @@ use crate::id::Millis;
 const TIME: &str = "to-time";
 const POSITION: &str = "to-position";
 
-/// What is asked for.
+/// The point up to which an archive is restored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Until {
-    /// All that was committed by then.
+    /// Restore all transactions committed up to this time.
     Time(Moment),
-    /// All up to here, as the source's server calls it.
+    /// Restore up to this change log position, in the source server's notation.
     Position(String),
 }
 
 impl Until {
-    /// The URL of an archive that is read as of then.
+    /// Returns `url` with this recovery target added as an option.
     pub fn add_to(&self, url: &str) -> String {
         let joint = if url.contains('?') { '&' } else { '?' };
         let (name, value) = match self {
@@ -33,7 +34,7 @@ impl Until {
         format!("{url}{joint}{name}={}", encoded(&value))
     }
 
-    /// The URL without it, and what it said.
+    /// Splits `url` into the URL without a recovery target and the target, if any.
     pub fn take_from(url: &str) -> Result<(String, Option<Until>), String> {
         let Some((place, options)) = url.split_once('?') else {
             return Ok((url.to_owned(), None));
@@ -72,7 +73,7 @@ impl fmt::Display for Until {
     }
 }
 
-/// A time as people write it: RFC 3339, or by the clocks of `zone` where it names none.
+/// Parses an RFC 3339 timestamp, or a local time in `zone` if the text has no offset.
 pub fn time(text: &str, zone: &str) -> Result<Moment, String> {
     let exact = text.replacen(' ', "T", 1).parse::<Timestamp>();
     let at = match exact {
@@ -90,19 +91,20 @@ pub fn time(text: &str, zone: &str) -> Result<Moment, String> {
     Ok(Moment(Millis(ms)))
 }
 
-/// A backup as a plan names it: as a whole, or `NAME@12@2026-12-18T17:00:00.000Z`.
+/// A plan's reference to a backup: `NAME` for all of it, or `NAME@12@2026-12-18T17:00:00.000Z` for
+/// its first 12 transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Named<'a> {
     pub backup: &'a str,
     pub part: Option<Part<'a>>,
 }
 
-/// Of an incremental backup, all that a chain ends with.
+/// The leading transactions of the last incremental backup in a point-in-time restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Part<'a> {
-    /// Its first ones.
+    /// Number of transactions to restore from the start of the backup.
     pub transactions: u64,
-    /// As of when the source is then, for people.
+    /// The resulting recovery point, for display.
     pub at: &'a str,
 }
 
@@ -127,7 +129,7 @@ impl fmt::Display for Named<'_> {
     }
 }
 
-/// What people are told of a backup that a plan names.
+/// Formats a plan's backup reference for display.
 pub fn shown(named: &str) -> String {
     let named = Named::parse(named);
     match named.part {

@@ -1,5 +1,5 @@
-//! Whether a default is a value of the target's type. SQLite takes any default for any column, and PostgreSQL keeps one
-//! as it was written, to be converted for each row.
+//! Checks whether a literal default is valid for the target column's type. SQLite accepts any
+//! default for any column, and PostgreSQL stores a default as written and converts it for each row.
 
 use core::net::IpAddr;
 
@@ -8,7 +8,9 @@ use crate::engine::Facts;
 use crate::json;
 use crate::schema::CanonicalType;
 
-/// The value in words that the target takes; None = it is none of that type.
+/// Returns the literal in a form that the target accepts, or `None` if it is not a valid value of
+/// the type. The source may never have checked this: SQLite accepts any default, and PostgreSQL
+/// converts it only for each row.
 pub fn of(text: &str, canonical: &CanonicalType, to: &Facts) -> Option<String> {
     use CanonicalType as T;
     let within = |(least, most): (i128, i128)| {
@@ -47,7 +49,7 @@ pub fn of(text: &str, canonical: &CanonicalType, to: &Facts) -> Option<String> {
     fits.then(|| text.to_owned())
 }
 
-/// Rails wrote `'t'` and `'f'` into SQLite.
+/// Converts a Boolean literal to `1` or `0`. Accepts `'t'` and `'f'`, which Rails used in SQLite.
 fn truth(text: &str) -> Option<String> {
     match text.to_ascii_lowercase().as_str() {
         "1" | "t" | "true" => Some("1".to_owned()),
@@ -56,19 +58,19 @@ fn truth(text: &str) -> Option<String> {
     }
 }
 
-/// A number without its exponent.
+/// Returns a number in plain decimal notation, without an exponent.
 fn plain(text: &str) -> Vec<u8> {
     expanded(text.as_bytes()).unwrap_or_else(|| text.into())
 }
 
-/// Of `7`, `7.0` or `7e0`.
+/// Parses an integer written as `7`, `7.0` or `7e0`.
 fn whole(text: &str) -> Option<i128> {
     let plain = plain(text);
     let number = std::str::from_utf8(strip_fraction(&plain)).ok()?;
     number.parse().ok()
 }
 
-/// A day, and where the type has one its time, which may say that it is of UTC.
+/// Normalizes a date or timestamp literal. A UTC suffix is accepted and removed.
 fn moment(text: &str, canonical: &CanonicalType) -> Option<String> {
     let (day, time) = text.split_once([' ', 'T']).unwrap_or((text, "00:00:00"));
     let zones = ["Z", "+00", "+00:00"].into_iter();
@@ -81,7 +83,7 @@ fn moment(text: &str, canonical: &CanonicalType) -> Option<String> {
     })
 }
 
-/// `H:MM`, with seconds or without.
+/// Returns whether `text` has the form `H:MM`, optionally with seconds.
 fn is_time(text: &str) -> bool {
     let Some((hours, rest)) = text.split_once(':') else {
         return false;

@@ -1,6 +1,6 @@
-//! Between MariaDB and MySQL: one engine, so that values travel in their own form, but types,
-//! collations and clauses that one of them lacks. A table is made anew from its columns; what can't
-//! be said in the other's language is a note.
+//! Translates table definitions between MariaDB and MySQL. Values are transferred in native form,
+//! but each flavor lacks some types, collations and clauses of the other. Tables are rebuilt from
+//! their column metadata, and anything unsupported is reported in a note.
 
 mod defaults;
 pub mod definition;
@@ -13,18 +13,19 @@ use crate::schema::{
     CanonicalType, Column, EndpointFacts, Engine, Index, IndexColumn, TableSchema,
 };
 
-/// The longest DECIMAL fraction of MySQL; MariaDB has 38 digits.
+/// The maximum DECIMAL scale in MySQL. MariaDB allows 38.
 const MYSQL_SCALE_MAX: u16 = 30;
-/// The longest key of MySQL.
+/// The maximum index key length in MySQL.
 const MYSQL_KEY_BYTES: u32 = 3_072;
-/// SHA-256 in hexadecimal digits: what is shorter isn't hashed.
+/// Length of a hexadecimal SHA-256 hash. Key parts up to this length are not hashed.
 const HASH_BYTES: u32 = 64;
 /// Whether a server of this version is MariaDB.
 pub fn is_mariadb(version: &str) -> bool {
     version.contains("MariaDB")
 }
 
-/// Puts the tables into the target's language; if both ends speak one, only what has lost its definition.
+/// Translates tables to the target's flavor. If both flavors are the same, only adjusts the keys of
+/// tables without native DDL.
 pub fn translate(
     tables: &mut [TableSchema],
     source: &EndpointFacts,
@@ -40,7 +41,8 @@ pub fn translate(
         mapping.refuse_table(&table.full_name(), what);
     }
     if is_mariadb(&source.version) == to_mariadb {
-        // An archive finds changed rows by the key; it gives way when they are restored.
+        // An archive needs the primary key to identify changed rows, so the key is replaced only on
+        // restore.
         let made = tables.iter_mut().filter(|_| target.archive.is_none());
         return made.for_each(|table| key_anew(table, mapping));
     }
@@ -85,7 +87,8 @@ pub fn translate(
     }
 }
 
-/// `name` is its table's.
+/// Translates a column's type, default and collation to the target's flavor. `name` is the table
+/// name.
 fn translate_column(
     name: &str,
     column: &mut Column,
@@ -128,7 +131,8 @@ fn translate_column(
     }
 }
 
-/// MariaDB keeps a unique key of any length by a hash of its own; MySQL can be told to do the same.
+/// Converts unique keys that are too long for MySQL to functional indexes on hashes. MariaDB hashes
+/// such keys implicitly.
 fn hash_long_keys(table: &mut TableSchema, target: &EndpointFacts, mapping: &mut Mapping) {
     let name = table.full_name();
     let TableSchema {
@@ -159,7 +163,7 @@ fn hash_long_keys(table: &mut TableSchema, target: &EndpointFacts, mapping: &mut
             match (bytes, is_binary) {
                 (Some(bytes), _) if *bytes <= HASH_BYTES => quoted(&part.name),
                 (_, true) => format!("(sha2({}, 256))", quoted(&part.name)),
-                // What the collation takes for equal has one weight.
+                // Strings that are equal under the collation have the same weight string.
                 (_, false) => format!("(sha2(weight_string({}), 256))", quoted(&part.name)),
             }
         });
@@ -173,7 +177,7 @@ fn hash_long_keys(table: &mut TableSchema, target: &EndpointFacts, mapping: &mut
     }
 }
 
-/// What a column takes of a key at most; None = there is no bound.
+/// Returns the maximum size of a column in an index key, or `None` if it is unbounded.
 fn key_bytes(column: &Column, prefix: Option<u32>) -> Option<u32> {
     let lower = column.native_type.to_ascii_lowercase();
     let width = match column.charset.as_deref() {
@@ -195,8 +199,8 @@ fn key_bytes(column: &Column, prefix: Option<u32>) -> Option<u32> {
     }
 }
 
-/// In a table that is made from its columns, the index [`PREFIXED_KEY`] takes the primary key's place, and a column that counts
-/// has an index.
+/// Adjusts the keys of a table that is created without native DDL: the [`PREFIXED_KEY`] index
+/// replaces the primary key, and the AUTO_INCREMENT column gets an index.
 fn key_anew(table: &mut TableSchema, mapping: &mut Mapping) {
     if table.native_ddl.is_some() {
         return;
@@ -220,7 +224,8 @@ fn is_row_time(column: &Column) -> bool {
     expression.is_some_and(|e| matches!(e.to_ascii_uppercase().as_str(), "ROW START" | "ROW END"))
 }
 
-/// Character set, collation and comment; the rest of a table's options is each server's own.
+/// Returns the target's table options. Only character set, collation and comment are migrated;
+/// other options are flavor-specific.
 fn options(table: &TableSchema, to_mariadb: bool, target: &EndpointFacts) -> String {
     let own = table.native_options.as_str();
     let comment_at = own.find(" COMMENT=").unwrap_or(own.len());
@@ -259,7 +264,7 @@ fn to_mysql_type(column: &mut Column) {
             let chars = precision + 3;
             ascii(column, format!("varchar({chars})"));
         }
-        // `blob /*M!100301 COMPRESSED*/`
+        // Remove a MariaDB-only comment, as in `blob /*M!100301 COMPRESSED*/`.
         (_, text) if text.contains(" /*m!") => {
             let end = text.find(" /*m!").unwrap_or(text.len());
             column.native_type.truncate(end);
@@ -287,14 +292,14 @@ fn at_least(facts: &EndpointFacts, major: u32, minor: u32) -> bool {
     version(&facts.version) >= (major, minor)
 }
 
-/// The first two numbers of a server's version.
+/// Parses the major and minor numbers of a server version.
 pub fn version(text: &str) -> (u32, u32) {
     let mut numbers = text.split(|c: char| !c.is_ascii_digit());
     let mut next = || numbers.next().and_then(|n| n.parse::<u32>().ok());
     (next().unwrap_or(0), next().unwrap_or(0))
 }
 
-/// The nearest collation the target has.
+/// Returns the closest collation that the target supports.
 fn collation_of(collation: &str, to_mariadb: bool, target: &EndpointFacts) -> String {
     let Some((charset, rest)) = collation.split_once('_') else {
         return collation.to_owned();
@@ -331,7 +336,8 @@ fn collation_of(collation: &str, to_mariadb: bool, target: &EndpointFacts) -> St
     }
 }
 
-/// Whether the target has such indexes: functional ones are MySQL's, those over periods MariaDB's.
+/// Returns whether the target flavor supports the index. Functional indexes exist only in MySQL,
+/// and indexes on periods only in MariaDB.
 fn is_known(index: &Index, to_mariadb: bool) -> bool {
     let native = index.native.as_deref().unwrap_or_default();
     let vector = native.starts_with("VECTOR");

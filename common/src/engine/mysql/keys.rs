@@ -1,5 +1,6 @@
-//! Indexes and foreign keys as InnoDB takes them. They are made after the rows, where a refusal comes too late, and a
-//! temporary table can't try a foreign key: what the server would refuse is made otherwise here, or named and left out.
+//! Adapts indexes and foreign keys to InnoDB's restrictions. They are created after the load, when
+//! an error is costly, and foreign keys cannot be tested on temporary tables. Anything that the
+//! server would reject is therefore adjusted during planning or omitted with a note.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,17 +8,18 @@ use crate::engine::Mapping;
 use crate::engine::keys::{not_made, type_name};
 use crate::schema::{CanonicalType, Column, ForeignKey, Index, IndexColumn, TableSchema};
 
-/// Of one table, with its primary key and those that foreign keys make.
+/// Maximum number of indexes per table, including the primary key and the implicit indexes of
+/// foreign keys.
 const INDEXES_MAX: usize = 64;
-/// Names of indexes that are the server's own, in lower case.
+/// Index names reserved by the server, in lower case.
 pub const RESERVED: [&str; 3] = ["primary", "gen_clust_index", "fts_doc_id_index"];
 
 fn parts_max(is_mariadb: bool) -> usize {
     if is_mariadb { 32 } else { 16 }
 }
 
-/// An index has each column once, and not too many. With its first ones alone it still finds the rows, but can't keep
-/// them unique.
+/// Removes duplicate columns from each index and enforces the column limit. An ordinary index is
+/// truncated; a unique or special index is omitted.
 pub fn fit_parts(table: &mut TableSchema, is_mariadb: bool, mapping: &mut Mapping) {
     let (name, most) = (table.full_name(), parts_max(is_mariadb));
     table.indexes.retain_mut(|index| {
@@ -37,7 +39,8 @@ pub fn fit_parts(table: &mut TableSchema, is_mariadb: bool, mapping: &mut Mappin
     });
 }
 
-/// MyISAM counts within the columns before; InnoDB wants an index that begins with the column.
+/// Adds an index that starts with the AUTO_INCREMENT column, if there is none. InnoDB requires one;
+/// MyISAM does not.
 pub fn index_counter(table: &mut TableSchema) {
     let counter = table.columns.iter().find(|column| column.auto_increment);
     let Some(name) = counter.map(|column| column.name.clone()) else {
@@ -60,7 +63,8 @@ pub fn index_counter(table: &mut TableSchema) {
     });
 }
 
-/// Foreign keys of another engine, whose tables and columns have the target's names.
+/// Adapts foreign keys from another engine. Tables and columns must already have their target
+/// names.
 pub fn from_abroad(tables: &mut [TableSchema], is_mariadb: bool, mapping: &mut Mapping) {
     keep_those(tables, is_mariadb, mapping, |key, _, parent| {
         if order_as_index(key, parent) {
@@ -75,7 +79,7 @@ pub fn from_abroad(tables: &mut [TableSchema], is_mariadb: bool, mapping: &mut M
     }
 }
 
-/// Foreign keys of MariaDB, which allows more than MySQL.
+/// Adapts foreign keys from MariaDB to MySQL, which is stricter.
 pub fn from_mariadb(tables: &mut [TableSchema], mapping: &mut Mapping) {
     keep_those(tables, false, mapping, |key, table, parent| {
         let mut pairs = key.columns.iter().zip(&key.references_columns);
@@ -86,8 +90,8 @@ pub fn from_mariadb(tables: &mut [TableSchema], mapping: &mut Mapping) {
     }
 }
 
-/// Leaves out the keys in whose way something is. `fit` is given each with its table and the one it refers to: it may
-/// change the key, or say what is in its way.
+/// Omits unsupported foreign keys with a note. `fit` receives each key with its child and parent
+/// table, and may adjust the key or return the reason to omit it.
 fn keep_those(
     tables: &mut [TableSchema],
     is_mariadb: bool,
@@ -117,7 +121,8 @@ fn keep_those(
     }
 }
 
-/// `is_own`: it refers to its own table.
+/// Returns the reason why InnoDB rejects a foreign key's column list, if it does. `is_own` is true
+/// for a self-referencing key.
 fn misformed(key: &ForeignKey, is_own: bool, is_mariadb: bool) -> Option<String> {
     let most = parts_max(is_mariadb);
     if key.columns.len() > most {
@@ -131,7 +136,7 @@ fn misformed(key: &ForeignKey, is_own: bool, is_mariadb: bool) -> Option<String>
     }
 }
 
-/// The columns of each index, as far as it has their whole values.
+/// Returns the columns of the primary key and of each index, up to the first prefixed column.
 fn whole_columns(table: &TableSchema) -> impl Iterator<Item = Vec<&String>> {
     let of_indexes = table.indexes.iter().map(|index| {
         let whole = index.columns.iter().take_while(|one| one.prefix.is_none());
@@ -145,7 +150,8 @@ fn has_index(table: &TableSchema, columns: &[String]) -> bool {
     whole_columns(table).any(|index| index.starts_with(&wanted))
 }
 
-/// Elsewhere the columns that are referred to may be in any order. False: no index begins with them.
+/// Reorders a foreign key's columns to match an index of the parent, which other engines do not
+/// require. Returns false if no index starts with the referenced columns.
 fn order_as_index(key: &mut ForeignKey, parent: &TableSchema) -> bool {
     if has_index(parent, &key.references_columns) {
         return true;
@@ -164,7 +170,8 @@ fn order_as_index(key: &mut ForeignKey, parent: &TableSchema) -> bool {
     true
 }
 
-/// A foreign key without an index makes one of its own name.
+/// Renames foreign keys whose implicit index, which takes the key's name, would collide with an
+/// existing index.
 fn name_apart(table: &mut TableSchema) {
     for at in 0..table.foreign_keys.len() {
         let key = &table.foreign_keys[at];
@@ -174,7 +181,7 @@ fn name_apart(table: &mut TableSchema) {
     }
 }
 
-/// The name itself, or with a number, so that no index of the table has it.
+/// Returns `name`, with a numeric suffix if it is reserved or used by an index of the table.
 fn free_name(table: &TableSchema, name: &str) -> String {
     let is_free = |name: &String| {
         let lower = name.to_lowercase();
@@ -187,7 +194,7 @@ fn free_name(table: &TableSchema, name: &str) -> String {
     names.find(is_free).unwrap_or_default()
 }
 
-/// The last of those that only find rows give way.
+/// Omits non-unique indexes, last first, until the table is within the index limit.
 fn limit_indexes(table: &mut TableSchema, mapping: &mut Mapping) {
     let count = |table: &TableSchema| {
         let keys = table.foreign_keys.iter().map(|key| &key.columns);
@@ -214,7 +221,7 @@ fn limit_indexes(table: &mut TableSchema, mapping: &mut Mapping) {
     }
 }
 
-/// Why MySQL doesn't let `one` refer to `two`.
+/// Returns the reason why MySQL does not allow column `one` to reference column `two`, if any.
 fn obstacle(one: &Column, two: &Column) -> Option<String> {
     let is_virtual = |column: &&Column| column.generated.as_ref().is_some_and(|one| !one.stored);
     if let Some(column) = [one, two].into_iter().find(is_virtual) {
@@ -233,7 +240,8 @@ fn obstacle(one: &Column, two: &Column) -> Option<String> {
     differ.then(|| format!("columns {one} and {two} have types that MySQL does not allow together in a foreign key"))
 }
 
-/// MySQL lets no foreign key change a column that a stored one is generated from.
+/// Replaces cascading actions with NO ACTION on the base columns of stored generated columns, as
+/// MySQL requires.
 fn spare_stored(table: &mut TableSchema, mapping: &mut Mapping) {
     let name = table.full_name();
     let TableSchema {
@@ -263,10 +271,12 @@ fn spare_stored(table: &mut TableSchema, mapping: &mut Mapping) {
     }
 }
 
-/// A stored column that is generated from `base`, also by way of virtual ones. The server quotes every name.
+/// Finds a stored generated column that depends on `base`, directly or through virtual columns.
+/// Relies on the server quoting all identifiers.
 fn stored_from<'a>(columns: &'a [Column], base: &str) -> Option<&'a Column> {
     let mut bases = vec![base];
-    // A column is generated from those before it, or from plain ones.
+    // One pass suffices: an expression can reference only ordinary columns and earlier generated
+    // columns.
     columns.iter().find(|column| {
         let Some(generated) = &column.generated else {
             return false;

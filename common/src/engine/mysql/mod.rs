@@ -1,4 +1,4 @@
-//! MySQL and MariaDB: one dialect, of which each has types and collations of its own.
+//! The dialect of MySQL and MariaDB. The two flavors differ in some types and collations.
 
 mod family;
 mod keys;
@@ -56,7 +56,7 @@ const FACTS: Facts = Facts {
         fold: Fold::Unicode,
         folds_tables: false,
         longest: Longest::Chars(64),
-        // Identifiers are utf8mb3 there.
+        // MySQL stores identifiers as utf8mb3.
         is_narrow: true,
         may_be_empty: false,
         columns_max: 1_017,
@@ -105,7 +105,7 @@ impl Dialect for Mysql {
     }
 
     fn shared_names(&self, table: &TableSchema, version: &str) -> Vec<(&'static str, String)> {
-        // Since 12.1 MariaDB's are a table's own.
+        // Since MariaDB 12.1, foreign key names need only be unique per table.
         if is_mariadb(version) && family::version(version) >= (12, 1) {
             return Vec::new();
         }
@@ -148,10 +148,10 @@ impl Dialect for Mysql {
         match loss {
             Loss::NegativeZero => matches!(held, T::Float32 | T::Float64),
             Loss::NulInText => matches!(held, T::Text { .. }),
-            // It keeps the empty text in place of a value that was none of the list's.
+            // MySQL stores an invalid ENUM value as the empty string.
             Loss::NotAMember => matches!(held, T::Enum { .. }),
             Loss::ZeroDate => held.is_dated(),
-            // Hours go up to 838.
+            // TIME values range up to 838 hours.
             Loss::NumberRange => matches!(held, T::Time { .. }),
             _ => false,
         }
@@ -217,7 +217,8 @@ impl Dialect for Mysql {
         family::translate(tables, source, target, mapping);
     }
 
-    /// On lines of their own; a comment is on the first.
+    /// The partitioning clause starts on its own line. The first line is skipped because it may
+    /// contain the table comment.
     fn partitions_in(&self, options: &str) -> Option<usize> {
         let second = options.find('\n')?;
         let at = second + options[second..].find("PARTITION BY")?;
@@ -256,7 +257,8 @@ impl Dialect for Mysql {
             && !native.contains("binary")
     }
 
-    /// A collation's character set is named beside it or not, by how the column was declared.
+    /// The server prints CHARACTER SET before COLLATE only for some column declarations, so it is
+    /// ignored.
     fn needless_words(&self, words: &[&str]) -> usize {
         match words {
             ["CHARACTER", "SET", _, "COLLATE", ..] => 3,
@@ -264,7 +266,8 @@ impl Dialect for Mysql {
         }
     }
 
-    /// MySQL names a character set's usual collation, or doesn't, by how a column or table came to be.
+    /// MySQL prints or omits a character set's default collation depending on how the column or
+    /// table was created.
     fn settled(&self, mut text: String) -> String {
         for (charset, usual) in [
             ("utf8mb3", "general_ci"),
@@ -283,7 +286,7 @@ impl Dialect for Mysql {
         text
     }
 
-    /// ENUM and SET name their values, with whatever letters.
+    /// True for native ENUM and SET types, whatever words their value lists contain.
     fn lists_values(&self, column: &Column) -> bool {
         matches!(
             column.canonical,
@@ -291,7 +294,7 @@ impl Dialect for Mysql {
         ) && !is_texty(column.native_type.split('(').next().unwrap_or_default())
     }
 
-    /// The older collations do, and `_bin` ones too.
+    /// All collations are PAD SPACE, including `_bin`, except the `nopad` and `0900` ones.
     fn pads(&self, column: &Column) -> bool {
         let collation = column.collation.clone().unwrap_or_default().to_lowercase();
         collation.contains('_') && !collation.contains("nopad") && !collation.contains("0900")
@@ -325,7 +328,7 @@ impl Dialect for Mysql {
         true
     }
 
-    /// Of decimals even the digits must be the same.
+    /// DECIMAL columns must also have the same precision and scale.
     fn refers(&self, one: &Column, two: &Column) -> bool {
         let kind = |column: &Column| match type_name(column).as_str() {
             "varchar" | "char" | "text" | "longtext" => "text".to_owned(),
@@ -342,7 +345,7 @@ impl Dialect for Mysql {
         canonical: &CanonicalType,
         version: &str,
     ) -> Option<&'static str> {
-        // An older one takes no function as a default.
+        // MySQL 5 does not allow function calls as defaults.
         if version.starts_with("5.") {
             return None;
         }
@@ -361,7 +364,7 @@ impl Dialect for Mysql {
         }
     }
 
-    /// The server's word is about InnoDB alone.
+    /// Write detection covers only InnoDB tables.
     fn marks(&self, table: &TableSchema) -> bool {
         !table.non_transactional
     }

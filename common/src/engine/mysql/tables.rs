@@ -1,5 +1,5 @@
-//! Tables for MySQL and MariaDB, from any other engine. Text gets a collation that keeps every two
-//! different texts different.
+//! Maps tables from other engines to MySQL and MariaDB. Text columns get a binary NO PAD collation,
+//! so that distinct strings stay distinct.
 
 use std::collections::BTreeSet;
 
@@ -10,25 +10,27 @@ use crate::schema::{
     CanonicalType, Column, ColumnDefault, Engine, Index, IndexColumn, TableSchema,
 };
 
-/// Bytes of one InnoDB key, and of a character of utf8mb4.
+/// Maximum length of an InnoDB index key.
 const KEY_BYTES_MAX: u32 = 3_072;
 const CHAR_BYTES: u32 = 4;
-/// The longest VARCHAR that leaves room for others in a row of 65,535 bytes; longer ones are TEXT.
+/// The longest VARCHAR that leaves space for other columns in a 65,535-byte row. Longer columns
+/// become LONGTEXT.
 const VARCHAR_MAX: u32 = 4_096;
-/// A row's limit is 65,535, of which some is for lengths and NULL flags.
+/// Usable row size. The limit of 65,535 bytes also includes length prefixes and NULL flags.
 const ROW_BYTES_MAX: u32 = 60_000;
-/// What of a row stays in its page is 8,126 bytes at most, with a header and NULL flags.
+/// Usable in-page row size. The limit of 8,126 bytes also includes the row header and NULL flags.
 const PAGE_BYTES_MAX: u32 = 8_050;
-/// Of a value that may be longer than 255 bytes, and so lie elsewhere, by MariaDB's count.
+/// In-page size, as MariaDB counts it, of a value that can exceed 255 bytes and so be stored
+/// off-page.
 const POINTER_BYTES: u32 = 21;
-/// MySQL's limits for the values of an ENUM, and for its number of values within a row's header.
+/// Maximum length of an ENUM value in MySQL. The next constant limits the number of values.
 const ENUM_CHARS_MAX: usize = 255;
 const ENUM_VALUES_MAX: usize = 3_000;
-/// The largest DECIMAL.
+/// Maximum precision of a DECIMAL.
 const DECIMAL_DIGITS: u16 = 65;
 const DECIMAL_SCALE: u16 = 30;
 
-/// Keys, defaults and collations of the tables whose columns are made.
+/// Adapts keys, defaults and collations after the column types have been mapped.
 pub fn finish(
     sources: &[&TableSchema],
     tables: &mut [TableSchema],
@@ -45,7 +47,7 @@ pub fn finish(
         map_indexes(source, table, ends, mapping);
         keys::not_null_keys(source, table, ends, mapping);
         for column in &mut table.columns {
-            // The source numbers such rows by itself, declared so or not.
+            // A rowid alias auto-increments on the source even without AUTOINCREMENT.
             column.auto_increment |= ends.from.dialect().is_row_number(source, &column.name);
         }
         counting(table, mapping);
@@ -60,7 +62,8 @@ pub fn finish(
             row_bytes,
             ROW_BYTES_MAX,
         );
-        // MySQL counts a short text as it does a long one.
+        // MySQL counts short and long strings alike toward the page limit, so converting them helps
+        // only on MariaDB.
         if is_mariadb(ends.version) {
             fit_row(
                 source,
@@ -87,7 +90,7 @@ pub fn finish(
     name_foreign_keys(tables);
 }
 
-/// The charset and collation of whatever is text there.
+/// Sets the character set and collation of a text, ENUM or SET column.
 fn set_charset(column: &mut Column, collation: &str) {
     let native = column.native_type.to_ascii_lowercase();
     let word = native.split('(').next().unwrap_or_default().trim();
@@ -109,7 +112,7 @@ fn set_charset(column: &mut Column, collation: &str) {
         _ => ("utf8mb4", collation),
     };
     let own = column.collation.get_or_insert_with(|| collation.to_owned());
-    // A cast may name its own collation, and with it its charset.
+    // A cast may specify a collation, which also determines the character set.
     let of_collation = own.split('_').next().unwrap_or_default();
     column.charset = Some(match of_collation {
         "" | "binary" => charset.to_owned(),
@@ -117,7 +120,8 @@ fn set_charset(column: &mut Column, collation: &str) {
     });
 }
 
-/// One whole number counts up, and only at the beginning of a key.
+/// Keeps AUTO_INCREMENT on at most one column, which must be an integer and the first column of an
+/// index.
 fn counting(table: &mut TableSchema, mapping: &mut Mapping) {
     let mut first: BTreeSet<String> = table.primary_key.first().cloned().into_iter().collect();
     let parts = table
@@ -148,7 +152,8 @@ fn counting(table: &mut TableSchema, mapping: &mut Mapping) {
     }
 }
 
-/// Names of foreign keys are one space in a database of MySQL; elsewhere each table has its own.
+/// Renames duplicate foreign keys. MySQL requires their names to be unique per database, other
+/// engines only per table.
 fn name_foreign_keys(tables: &mut [TableSchema]) {
     let mut seen = BTreeSet::new();
     for table in tables {
@@ -164,7 +169,7 @@ fn name_foreign_keys(tables: &mut [TableSchema]) {
     }
 }
 
-/// What a column of fixed width takes of a key or row at most.
+/// Returns an upper bound for the size of a fixed-width column in a key or row.
 fn fixed_bytes(canonical: &CanonicalType) -> u32 {
     match canonical {
         CanonicalType::Decimal { .. } | CanonicalType::Numeric => 30,
@@ -174,8 +179,8 @@ fn fixed_bytes(canonical: &CanonicalType) -> u32 {
     }
 }
 
-/// Characters a key column of `table` may have so that every key it is in fits; None = it is in
-/// none whose columns must be whole.
+/// Returns the maximum length in characters at which the column fits all its primary, unique and
+/// foreign keys, or `None` if it belongs to none.
 fn key_chars(table: &TableSchema, referring: &[&TableSchema], column: &str) -> Option<u32> {
     let mut keys: Vec<Vec<&str>> = vec![table.primary_key.iter().map(String::as_str).collect()];
     for index in table.indexes.iter().filter(|index| index.unique) {
@@ -190,7 +195,7 @@ fn key_chars(table: &TableSchema, referring: &[&TableSchema], column: &str) -> O
     for key in &table.foreign_keys {
         keys.push(key.columns.iter().map(String::as_str).collect());
     }
-    // What others refer to must be of one kind with what refers to it.
+    // A referenced column must have the same kind of type as the referencing column.
     for key in referring.iter().flat_map(|table| &table.foreign_keys) {
         if key.references_table.eq_ignore_ascii_case(&table.name) {
             keys.push(key.references_columns.iter().map(String::as_str).collect());
@@ -219,7 +224,7 @@ fn has_length(column: &Column) -> bool {
     )
 }
 
-/// The type of a column; None = there is none.
+/// Chooses the canonical and MySQL type for a column, or returns `None` if no type fits.
 pub fn column(
     table: &TableSchema,
     referring: &[&TableSchema],
@@ -252,17 +257,17 @@ pub fn column(
         CanonicalType::Bytes { max_len } => bytes(max_len, key_chars.map(|n| n * CHAR_BYTES)),
         CanonicalType::Date => (same, "DATE".into()),
         CanonicalType::Time { fraction } => (same, format!("TIME({fraction})")),
-        // Not TIMESTAMP: it ends in 2038, and a session's time zone would matter.
+        // TIMESTAMP is avoided because it ends in 2038 and depends on the session time zone.
         CanonicalType::DateTime { fraction } | CanonicalType::Timestamp { fraction } => (
             CanonicalType::DateTime { fraction },
             format!("DATETIME({fraction})"),
         ),
         CanonicalType::Year => (same, "YEAR".into()),
-        // MySQL's JSON reorders keys and rounds numbers; the document is kept as it is.
+        // MySQL's JSON type reorders keys and rounds numbers, whereas text preserves the document.
         CanonicalType::Json => text(None, key_chars),
         CanonicalType::Bit { width } => (same, format!("BIT({width})")),
-        // MariaDB has the type since 10.7.
-        // Not MariaDB's UUID: it takes some values for others' swapped spelling, and refuses them.
+        // MariaDB's UUID type (since 10.7) is avoided because it rejects some values that it
+        // mistakes for its internal byte order.
         CanonicalType::Uuid => (same, "CHAR(36)".into()),
         CanonicalType::Inet => (same, "VARCHAR(49)".into()),
         CanonicalType::Enum { values } => match enumeration(&values) {
@@ -290,10 +295,10 @@ fn int(column: &Column, bits: u8, unsigned: bool) -> (CanonicalType, String) {
     (column.canonical.clone(), native)
 }
 
-/// ENUM of these values; None = MySQL's can't tell them apart, or has no room for them.
+/// Returns an ENUM type with these values, or `None` if MySQL cannot represent all of them.
 fn enumeration(values: &[String]) -> Option<String> {
     let fits = |value: &String| {
-        // MySQL cuts blanks off, and sees its own escapes.
+        // MySQL strips trailing spaces from ENUM values and does not preserve NUL.
         !value.ends_with(' ') && !value.contains('\0') && value.chars().count() <= ENUM_CHARS_MAX
     };
     let unique: BTreeSet<&String> = values.iter().collect();
@@ -331,7 +336,8 @@ fn bytes(max: Option<u32>, key_bytes: Option<u32>) -> (CanonicalType, String) {
     (CanonicalType::Bytes { max_len: max }, native)
 }
 
-/// What a column takes of a row at most; TEXT and BLOB lie apart.
+/// Returns a column's maximum contribution to the row size. TEXT and BLOB values are stored
+/// separately and count as zero.
 fn row_bytes(column: &Column) -> u32 {
     match column.canonical {
         CanonicalType::Text { max_chars } => max_chars.unwrap_or(0) * CHAR_BYTES,
@@ -340,7 +346,7 @@ fn row_bytes(column: &Column) -> u32 {
     }
 }
 
-/// The same of the row's page.
+/// Returns a column's maximum contribution to the in-page row size.
 fn page_bytes(column: &Column) -> u32 {
     match (&column.canonical, row_bytes(column)) {
         (CanonicalType::Bool, _) => 1,
@@ -351,7 +357,7 @@ fn page_bytes(column: &Column) -> u32 {
     }
 }
 
-/// Declared lengths that together are more than `most` bytes make the longest columns TEXT; those in keys stay.
+/// Converts the longest non-key columns to LONGTEXT or LONGBLOB until the row fits in `most` bytes.
 fn fit_row(
     source: &TableSchema,
     referring: &[&TableSchema],
@@ -405,7 +411,7 @@ fn map_indexes(
     }
 }
 
-/// A secondary index on a column that is too long for a key takes its beginning.
+/// Converts non-unique indexes that exceed the key length limit to prefix indexes.
 fn prefix_long_columns(table: &mut TableSchema) {
     let columns = table.columns.clone();
     for index in &mut table.indexes {
@@ -425,7 +431,7 @@ fn prefix_long_columns(table: &mut TableSchema) {
     }
 }
 
-/// Bytes of a whole column in a key; None = it has no bound.
+/// Returns the size of a full column in an index key, or `None` if it is unbounded.
 fn key_bytes(columns: &[Column], part: &IndexColumn) -> Option<u32> {
     let column = columns.iter().find(|column| column.name == part.name)?;
     match &column.canonical {

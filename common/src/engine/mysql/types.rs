@@ -1,4 +1,4 @@
-//! Types of MySQL and MariaDB: how they are spelled, and what they hold.
+//! The data types of MySQL and MariaDB and their canonical types.
 
 use crate::engine::catalogue::{
     BYTES, Entries, TEXT, binary, chars, decimal, int, unsigned, values,
@@ -6,7 +6,7 @@ use crate::engine::catalogue::{
 use crate::engine::spelling::Spelled;
 use crate::schema::CanonicalType;
 
-/// What a type can hold.
+/// Returns the canonical type for a MySQL type name, or `None` if it is unknown.
 pub fn read(spelled: &Spelled) -> Option<CanonicalType> {
     let unsigned = spelled.tail.contains("unsigned") || spelled.head.ends_with(" unsigned");
     let int = |bits| CanonicalType::Int { bits, unsigned };
@@ -66,7 +66,7 @@ pub fn read(spelled: &Spelled) -> Option<CanonicalType> {
     })
 }
 
-/// Every type, related ones together.
+/// Lists every MySQL and MariaDB type, with related types adjacent.
 pub fn all() -> Entries {
     vec![
         ("tinyint", int(8)),

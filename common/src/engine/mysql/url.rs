@@ -1,8 +1,9 @@
-//! What options of other programs' URLs are to MySQL and MariaDB.
+//! Translates MySQL and MariaDB URL options of other drivers and frameworks into Sterna's options.
 
 use crate::engine::theirs::{Said, Theirs};
 
-/// To MariaDB Connector/J, `useSsl=true` means verified TLS, unless other options relax it.
+/// Rewrites the TLS options of a MariaDB Connector/J URL, in which `useSsl=true` means verified TLS
+/// unless other options relax it.
 pub fn jdbc_query(scheme: &str, query: &str) -> String {
     const SWITCHES: [&str; 3] = [
         "usessl",
@@ -64,7 +65,7 @@ pub fn option(option: &Theirs<'_>) -> Said {
         // MySQL Connector/J falls back to plaintext unless `requireSSL` is set too.
         "usessl" if on => Said::As("ssl-mode=PREFERRED".to_owned()),
         "usessl" | "ssl" if off => Said::As("ssl-mode=DISABLED".to_owned()),
-        // As Node's driver has it, and Prisma's.
+        // The forms used by the Node.js driver and by Prisma.
         "ssl" if lower.contains("rejectunauthorized") => Said::As(if lower.contains("false") {
             "ssl-mode=REQUIRED".to_owned()
         } else {

@@ -1,4 +1,4 @@
-//! Whose partitions tables are, by their definitions alone.
+//! Derives partition and inheritance relationships from the DDL of PostgreSQL tables.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use crate::engine::Kin;
 use crate::schema::{Member, TableSchema};
 use crate::sql::lexer::Syntax;
 
-/// See [`crate::engine::Dialect::parents`].
+/// Returns, for each table, the index of the table of which it is a table partition, if any.
 pub fn parents(tables: &[&TableSchema]) -> Vec<Option<usize>> {
     let members = { tables.iter().enumerate() }.filter(|(_, table)| table.member.is_some());
     let places: BTreeMap<&str, usize> = members
@@ -16,7 +16,7 @@ pub fn parents(tables: &[&TableSchema]) -> Vec<Option<usize>> {
     tables.iter().map(place).collect()
 }
 
-/// See [`crate::engine::Dialect::kin`].
+/// Extracts a table's name, inheritance parents and partition bounds from its DDL.
 pub fn kin(table: &TableSchema) -> Option<Kin<'_>> {
     Some(Kin {
         name: name(table)?,
@@ -32,13 +32,13 @@ fn inherited(definition: &str) -> Option<Vec<&str>> {
     Some(parents.into_iter().map(str::trim_start).collect())
 }
 
-/// What a table's definition calls it.
+/// Returns the table's name as written in its DDL.
 fn name(table: &TableSchema) -> Option<&str> {
     let (_, rest) = table.native_ddl.as_deref()?.split_once("TABLE ")?;
     Some(split_name(rest).0)
 }
 
-/// What a partition's definition calls the table that it is a part of, and its bounds.
+/// Returns the parent table and the bounds from a table partition's ATTACH PARTITION statement.
 fn attachment(table: &TableSchema) -> Option<(&str, &str)> {
     let is_leaf = table.member == Some(Member::Leaf);
     let definition = table.native_ddl.as_deref().filter(|_| is_leaf)?;
@@ -49,7 +49,7 @@ fn attachment(table: &TableSchema) -> Option<(&str, &str)> {
     })
 }
 
-/// The name that a text begins with, and the rest.
+/// Splits `text` into its leading, possibly quoted, name and the remainder.
 fn split_name(text: &str) -> (&str, &str) {
     text.split_at(Syntax::STANDARD.find(text, " ").unwrap_or(text.len()))
 }

@@ -1,4 +1,4 @@
-//! PostgreSQL.
+//! The PostgreSQL dialect: its capabilities, type rules and DDL handling.
 
 mod family;
 mod objects;
@@ -98,8 +98,8 @@ const FACTS: Facts = Facts {
     lists_lags: true,
 };
 
-/// Built-in types whose binary form is the same in every version. Not so for types of the user's:
-/// their numbers differ from database to database.
+/// Built-in types whose binary COPY format is the same in every version. User-defined types are
+/// excluded because their OIDs differ between databases.
 const BINARY: [&str; 18] = [
     "smallint",
     "integer",
@@ -127,7 +127,7 @@ impl Dialect for Postgres {
     }
 
     fn shared_names(&self, table: &TableSchema, _: &str) -> Vec<(&'static str, String)> {
-        // A primary key has a name only in the server's own statement; without one it gets one that is free.
+        // Only native DDL names the primary key; otherwise the server picks an unused name.
         let key = table.native_key.as_deref().and_then(|sql| {
             let (_, rest) = sql.split_once(" ADD CONSTRAINT ")?;
             let (name, _) = rest.split_once(" PRIMARY KEY")?;
@@ -147,13 +147,14 @@ impl Dialect for Postgres {
             .any(|token| token.is_word(&["deferrable"]))
     }
 
-    /// The product of two `smallint` is one too, or an error.
+    /// Widens small integers in arithmetic, because the product of two `smallint` values is a
+    /// `smallint` and can overflow.
     fn as_number(&self, column: &Column, is_computed: bool) -> Option<&'static str> {
         let is_narrow = matches!(column.canonical, CanonicalType::Int { bits: ..64, .. });
         (is_computed && is_narrow).then_some("bigint")
     }
 
-    /// The name of a NOT NULL, which is kept since 18.
+    /// Skips the name of a NOT NULL constraint, which PostgreSQL stores since version 18.
     fn needless_words(&self, words: &[&str]) -> usize {
         match words {
             ["CONSTRAINT", _, "NOT", ..] => 2,
@@ -192,7 +193,7 @@ impl Dialect for Postgres {
         use CanonicalType as T;
         let held = &column.canonical;
         match loss {
-            // A numeric may be NaN whatever its digits.
+            // A numeric of any precision can be NaN.
             Loss::NotANumber => matches!(
                 held,
                 T::Float32 | T::Float64 | T::Decimal { .. } | T::Numeric
@@ -211,7 +212,7 @@ impl Dialect for Postgres {
             Loss::NulInText => matches!(taken, T::Text { .. } | T::Enum { .. } | T::Set { .. }),
             Loss::NotAMember => matches!(taken, T::Enum { .. }),
             Loss::ZeroDate => taken.is_dated(),
-            // A `time` is one of a day, an interval isn't.
+            // `time` is limited to one day; `interval` is not.
             Loss::NumberRange => {
                 let native = column.native_type.to_ascii_lowercase();
                 matches!(taken, T::Time { .. }) && native.starts_with("time")
@@ -280,7 +281,8 @@ impl Dialect for Postgres {
         native.contains("citext") || column.collation.is_some()
     }
 
-    /// A text is ordered by a library of the machine, and its column's collation isn't known.
+    /// False for text, whose sort order depends on the host's collation library and on a column
+    /// collation that is unknown here.
     fn orders_alike(&self, column: &Column) -> bool {
         !matches!(
             column.canonical,
@@ -288,7 +290,7 @@ impl Dialect for Postgres {
         )
     }
 
-    /// Numbers of different types may, and texts.
+    /// Integer and decimal types are mutually compatible, as are the text types.
     fn refers(&self, one: &Column, two: &Column) -> bool {
         use CanonicalType as T;
         const TEXTS: [&str; 4] = ["text", "varchar", "character varying", "char"];
@@ -329,7 +331,7 @@ impl Dialect for Postgres {
         }
     }
 
-    /// The catalogue's reader lists columns only where they say everything.
+    /// The connector lists an index's columns only if they describe it fully.
     fn is_plain_index(&self, index: &Index) -> bool {
         !index.columns.is_empty()
     }
@@ -398,7 +400,7 @@ impl Dialect for Postgres {
     }
 
     fn is_binary(&self, column: &Column) -> bool {
-        // `timestamp(3) without time zone`
+        // Remove the type modifier, as in `timestamp(3) without time zone`.
         let declared = column.native_type.as_str();
         let bare = match declared.split_once('(') {
             Some((word, rest)) => {

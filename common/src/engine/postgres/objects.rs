@@ -1,11 +1,13 @@
-//! Routines and sequences that are changed where they are, by the texts that make them.
+//! Generates the statements that alter PostgreSQL routines and sequences in place.
 
 use crate::schema::SchemaObject;
 
-/// See [`crate::engine::Dialect::change`].
+/// Returns the statements that alter a routine or sequence from `before` to `now`, or `None` if it
+/// cannot be altered in place.
 pub fn change(before: &SchemaObject, now: &SchemaObject) -> Option<Vec<String>> {
     match now.kind.as_str() {
-        // Indexes and generated columns hold what an immutable one has answered.
+        // An immutable function cannot be replaced, because indexes and generated columns store its
+        // results.
         "function" | "procedure" if !is_immutable(before) => Some(now.statements.clone()),
         "sequence" => {
             let (_, rest) = now.statements.first()?.split_once("SEQUENCE ")?;
@@ -14,14 +16,15 @@ pub fn change(before: &SchemaObject, now: &SchemaObject) -> Option<Vec<String>> 
             } else {
                 " NO CYCLE"
             };
-            // Its value is set next, and the one that it has may be out of the new range.
+            // RESTART is needed because the current value may be outside the new range. The correct
+            // value is set afterwards.
             Some(vec![format!("ALTER SEQUENCE {rest}{cycle} RESTART")])
         }
         _ => None,
     }
 }
 
-/// The server begins a line of the head with that word.
+/// Returns whether a routine is IMMUTABLE. The server prints that keyword at the start of a line.
 fn is_immutable(routine: &SchemaObject) -> bool {
     let create = routine.statements.first();
     create.is_some_and(|create| create.contains("\n IMMUTABLE"))

@@ -1,5 +1,5 @@
-//! Definitions in the server's own words, for a target that calls some schemas otherwise. A schema stands before
-//! a dot, or after the word SCHEMA. What people wrote in the body of a function is theirs, and isn't touched.
+//! Renames schemas in native PostgreSQL DDL. A schema name is recognized before a dot or after the
+//! keyword SCHEMA. Function bodies are never modified.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +9,10 @@ use crate::engine::Renamed;
 use crate::schema::{SchemaObject, TableSchema};
 use crate::sql::lexer::Syntax;
 
-/// What a schema of the source is called at the target.
+/// Maps source schema names to target schema names.
 type Moves = BTreeMap<String, String>;
 
-/// Words after which a name with a dot in it is never a table's column.
+/// Keywords after which `a.b` means schema and object, never table and column.
 const BEFORE_A_SCHEMA: [&str; 19] = [
     "from",
     "join",
@@ -34,7 +34,7 @@ const BEFORE_A_SCHEMA: [&str; 19] = [
     "by",
     "exists",
 ];
-/// Words that the server quotes where they are names.
+/// Keywords that the server quotes when they are used as identifiers.
 const KEYWORDS: &str = " all analyse analyze and any array as asc asymmetric authorization between bigint binary bit \
     boolean both case cast char character check coalesce collate collation column concurrently constraint create \
     cross current_catalog current_date current_role current_schema current_time current_timestamp current_user dec \
@@ -49,7 +49,7 @@ const KEYWORDS: &str = " all analyse analyze and any array as asc asymmetric aut
     xmlelement xmlexists xmlforest xmlnamespaces xmlparse xmlpi xmlroot xmlserialize xmltable ";
 /// Functions whose first argument names a relation.
 const TAKE_A_NAME: [&str; 4] = ["setval", "nextval", "to_regclass", "to_regprocedure"];
-/// Types whose texts are names that may have a schema.
+/// Object identifier types, whose literals may be schema-qualified names.
 const ARE_NAMES: [&str; 8] = [
     "regclass",
     "regcollation",
@@ -61,7 +61,7 @@ const ARE_NAMES: [&str; 8] = [
     "regtype",
 ];
 
-/// A name as the catalogue has it.
+/// Removes the quotes from an identifier.
 fn plain(name: &str) -> String {
     if name.starts_with('"') {
         Syntax::STANDARD.unquote(name)
@@ -70,7 +70,8 @@ fn plain(name: &str) -> String {
     }
 }
 
-/// A name as the server writes it: texts of both ends are compared.
+/// Quotes an identifier only if the server would, because source and target DDL are later compared
+/// as text.
 fn spelled(name: &str) -> String {
     let begins = name.starts_with(|c: char| c.is_ascii_lowercase() || c == '_');
     let rest = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
@@ -82,11 +83,11 @@ fn spelled(name: &str) -> String {
     }
 }
 
-/// The text with the schemas' new names; None = it can't be told whether a name is a schema's or that of a
-/// table which is called the same.
+/// Returns the SQL with its schemas renamed, or `None` if a qualifier could be either a schema or a
+/// table of the same name.
 fn moved(text: &str, moves: &Moves) -> Option<String> {
     let tokens = tokens(text);
-    // Only a query calls tables by their names alone.
+    // Only queries use a bare table name as a qualifier.
     let asks = tokens.iter().any(|token| token.is_word(&["select"]));
     let sign = |at: Option<usize>, sign: &str| {
         at.and_then(|at| tokens.get(at)) == Some(&Token::Sign(sign))
@@ -137,7 +138,7 @@ fn moved(text: &str, moves: &Moves) -> Option<String> {
     Some(out)
 }
 
-/// The last token before that isn't blank.
+/// Returns the last non-whitespace token before `at`, with its index.
 fn before<'a>(tokens: &[Token<'a>], at: usize) -> Option<(usize, Token<'a>)> {
     let earlier = tokens[..at].iter().enumerate().rev();
     let mut said = earlier.filter(|(_, token)| !matches!(token, Token::Blank(_)));
@@ -148,7 +149,7 @@ fn follows(tokens: &[Token<'_>], at: usize, words: &[&str]) -> bool {
     before(tokens, at).is_some_and(|(_, token)| token.is_word(words))
 }
 
-/// `CREATE SCHEMA IF NOT EXISTS name`.
+/// Returns whether the token is the name in `CREATE SCHEMA IF NOT EXISTS name`.
 fn is_made(tokens: &[Token<'_>], at: usize) -> bool {
     let words = ["exists", "not", "if", "schema"];
     let mut place = at;
@@ -159,7 +160,7 @@ fn is_made(tokens: &[Token<'_>], at: usize) -> bool {
     })
 }
 
-/// `SET search_path TO a, 'b'`.
+/// Returns whether the token is a list element in `SET search_path TO a, 'b'`.
 fn is_in_path(tokens: &[Token<'_>], at: usize) -> bool {
     let mut place = at;
     while let Some((earlier, token)) = before(tokens, place) {
@@ -175,13 +176,14 @@ fn is_in_path(tokens: &[Token<'_>], at: usize) -> bool {
     false
 }
 
-/// `to_regnamespace('name')`.
+/// Returns whether the token is the argument of `to_regnamespace('name')`.
 fn names_schema(tokens: &[Token<'_>], at: usize) -> bool {
     let open = before(tokens, at).filter(|(_, token)| *token == Token::Sign("("));
     open.is_some_and(|(open, _)| follows(tokens, open, &["to_regnamespace"]))
 }
 
-/// A text that is the name of a schema: as it is in a path, as SQL for a function.
+/// Renames the schema in a string literal. If `is_sql`, the content is a possibly quoted
+/// identifier; otherwise it is a raw name, as in a search path.
 fn of_text(text: &str, moves: &Moves, is_sql: bool) -> String {
     let inner = Syntax::STANDARD.unquote(text);
     let name = if is_sql { plain(&inner) } else { inner.clone() };
@@ -191,7 +193,7 @@ fn of_text(text: &str, moves: &Moves, is_sql: bool) -> String {
     format!("'{}'", new.unwrap_or(inner).replace('\'', "''"))
 }
 
-/// `'name'::regclass`, `setval('name', …)`.
+/// Returns whether the literal names an object, as in `'name'::regclass` or `setval('name', …)`.
 fn names_relation(tokens: &[Token<'_>], at: usize) -> bool {
     let colons = tokens[at + 1..]
         .iter()
@@ -206,15 +208,15 @@ fn names_relation(tokens: &[Token<'_>], at: usize) -> bool {
     cast.is_some_and(|token| token.is_word(&ARE_NAMES)) || taken().is_some()
 }
 
-/// What stands there with a dot can't be a table and its column.
+/// Returns whether the qualifier at `at` must be a schema rather than a table.
 fn is_a_schema(tokens: &[Token<'_>], at: usize) -> bool {
     let after_words = before(tokens, at)
         .is_some_and(|(_, token)| token.is_word(&BEFORE_A_SCHEMA) || token == Token::Sign(":"));
     after_words || tokens.get(at + 3) == Some(&Token::Sign("("))
 }
 
-/// See [`crate::engine::Dialect::refuse_moves`]: definitions don't name the default schema, so it is another one by
-/// the URLs alone.
+/// Rejects a schema map between a default and a non-default schema. Native DDL omits the default
+/// schema, so only the URLs can change it.
 pub fn refuse(map: &[(String, String)], (source, target): (&str, &str)) -> Result<(), Failure> {
     for (from, to) in map {
         let (end, name) = match (from == source, to == target) {
@@ -232,7 +234,7 @@ pub fn refuse(map: &[(String, String)], (source, target): (&str, &str)) -> Resul
     Ok(())
 }
 
-/// See [`crate::engine::Dialect::rename_schemas`].
+/// Renames schemas in all native DDL of a table.
 pub fn of_table(table: &mut TableSchema, moves: &Moves) {
     let change = |text: &mut String| {
         if let Some(new) = moved(text, moves) {
@@ -242,7 +244,7 @@ pub fn of_table(table: &mut TableSchema, moves: &Moves) {
     each_text(table, change);
 }
 
-/// See [`crate::engine::Dialect::rename_object`].
+/// Renames schemas in the name and statements of a non-table object.
 pub fn of_object(object: &mut SchemaObject, moves: &Moves) -> Renamed {
     let SchemaObject {
         kind,
@@ -273,7 +275,7 @@ pub fn of_object(object: &mut SchemaObject, moves: &Moves) -> Renamed {
     }
 }
 
-/// Whether the text of a function has such a name.
+/// Returns whether a function body in the statement mentions a renamed schema.
 fn has_in_body(statement: &str, moves: &Moves) -> bool {
     let is_in = |body: &str| {
         tokens(body)
@@ -286,7 +288,7 @@ fn has_in_body(statement: &str, moves: &Moves) -> bool {
     })
 }
 
-/// See [`crate::engine::Dialect::rename_default`]: definitions name it in the paths of functions alone.
+/// Renames the default schema, which native DDL mentions only in the `search_path` of functions.
 pub fn of_default(object: &mut SchemaObject, moves: &Moves) -> Renamed {
     if moves.is_empty() {
         return Renamed::Whole;

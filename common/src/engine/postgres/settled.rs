@@ -1,15 +1,16 @@
-//! A server doesn't write every expression the same once it has read its own words: an application's
-//! `status IN ('a', 'b')` or `n BETWEEN 1 AND 5 AND …` has one text at the source, and another in its copy.
+//! Normalizes PostgreSQL expressions that change when they are printed, executed and printed again.
+//! For example, `status IN ('a', 'b')` and `n BETWEEN 1 AND 5 AND …` are printed differently on the
+//! source and on its copy.
 
 use super::words::{Token, tokens};
 
 const OPEN: Token<'_> = Token::Sign("(");
 const CLOSE: Token<'_> = Token::Sign(")");
 
-/// See [`crate::engine::Dialect::settled`].
+/// Rewrites DDL to the form that the server prints after executing it.
 pub fn text(text: &str) -> String {
     let mut all = tokens(text);
-    // From the end: what is within is settled before what is around it.
+    // Go backward, so that inner expressions are normalized before outer ones.
     for at in (0..all.len()).rev() {
         let rest = all.get(at..).unwrap_or_default();
         if let Some((length, new)) = cast_array(rest).or_else(|| first_operand(rest)) {
@@ -19,7 +20,8 @@ pub fn text(text: &str) -> String {
     all.into_iter().map(Token::written).collect()
 }
 
-/// `(ARRAY[a, b])::t[]` becomes `ARRAY[(a)::t, (b)::t]`: how many tokens go, and those that come.
+/// Rewrites `(ARRAY[a, b])::t[]` as `ARRAY[(a)::t, (b)::t]`. Returns the number of tokens to
+/// replace and their replacement.
 fn cast_array<'a>(all: &[Token<'a>]) -> Option<(usize, Vec<Token<'a>>)> {
     let [OPEN, Token::Name("ARRAY"), Token::Sign("["), ..] = all else {
         return None;
@@ -44,7 +46,7 @@ fn cast_array<'a>(all: &[Token<'a>]) -> Option<(usize, Vec<Token<'a>>)> {
     Some((all.len() - after.len() + named + 2, new))
 }
 
-/// `((a AND b) AND c` becomes `(a AND b AND c`; the same with OR.
+/// Rewrites `((a AND b) AND c` as `(a AND b AND c`, and likewise for OR.
 fn first_operand<'a>(all: &[Token<'a>]) -> Option<(usize, Vec<Token<'a>>)> {
     let [OPEN, OPEN, ..] = all else {
         return None;
@@ -55,7 +57,8 @@ fn first_operand<'a>(all: &[Token<'a>]) -> Option<(usize, Vec<Token<'a>>)> {
     is_alike.then(|| (end + 1, all[1..end].to_vec()))
 }
 
-/// Where the bracket at `start` is closed, and where tokens stand that are wanted and in no inner one.
+/// Returns the index of the bracket that closes the one at `start`, and the indexes of the matching
+/// tokens directly inside it.
 fn group(
     all: &[Token<'_>],
     start: usize,

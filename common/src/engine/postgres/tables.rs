@@ -1,6 +1,5 @@
-//! Tables for PostgreSQL, from any other engine. Names of types are PostgreSQL's own; whole numbers
-//! without sign take the next larger type, and what has no type of its own is text that holds every
-//! value.
+//! Maps tables from other engines to PostgreSQL. Unsigned integers get the next larger type, and
+//! types without an equivalent become text, which can store all their values.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +8,10 @@ use crate::schema::{CanonicalType, Column, ColumnDefault, Engine, Index, TableSc
 
 /// PostgreSQL's limit for `varchar(n)`.
 const VARCHAR_MAX: u32 = 10_485_760;
-/// Characters of a column that surely fit an entry of a B-tree (2,704 bytes).
+/// Column length, in characters, that always fits in a B-tree entry (2,704 bytes).
 const KEY_CHARS_MAX: u32 = 600;
 
-/// The type of a column; None = there is none.
+/// Chooses the canonical and PostgreSQL type for a column, or returns `None` if no type fits.
 pub fn column(column: &Column) -> Option<(CanonicalType, String)> {
     let int = |bits| CanonicalType::Int {
         bits,
@@ -29,7 +28,7 @@ pub fn column(column: &Column) -> Option<(CanonicalType, String)> {
             (..=8, _) | (9..=16, false) => (int(16), "smallint".into()),
             (9..=16, true) | (17..=24, _) | (25..=32, false) => (int(32), "integer".into()),
             (25..=32, true) | (33.., false) => (int(64), "bigint".into()),
-            // Only whole numbers count up by themselves, and none gets as far as its sign.
+            // Only integer types can auto-increment, and in practice a counter never reaches 2^63.
             (33.., true) if column.auto_increment => (int(64), "bigint".into()),
             (33.., true) => {
                 let canonical = CanonicalType::Decimal {
@@ -59,18 +58,18 @@ pub fn column(column: &Column) -> Option<(CanonicalType, String)> {
         CanonicalType::DateTime { fraction: f } => (same, fraction("timestamp", *f)),
         CanonicalType::Timestamp { fraction: f } => (same, fraction("timestamptz", *f)),
         CanonicalType::Year => (int(16), "smallint".into()),
-        // Not jsonb: it reorders keys and drops white space.
+        // jsonb is avoided because it reorders keys and drops white space.
         CanonicalType::Json => (same, "json".into()),
         CanonicalType::Uuid => (same, "uuid".into()),
         CanonicalType::Inet => (same, "inet".into()),
-        // The list stays in the canonical type: the table's definition makes a CHECK of it.
+        // The canonical type keeps the value list, from which the DDL generates a CHECK constraint.
         CanonicalType::Enum { .. } | CanonicalType::Set { .. } => (same, "text".into()),
         CanonicalType::Bit { width } => (same, format!("bit({width})")),
         CanonicalType::Any => return None,
     })
 }
 
-/// Keys, defaults and names of the tables whose columns are made.
+/// Adapts keys, defaults and names after the column types have been mapped.
 pub fn finish(
     sources: &[&TableSchema],
     tables: &mut [TableSchema],
@@ -93,7 +92,7 @@ pub fn finish(
     keys::map_foreign_keys(tables, Engine::Postgres, mapping);
 }
 
-/// Only whole numbers count up by themselves.
+/// Keeps auto-increment only on signed integer columns.
 fn counting(table: &str, column: &mut Column, mapping: &mut Mapping) {
     let counts = matches!(
         column.canonical,
@@ -115,7 +114,8 @@ fn counting(table: &str, column: &mut Column, mapping: &mut Mapping) {
     }
 }
 
-/// PostgreSQL has no prefix keys: a key on the whole column takes its place where that fits.
+/// Replaces prefix indexes, which PostgreSQL lacks, by full-column indexes. Omits those whose
+/// values could be too long.
 fn drop_long_prefixes(source: &TableSchema, table: &mut TableSchema, mapping: &mut Mapping) {
     let fits = |name: &str| match source.column(name).map(|column| &column.canonical) {
         Some(CanonicalType::Text { max_chars: length })
@@ -139,7 +139,8 @@ fn drop_long_prefixes(source: &TableSchema, table: &mut TableSchema, mapping: &m
     keys::drop_prefixes(source, table, mapping);
 }
 
-/// Indexes and tables of a schema share one space of names; elsewhere each table has its own.
+/// Makes index names unique per schema, because PostgreSQL keeps indexes and tables in one
+/// namespace.
 fn name_indexes(tables: &mut [TableSchema], mapping: &mut Mapping) {
     let mut uses: BTreeMap<(Option<String>, String), u32> = BTreeMap::new();
     for table in tables.iter() {
@@ -160,7 +161,7 @@ fn name_indexes(tables: &mut [TableSchema], mapping: &mut Mapping) {
             if free == before {
                 continue;
             }
-            // The longer name may be another index's.
+            // The new name may itself collide with another index.
             let mut more = 2;
             while uses.contains_key(&free) {
                 free.1 = format!("{}_{more}", index.name);

@@ -1,10 +1,10 @@
-//! Types of PostgreSQL: how they are spelled, and what they hold.
+//! The data types of PostgreSQL and their canonical types.
 
 use crate::engine::catalogue::{BYTES, Entries, TEXT, chars, decimal, int, unsigned, values};
 use crate::engine::spelling::Spelled;
 use crate::schema::CanonicalType;
 
-/// What a type can hold.
+/// Returns the canonical type for a PostgreSQL type name, or `None` if it is unknown.
 pub fn read(spelled: &Spelled) -> Option<CanonicalType> {
     let int = |bits| CanonicalType::Int {
         bits,
@@ -56,14 +56,14 @@ pub fn read(spelled: &Spelled) -> Option<CanonicalType> {
     })
 }
 
-/// Every type, related ones together.
+/// Lists every PostgreSQL type, with related types adjacent.
 pub fn all() -> Entries {
     let mut all = shared();
     all.extend(own());
     all
 }
 
-/// What other engines have too.
+/// Lists the types that have an equivalent in other engines.
 fn shared() -> Entries {
     vec![
         ("boolean", CanonicalType::Bool),
@@ -112,7 +112,7 @@ fn shared() -> Entries {
     ]
 }
 
-/// What only PostgreSQL has: read and written as its text.
+/// Lists the types specific to PostgreSQL, which are transferred in text format.
 fn own() -> Entries {
     vec![
         ("time with time zone", TEXT),

@@ -1,4 +1,4 @@
-//! What options of other programs' URLs are to PostgreSQL.
+//! Translates PostgreSQL URL options of other drivers and frameworks into Sterna's options.
 
 use crate::engine::theirs::{Said, Theirs};
 use crate::engine::url::{decoded, encoded};
@@ -17,13 +17,13 @@ pub fn option(option: &Theirs<'_>) -> Said {
         ("currentschema" | "searchpath" | "schemasearchpath", path) => first_schema(path),
         ("options", text) => {
             let text = decoded(text).replace('+', " ");
-            // Neon's name of its server, for clients that don't say it with TLS.
+            // Neon's endpoint id, which only clients without TLS SNI need.
             if text.starts_with("endpoint=") && !text.contains(' ') {
                 return Said::Nothing;
             }
             let path = { text.trim().strip_prefix("-c") }
                 .and_then(|rest| rest.trim_start().strip_prefix("search_path="));
-            // More than that would be more than a schema.
+            // A space means that further settings follow, which `schema=` cannot express.
             match path.filter(|path| !path.contains(' ')) {
                 Some(path) => first_schema(path),
                 None => Said::Ours,
@@ -37,7 +37,7 @@ pub fn option(option: &Theirs<'_>) -> Said {
     }
 }
 
-/// The first of a search path that is a schema's own name.
+/// Converts a search path to a `schema` option, using its first entry other than `$user`.
 fn first_schema(path: &str) -> Said {
     let path = decoded(path);
     let names = path.split(',').map(|name| name.trim().trim_matches('"'));

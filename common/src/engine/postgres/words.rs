@@ -1,15 +1,16 @@
-//! The words of definitions as a server writes them.
+//! Tokenizes PostgreSQL DDL as the server prints it, and reconciles differences in that output
+//! between versions.
 
 use crate::schema::{ColumnDefault, TableSchema};
 use crate::sql::lexer::{Syntax, TokenKind};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Token<'a> {
-    /// A word, or a name in double quotes.
+    /// A keyword or an identifier, with its double quotes if it has any.
     Name(&'a str),
-    /// A text in single quotes.
+    /// A string literal in single quotes.
     Text(&'a str),
-    /// A text between dollars: the body of a function.
+    /// A dollar-quoted string, such as a function body.
     Body(&'a str),
     Blank(&'a str),
     Sign(&'a str),
@@ -46,7 +47,7 @@ pub fn tokens(text: &str) -> Vec<Token<'_>> {
     tokens.collect()
 }
 
-/// Changes every text of a table's definition.
+/// Applies `change` to every SQL fragment of a table's definition.
 pub fn each_text(table: &mut TableSchema, change: impl Fn(&mut String) + Copy) {
     let natives = [&mut table.native_ddl, &mut table.native_key];
     natives.into_iter().flatten().for_each(change);
@@ -72,8 +73,8 @@ pub fn each_text(table: &mut TableSchema, change: impl Fn(&mut String) + Copy) {
     }
 }
 
-/// Quotes the name that PostgreSQL reserves since 16, where an older one wrote it bare: in a CHECK it would mean
-/// whoever is logged in. A server writes the keyword in capitals.
+/// Quotes the identifier `system_user`, which is reserved since PostgreSQL 16 and would otherwise
+/// mean the authenticated user. The server prints the keyword itself in upper case.
 pub fn quote_reserved(text: &mut String) {
     if text.contains("system_user") {
         let written = |token| match token {
@@ -84,8 +85,8 @@ pub fn quote_reserved(text: &mut String) {
     }
 }
 
-/// Whether `short` is `long` but for quotes, which each version puts around its own keywords, and for a table's name
-/// before its columns: since 16 a query of one table is written without.
+/// Returns whether `short` equals `long` except for version differences: the quoting of keywords,
+/// and table qualifiers, which PostgreSQL 16 and later omit in single-table queries.
 pub fn is_said_shorter(long: &str, short: &str) -> bool {
     let (long, short) = (bare(long), bare(short));
     let is_table = |name: Token<'_>| {
@@ -107,7 +108,7 @@ pub fn is_said_shorter(long: &str, short: &str) -> bool {
     }
 }
 
-/// Without blanks, and without quotes around names in small letters.
+/// Returns the tokens without white space and with lower-case identifiers unquoted.
 fn bare(text: &str) -> Vec<Token<'_>> {
     let is_small = |name: &&str| name.chars().all(|c| c.is_ascii_lowercase() || c == '_');
     let bare = |token| match token {

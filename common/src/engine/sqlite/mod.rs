@@ -1,4 +1,5 @@
-//! SQLite: a file with one writer, whose columns take values of any kind.
+//! The SQLite dialect. A database is a file with a single writer, and columns are dynamically
+//! typed.
 
 mod tables;
 mod types;
@@ -12,8 +13,8 @@ use crate::cell::Words;
 use crate::fidelity::Loss;
 use crate::schema::{CanonicalType, Column, Index, TableSchema};
 
-/// The comment of the column that stands for a rowid no column of the table stands for. A file has no
-/// comments, and gets none: no user's can be taken for this one.
+/// The comment that marks the synthetic column for a rowid without an alias. SQLite has no column
+/// comments, so it cannot collide with a user's comment.
 pub const HIDDEN_ROWID: &str = "the row's own number";
 
 pub struct Sqlite;
@@ -101,7 +102,7 @@ impl Dialect for Sqlite {
         names.map(|name| ("index", name)).collect()
     }
 
-    /// Among numbers that are kept as texts, 9 is more than 10.
+    /// Numbers stored as text need a cast, because '9' sorts after '10'.
     fn as_number(&self, column: &Column, _: bool) -> Option<&'static str> {
         self.is_called_text(column).then_some("NUMERIC")
     }
@@ -137,7 +138,7 @@ impl Dialect for Sqlite {
         use CanonicalType as T;
         let held = &column.canonical;
         match loss {
-            // Its numbers have no NaN, but infinite ones.
+            // SQLite has no NaN, but does have infinities.
             Loss::NotANumber => matches!(
                 held,
                 T::Float32 | T::Float64 | T::Decimal { .. } | T::Numeric
@@ -155,7 +156,8 @@ impl Dialect for Sqlite {
         use CanonicalType as T;
         match loss {
             Loss::NotANumber => matches!(column.canonical, T::Decimal { .. } | T::Int { .. }),
-            // A REAL without fraction is kept as an integer.
+            // A REAL without a fractional part is stored as an integer, which drops the sign of
+            // -0.0.
             Loss::NegativeZero => matches!(column.canonical, T::Float32 | T::Float64),
             _ => false,
         }
@@ -165,7 +167,8 @@ impl Dialect for Sqlite {
         Some("main".to_owned())
     }
 
-    /// A column holds more than it says; the reader keeps the other types to their bounds.
+    /// SQLite ignores declared integer widths and string lengths. The reader enforces the limits of
+    /// all other types.
     fn held(&self, canonical: &CanonicalType) -> CanonicalType {
         match canonical {
             CanonicalType::Int { .. } => CanonicalType::Int {
@@ -183,7 +186,8 @@ impl Dialect for Sqlite {
         is_list.then_some("stored as text; the enum values are not enforced")
     }
 
-    /// Any column may hold any kind of value, but the rowid and those of a STRICT table.
+    /// Any column can hold any storage class, except the rowid and the typed columns of a STRICT
+    /// table.
     fn strays(&self, table: &TableSchema, source: &Column, target: &Column) -> Vec<Loss> {
         let mut losses = Vec::new();
         let native = source.native_type.to_ascii_uppercase();
@@ -192,7 +196,7 @@ impl Dialect for Sqlite {
                 native.as_str(),
                 "INT" | "INTEGER" | "REAL" | "TEXT" | "BLOB"
             );
-        // With DESC such a key is a column as any other, and takes NULL.
+        // `INTEGER PRIMARY KEY DESC` is an ordinary, nullable column rather than a rowid alias.
         let is_rowid = self.is_row_number(table, &source.name) && !source.nullable;
         if !strict && !is_rowid {
             losses.push(Loss::StorageClass);
@@ -210,7 +214,7 @@ impl Dialect for Sqlite {
         ("TEXT".to_owned(), None)
     }
 
-    /// The rowid under another name.
+    /// True for an `INTEGER PRIMARY KEY`, which is an alias of the rowid.
     fn is_row_number(&self, table: &TableSchema, name: &str) -> bool {
         let declared = |column: &Column| column.native_type.eq_ignore_ascii_case("INTEGER");
         matches!(table.primary_key.as_slice(), [key] if key == name)
@@ -235,7 +239,7 @@ impl Dialect for Sqlite {
             || collation.is_some_and(|collation| !collation.eq_ignore_ascii_case("binary"))
     }
 
-    /// Of its collations a file tells in the definition only.
+    /// SQLite exposes collations only in the table's DDL.
     fn compares_bytes(&self, table: &TableSchema) -> bool {
         let definition = table.native_ddl.as_deref().unwrap_or_default();
         !definition.to_ascii_uppercase().contains("COLLATE")
@@ -258,7 +262,8 @@ impl Dialect for Sqlite {
         }
     }
 
-    /// No expression, condition or collation. A name with parentheses in it counts as an expression.
+    /// True if the index has no expression, predicate or collation. A name that contains
+    /// parentheses counts as an expression.
     fn is_plain_index(&self, index: &Index) -> bool {
         let definition = index.native.as_deref().unwrap_or_default();
         let once = |c| definition.matches(c).count() == 1;
@@ -268,7 +273,7 @@ impl Dialect for Sqlite {
         once('(') && once(')') && definition.trim_end().ends_with(')') && !more
     }
 
-    /// Such a table can't be WITHOUT ROWID.
+    /// A table without a primary key cannot be WITHOUT ROWID.
     fn without_key(&self, options: &mut String) {
         options.clear();
     }

@@ -1,5 +1,6 @@
-//! Tables for SQLite, from any other engine. A declared type keeps the name it had, so that the way
-//! back finds it, as long as SQLite's affinity for that name changes no value; the exceptions are TEXT.
+//! Maps tables from other engines to SQLite. A column keeps its type name, so that a migration back
+//! can recover the type, unless SQLite's affinity for that name would change values. In that case
+//! it gets TEXT affinity.
 
 use std::collections::BTreeMap;
 
@@ -8,13 +9,13 @@ use crate::schema::{CanonicalType, Column, Engine, TableSchema};
 
 /// Significant digits a double holds without loss.
 const DOUBLE_DIGITS: u16 = 15;
-/// A wider decimal with more digits than this after the point is kept as text: a small number may need
-/// them all.
+/// A decimal that is wider than a double and has a larger scale than this is stored as text, since
+/// even small values may use all its digits.
 const SCALE_MAX: u16 = 8;
-/// Beyond that MySQL itself would not call it VARCHAR (utf8mb4).
+/// The longest VARCHAR that MySQL allows with utf8mb4. Longer columns are declared as TEXT.
 const VARCHAR_MAX: u32 = 16_383;
 
-/// Keys, defaults and names of the tables whose columns are made.
+/// Adapts keys, defaults and names after the column types have been mapped.
 pub fn finish(
     sources: &[&TableSchema],
     tables: &mut [TableSchema],
@@ -25,7 +26,7 @@ pub fn finish(
     for index in sources.iter().flat_map(|table| &table.indexes) {
         *uses_of.entry(index.name.to_lowercase()).or_default() += 1;
     }
-    // SQLite keeps indexes and tables in one space of names.
+    // Indexes and tables share one namespace in SQLite.
     for table in sources {
         *uses_of.entry(table.name.to_lowercase()).or_default() += 1;
     }
@@ -44,7 +45,7 @@ pub fn finish(
                 let wanted = format!("{}_{}", source.name, index.name);
                 let mut free = wanted.clone();
                 let mut more = 2;
-                // The longer name may be another index's.
+                // The new name may itself collide with another index.
                 while uses_of.contains_key(&free.to_lowercase()) {
                     free = format!("{wanted}_{more}");
                     more += 1;
@@ -58,12 +59,12 @@ pub fn finish(
     keys::map_foreign_keys(tables, Engine::Sqlite, mapping);
 }
 
-/// The column that becomes `INTEGER PRIMARY KEY`: the rowid itself.
+/// Returns the column that becomes `INTEGER PRIMARY KEY`, the alias of the rowid.
 fn rowid_key(table: &TableSchema) -> Option<&Column> {
     let [key] = table.primary_key.as_slice() else {
         return None;
     };
-    // A number without sign may be larger than any rowid.
+    // An unsigned 64-bit value can exceed the largest rowid.
     let integer = |column: &&Column| matches!(column.canonical, CanonicalType::Int { .. });
     table.column(key).filter(integer)
 }
@@ -78,7 +79,7 @@ fn counting(table: &str, column: &mut Column, rowid_key: Option<&str>, mapping: 
         ));
     }
     if column.auto_increment {
-        // nextval() of a sequence that isn't carried.
+        // The default calls nextval() on a sequence that is not migrated.
         column.default = None;
     } else if rowid_key == Some(&column.name) && column.default.take().is_some() {
         mapping.notes.push(format!(
@@ -89,7 +90,7 @@ fn counting(table: &str, column: &mut Column, rowid_key: Option<&str>, mapping: 
     }
 }
 
-/// The type of a column; None = there is none.
+/// Chooses the canonical and SQLite type for a column, or returns `None` if no type fits.
 pub fn column(table: &TableSchema, column: &Column) -> Option<(CanonicalType, String)> {
     let is_rowid = rowid_key(table).is_some_and(|key| key.name == column.name);
     let canonical = match &column.canonical {
@@ -110,7 +111,8 @@ fn declared(column: &Column, rowid_key: bool) -> Option<String> {
     Some(match &column.canonical {
         CanonicalType::Bool => "BOOLEAN".into(),
         CanonicalType::Int { .. } if rowid_key => "INTEGER".into(),
-        // SQLite's own end at 63 bits: read as decimal, none is out of another engine's range.
+        // SQLite integers end at 2^63. Declared as a decimal, every value stays in range when read
+        // for another engine.
         CanonicalType::Int {
             bits: 64,
             unsigned: true,
@@ -129,14 +131,15 @@ fn declared(column: &Column, rowid_key: bool) -> Option<String> {
                 name.into()
             }
         }
-        // What has more digits than a double is kept in bytes, which count as more than any number.
+        // A value with more digits than a double is stored as a BLOB, which sorts after all
+        // numbers.
         CanonicalType::Decimal { precision, scale }
             if *precision <= DOUBLE_DIGITS || *scale <= SCALE_MAX =>
         {
             format!("DECIMAL({precision},{scale})")
         }
         CanonicalType::Decimal { precision, scale } => format!("DECIMAL_TEXT({precision},{scale})"),
-        // Not FLOAT: in an SQLite file that is a double, and its values may need one.
+        // FLOAT is avoided because in SQLite it denotes a double.
         CanonicalType::Float32 => "FLOAT4".into(),
         CanonicalType::Float64 => "DOUBLE".into(),
         CanonicalType::Text { max_chars } => match max_chars {

@@ -1,10 +1,10 @@
-//! Types of SQLite: how they are spelled, and what they hold.
+//! The declared column types of SQLite and their canonical types.
 
 use crate::engine::catalogue::{BYTES, Entries, TEXT, binary, chars, decimal, int, unsigned};
 use crate::engine::spelling::Spelled;
 use crate::schema::CanonicalType;
 
-/// What a type can hold.
+/// Returns the canonical type for a declared SQLite type, or `None` if it is unknown.
 pub fn read(spelled: &Spelled) -> Option<CanonicalType> {
     let unsigned = spelled.tail.contains("unsigned") || spelled.head.ends_with(" unsigned");
     let int = |bits| CanonicalType::Int { bits, unsigned };
@@ -46,7 +46,7 @@ pub fn read(spelled: &Spelled) -> Option<CanonicalType> {
     })
 }
 
-/// Every type, related ones together.
+/// Lists every recognized SQLite type, with related types adjacent.
 pub fn all() -> Entries {
     vec![
         ("INTEGER", int(64)),

@@ -1,4 +1,4 @@
-//! Casts and acceptances.
+//! Tests of casts and accepted losses.
 
 use super::*;
 use crate::fidelity::{Acceptance, Loss, Verdict};
@@ -156,7 +156,7 @@ fn rules_name_columns_of_the_source() {
         column("total", "double", CanonicalType::Float64),
         column("twice", "sum", INT),
     ];
-    // By their new name, as rules make them.
+    // The table and column already have the names that the rule gives them.
     let shaped = table("sales", columns, &[]);
     let rule = TableRule {
         table: "orders".into(),

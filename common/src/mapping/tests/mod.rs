@@ -1,4 +1,4 @@
-//! The mapping's decisions, one by one.
+//! Tests of table and type mapping, with helpers shared by the submodules.
 
 mod casts;
 mod pairs;
@@ -24,7 +24,7 @@ fn facts(engine: Engine, version: &str) -> EndpointFacts {
     }
 }
 
-/// A job between two engines, with nothing special.
+/// Returns a job between two engines with default options.
 fn job(source: Engine, target: Engine) -> JobSpec {
     let end = |engine: Engine| Endpoint {
         url: engine.facts().page.2.replace("@h/d", "@h/shop"),
@@ -37,7 +37,7 @@ fn version(engine: Engine) -> &'static str {
     engine.facts().flavours[0].version
 }
 
-/// Maps with a job that has more to say.
+/// Maps tables with a job that `with` has customized.
 fn map_with(
     sources: &[&TableSchema],
     source: Engine,

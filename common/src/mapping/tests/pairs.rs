@@ -1,4 +1,4 @@
-//! Types and verdicts between engines.
+//! Tests of type mappings and verdicts for each pair of engines.
 
 use super::*;
 use crate::engine::catalogue;
@@ -6,7 +6,7 @@ use crate::fidelity::Verdict;
 use crate::mapping::as_read;
 use crate::schema::Generated;
 
-/// What becomes of a column alone in a table: type, verdict, codes of losses.
+/// Maps a single column and returns its target type, verdict and loss codes.
 fn one(
     from: Engine,
     to: Engine,
@@ -227,7 +227,7 @@ fn a_rowid_and_a_strict_table_hold_one_kind_of_value() {
         let verdicts = mapped.expect("mappable").tables.remove(0).1;
         verdicts.iter().map(|column| column.losses.len()).collect()
     };
-    // `INTEGER PRIMARY KEY DESC` takes NULL, and is no rowid.
+    // `INTEGER PRIMARY KEY DESC` is nullable and is not a rowid alias.
     assert_eq!(codes(&source), [1, 1]);
     source.columns[0].nullable = false;
     assert_eq!(codes(&source), [0, 1]);

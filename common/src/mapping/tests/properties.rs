@@ -1,5 +1,5 @@
-//! Whatever is mapped, rows fit: the target's copied columns correspond to the source's one to one,
-//! in order, each with its verdict.
+//! Property test: the copied target columns always match the source columns one to one, in order,
+//! and each has a verdict.
 
 use proptest::prelude::*;
 
@@ -82,12 +82,12 @@ proptest! {
                     prop_assert!(target.columns.iter().all(|column| !column.native_type.is_empty() || from == to));
                 }
             }
-            // MySQL is given no rows without cells.
+            // MySQL cannot load a table without any copied column.
             Err(failure) if failure.code == Code::UnsupportedTable => {
                 prop_assert_eq!((from, to), (Engine::Mysql, Engine::Mysql));
                 prop_assert!(sources.iter().any(|table| table.copied_columns().count() == 0));
             }
-            // Else only what has no type at all is refused.
+            // Otherwise only untyped columns are rejected.
             Err(failure) => {
                 prop_assert_eq!(failure.code, Code::UnsupportedType);
                 let mut all = sources.iter().flat_map(|table| &table.columns);

@@ -1,4 +1,4 @@
-//! Schemas, names, foreign keys.
+//! Tests of schema mapping, name validation and foreign keys.
 
 use super::*;
 use crate::fidelity::Verdict;
@@ -46,7 +46,7 @@ fn schemas_without_a_place_are_refused_all_at_once() {
 #[test]
 fn mapped_schemas_carry_their_keys() {
     let mut child = in_schema("sales", "child");
-    // By its new name, as the rule makes it.
+    // The parent already has the name that the rule gives it.
     child.foreign_keys = vec![key(Some("hr"), "people")];
     let parent = in_schema("hr", "people");
     let map = vec![
@@ -224,7 +224,7 @@ fn a_column_takes_the_type_of_what_it_refers_to() {
     }
 }
 
-/// No value of it can be lost: it is one of what it refers to.
+/// A referencing column cannot lose a value, because each also exists in the referenced column.
 #[test]
 fn nothing_has_to_be_accepted_for_a_column_that_refers() {
     let number =
@@ -243,7 +243,7 @@ fn nothing_has_to_be_accepted_for_a_column_that_refers() {
     assert_eq!(natives(&child), ["bigint", "numeric(20,0)"]);
     assert_eq!(child.foreign_keys.len(), 1);
     assert_eq!(verdicts[0].verdict, Verdict::Guarded);
-    // Whole numbers of two widths, which PostgreSQL compares and MySQL doesn't.
+    // Integers of different widths, which PostgreSQL allows in a foreign key but MySQL does not.
     let parent = table("parent", vec![number("id", 64, false)], &["id"]);
     let mut child = table("child", vec![number("id", 32, false)], &[]);
     child.foreign_keys = vec![key(None, "parent")];

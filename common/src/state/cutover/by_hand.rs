@@ -1,4 +1,5 @@
-//! Writers that only the user can stop: the round waits for the word, and says what is to be done.
+//! Manual write blocking (`stop = "by-hand"`). The cutover tells the user what to do and waits for
+//! confirmation.
 
 use crate::cutover::{Side, Stop};
 use crate::id::JobId;
@@ -6,7 +7,8 @@ use crate::state::cutover::wrong;
 use crate::state::{Applied, Cutover, Job, Rejected, State, Step};
 
 impl State {
-    /// The user's word that nobody but Sterna writes at the source any more. It may come early.
+    /// Records the user's confirmation that only Sterna still writes to the source. It may arrive
+    /// before the cutover needs it.
     pub(in crate::state) fn stopped_by_hand(&mut self, id: JobId) -> Result<Applied, Rejected> {
         let job = self.job_mut(id)?;
         let by_hand = job.is_stopped_by_hand();
@@ -21,14 +23,15 @@ impl State {
 }
 
 impl Job {
-    /// Whoever lets them go on must do it as they were stopped.
+    /// Returns whether writes to the source are blocked or about to be. The blocking method must
+    /// not change then, because it is also needed to unblock them.
     pub(in crate::state) fn is_source_stopped(&self) -> bool {
         let round = self.cutover.as_deref();
         let is_open = |round: &Cutover| !round.dry_run && !round.step.is_over();
         self.authority == Side::Target || round.is_some_and(is_open)
     }
 
-    /// A round is under way whose writers the user stops.
+    /// Returns whether a cutover is in progress for which the user must stop the writers.
     fn is_stopped_by_hand(&self) -> bool {
         let cutover = self.cutover.as_deref();
         let round = cutover.filter(|cutover| !cutover.dry_run && cutover.step.is_before_commit());
@@ -36,13 +39,13 @@ impl Job {
             && round.is_some_and(|round| round.to == Side::Target)
     }
 
-    /// It goes on when its user has said that writers are stopped.
+    /// Returns whether the cutover is waiting for the user to confirm that writers are stopped.
     pub fn waits_for_hand(&self) -> bool {
         let cutover = self.cutover.as_deref();
         self.is_stopped_by_hand() && cutover.is_some_and(|cutover| !cutover.stopped_by_hand)
     }
 
-    /// What its user has to do now, since nobody else can.
+    /// Returns the manual action that the user must take now, if any.
     pub fn by_hand(&self) -> Option<String> {
         let name = &self.spec.name;
         let cutover = self.cutover.as_deref()?;
@@ -53,7 +56,7 @@ impl Job {
             );
             return Some(what);
         }
-        // They were stopped for this round in vain, or when the applications were led away.
+        // Writers must be resumed after an aborted attempt and after a failback.
         let in_vain = cutover.stopped_by_hand && cutover.step > Step::Done;
         let led_back = cutover.to == Side::Source && self.authority == Side::Source;
         let opens = (Step::Opening..=Step::Done).contains(&cutover.step) && !cutover.dry_run;
@@ -62,5 +65,5 @@ impl Job {
     }
 }
 
-/// Of those who were stopped by hand.
+/// The instruction to resume writers that were stopped manually.
 pub(super) const LET_GO_ON: &str = "resume the writers that you stopped on the source";

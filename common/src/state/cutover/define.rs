@@ -1,5 +1,6 @@
-//! The step before a first cutover's gates. A job that follows makes the indexes and foreign keys that came to its
-//! source when it ends; one that is cut over must have them before the applications come.
+//! The step of a first cutover that creates the indexes and foreign keys added on the source since
+//! planning. A CDC job normally creates them on completion, but after a cutover applications need
+//! them immediately.
 
 use crate::cutover::definitions;
 use crate::id::{JobId, TableNo};
@@ -8,8 +9,8 @@ use crate::state::{Job, Phase, State};
 use crate::task::{FollowTo, TaskKind};
 
 impl State {
-    /// The target is brought to now, and stays there: whoever applied changes would wait for an index for as long as
-    /// it is built.
+    /// Lets the target catch up and then pauses replication, since applying changes would block on
+    /// the index builds.
     pub(super) fn begin_defining(&mut self, id: JobId) {
         let job = &self.jobs[&id];
         if job.phase != Phase::Following || job.is_older() {
@@ -22,8 +23,8 @@ impl State {
 }
 
 impl Job {
-    /// What comes after the tasks that are done: indexes, foreign keys, a look at what is still otherwise. False if
-    /// all of it is done.
+    /// Adds the step's next tasks: indexes, then foreign keys, then a schema comparison. Returns
+    /// false when all are done.
     pub(super) fn add_definitions(&mut self) -> bool {
         let has_more = match self.tasks.last().map(|task| &task.kind) {
             Some(TaskKind::Follow { .. }) => self.add_late_indexes() || self.add_last_keys(),
@@ -41,7 +42,7 @@ impl Job {
         true
     }
 
-    /// False if no table was altered.
+    /// Adds an index task for each altered table. Returns false if there is none.
     fn add_late_indexes(&mut self) -> bool {
         let altered = self.followed.iter().flat_map(|mark| mark.altered.keys());
         let altered = altered.filter(|table| !self.apart.aside.contains_key(table));
@@ -52,7 +53,7 @@ impl Job {
         !tables.is_empty()
     }
 
-    /// In place of what was foreseen.
+    /// Replaces the predicted `definitions` check with the schema differences that actually remain.
     fn tell_definitions(&mut self) {
         let (Some(plan), Some(round)) = (&self.plan, &mut self.cutover) else {
             return;

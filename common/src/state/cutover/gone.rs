@@ -1,5 +1,6 @@
-//! A new side that has got the authority and is gone before it took a write. The old one has every row, and
-//! gets the authority back by its user's word.
+//! Emergency failback when the new side becomes unreachable after the commit point but before
+//! accepting any write. The old side still has every row, and becomes active again at the user's
+//! request.
 
 use crate::cutover::Act;
 use crate::id::JobId;
@@ -8,7 +9,8 @@ use crate::state::{Cutover, Ending, EventKind, Job, State, Step};
 use crate::task::TaskKind;
 
 impl Job {
-    /// The new side was told to take writes so often, and in vain, that it may be gone for good.
+    /// Returns whether enabling writes on the new side has failed so often that it may be
+    /// permanently lost.
     pub fn lacks_new_side(&self) -> bool {
         let round = self.cutover.as_deref();
         let Some(cutover) = round.filter(|cutover| cutover.step == Step::Opening) else {
@@ -25,8 +27,8 @@ impl Job {
 }
 
 impl State {
-    /// A round that begins behind its commit point: both sides stand still, with the same rows, and only one
-    /// of them answers.
+    /// Starts a failback that begins after its commit point. This is safe because both sides are
+    /// write-blocked and hold the same rows.
     pub(super) fn turn_back(&mut self, id: JobId) {
         let now = self.now;
         let job = self.jobs.get_mut(&id).expect("the caller checked that the job exists");
@@ -36,7 +38,8 @@ impl State {
         let (round, to) = (before.round + 1, before.to.other());
         let way_back = job.stream.take();
         job.authority = to;
-        // By the new authority: whoever was to close its gate, since it had been gone, isn't to do so any more.
+        // This must follow the switch, so that a pending task to block the now active side is also
+        // dropped.
         job.drop_steps();
         job.cutover = Some(Box::new(Cutover {
             round,
@@ -58,7 +61,7 @@ impl State {
             once_more: Vec::new(),
             last: None,
         }));
-        // It may have opened its gate with its last breath: should it come back, nobody writes there.
+        // The lost side may have enabled writes just before it failed, so block them if it returns.
         job.add_move(Act::Close);
         let dry_run = false;
         self.log(Some(id), EventKind::CutoverAsked { round, to, dry_run });

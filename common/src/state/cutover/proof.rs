@@ -1,4 +1,5 @@
-//! Whether the rows of both ends are known to be equal before writers are stopped, or will be.
+//! The verification required for a cutover. Small databases are verified while writes are blocked;
+//! larger ones need a recent full verification.
 
 use crate::change::Secured;
 use crate::check::{Check, End};
@@ -12,13 +13,14 @@ use crate::task::TaskKind;
 use crate::verify::{Counts, SchemaDifference};
 
 impl State {
-    /// Whether both ends were compared not long ago, or are small enough to be compared meanwhile.
+    /// Checks that source and target were verified recently, or are small enough to verify during
+    /// the write downtime.
     pub fn proof(&self, id: JobId) -> Check {
         let (name, both) = ("proof", End::Both);
         let Some(job) = self.jobs.get(&id) else {
             return Check::passed(name, both, "");
         };
-        // Whose tables are compared while writes stand.
+        // The job whose tables are verified while writes are blocked.
         let stream = self.stream_of(id).map_or(job, |(_, stream)| stream);
         if let Some(all) = stream.tables_to_prove() {
             let found = format!("all tables ({}) will be verified while writes are blocked", all.len());
@@ -45,8 +47,9 @@ impl State {
         }
     }
 
-    /// Tells whoever is about to look, if this task is that. Not earlier: a look may have waited for its worker, or
-    /// for a server that was away, and nobody has compared what was written meanwhile.
+    /// If the task runs the cutover's preflight checks, gives it the current verification status.
+    /// This happens at assignment, because the task may have waited while unverified writes
+    /// occurred.
     pub(in crate::state) fn tell_proven(&mut self, id: JobId, no: TaskNo) {
         let looks =
             |task: &Task| matches!(&task.kind, TaskKind::Cutover(step) if step.act == Act::Look);
@@ -60,7 +63,8 @@ impl State {
         }
     }
 
-    /// The same as [`State::proof`], for whoever looks at the new side: what others have written there.
+    /// Returns the verification status, which determines how far back to check for other sessions'
+    /// writes to the new side.
     fn proven(&self, id: JobId) -> Proven {
         let Some((_, stream)) = self.stream_of(id) else {
             return Proven::Never;
@@ -75,8 +79,8 @@ impl State {
         }
     }
 
-    /// In whichever direction: no cutover makes the two sides differ, so one that is made right after another needs
-    /// no new comparison.
+    /// Returns the latest full verification in either direction. A cutover keeps both sides equal,
+    /// so an immediate failback needs no new one.
     fn last_proof_of(&self, id: JobId) -> Option<&Job> {
         let feeds = |no: JobId, job: &Job| job.spec.reverse.as_ref().map_or(no, |way| way.of) == id;
         let streams: Vec<&Job> = { self.jobs() }
@@ -88,7 +92,8 @@ impl State {
 }
 
 impl Job {
-    /// Of a comparison: why the job `main` can't be cut over by it. Keys that the cutover makes are no reason.
+    /// For a verification job, returns the finding that prevents a cutover of `main`. Missing keys
+    /// that the cutover will create do not count.
     fn flaw_for(&self, main: &Job) -> Option<String> {
         let mut rows = Counts::default();
         for verdict in &self.verdicts {
@@ -111,7 +116,7 @@ impl Job {
         found.next().map(|(count, what)| format!("{count} {what}"))
     }
 
-    /// It compared all that the stream carries.
+    /// Returns whether this job is a completed verification of all data that `stream` replicates.
     fn is_proof_of(&self, stream: &Job) -> bool {
         let crate::job::Purpose::Verify(options) = &self.spec.purpose else {
             return false;
@@ -125,7 +130,7 @@ impl Job {
             && same
     }
 
-    /// Bytes and numbers of the tables, the largest first.
+    /// Returns the size in bytes and the number of each replicated table, largest first.
     fn sizes(&self) -> Vec<(u64, u32)> {
         let tables = self.plan.iter().flat_map(|plan| &plan.tables);
         let totals = (0u32..).zip(tables.zip(&self.totals));
@@ -137,17 +142,18 @@ impl Job {
         sizes
     }
 
-    /// All tables, if they can be compared while writes stand; else they must have been compared before.
+    /// Returns all tables if they are small enough to verify while writes are blocked, and
+    /// otherwise `None`.
     pub fn tables_to_prove(&self) -> Option<Vec<TableNo>> {
         self.plan.as_ref()?;
-        // The largest begins first.
+        // Start with the largest table.
         let sizes = self.sizes();
         let all = fitting(&sizes).len() == sizes.len();
         all.then(|| sizes.iter().map(|(_, no)| TableNo(*no)).collect())
     }
 
-    /// What is compared while writes stand: all tables, or, where they were compared before, as many as fit of
-    /// those that were written to.
+    /// Returns the tables to verify while writes are blocked: all of them if possible. Otherwise,
+    /// if `were_compared`, as many changed tables as time allows.
     pub fn last_proofs(&self, were_compared: bool) -> Vec<TableNo> {
         if let Some(all) = self.tables_to_prove() {
             return all;
@@ -162,7 +168,8 @@ impl Job {
         some.map(|(_, no)| TableNo(*no)).collect()
     }
 
-    /// Both ends stand still: whatever differs is a difference.
+    /// Adds the verification tasks that run while writes are blocked, when every mismatch is a real
+    /// difference.
     pub(super) fn add_last_proofs(&mut self, were_compared: bool) {
         let (Some(mark), Some(secured)) = (&self.followed, &self.secured) else {
             return;
@@ -185,7 +192,8 @@ impl Job {
     }
 }
 
-/// The first of them that are compared in about a second. Each table takes its time, however small it is.
+/// Returns the leading tables that can be verified in about a second. Their number is limited too,
+/// because each has a fixed overhead.
 fn fitting(sizes: &[(u64, u32)]) -> &[(u64, u32)] {
     let mut bytes = 0;
     let few = sizes.iter().take(CUTOVER_PROVE_TABLES);

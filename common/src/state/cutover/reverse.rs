@@ -1,6 +1,6 @@
-//! The streams that feed the side without the authority. One for each round: a job of its own with the
-//! ends as they are then, made while the application works on. It copies nothing, and waits in its phase
-//! Following until the commit point says from where in its source's log it begins.
+//! Manages reverse replication jobs. Each cutover attempt creates one in advance, from the new side
+//! to the old side. It copies nothing, and waits in the Following phase until the commit point
+//! gives it a start position.
 
 use crate::change::Position;
 use crate::code::Failure;
@@ -13,7 +13,8 @@ use crate::state::{Ending, Job, Phase, Rejected, State};
 use crate::task::TaskKind;
 
 impl State {
-    /// The job that feeds the side without the authority: until the first commit point the job itself.
+    /// Returns the job that replicates to the inactive side. Before the first commit point, that is
+    /// the job itself.
     pub fn stream_of(&self, id: JobId) -> Option<(JobId, &Job)> {
         let job = self.jobs.get(&id)?;
         let stream = match job.phase {
@@ -23,11 +24,12 @@ impl State {
         Some((stream, self.jobs.get(&stream)?))
     }
 
-    /// The same, if it can lead to the other side now.
+    /// Returns the job that replicates to the inactive side, or rejects the cutover if that job is
+    /// not running.
     pub(super) fn stream_to(&self, id: JobId) -> Result<JobId, Rejected> {
         let name = &self.jobs[&id].spec.name;
         match self.stream_of(id) {
-            // One that fails is in its phase until it has cleared up.
+            // A failing job keeps its phase until its cleanup has finished.
             Some((stream, job))
                 if stream == id || (job.phase == Phase::Following && job.ending.is_none()) =>
             {
@@ -55,7 +57,7 @@ impl State {
         }
     }
 
-    /// Streams of a job that have something left at its ends.
+    /// Returns the job's reverse replication jobs that are neither completed nor cancelled.
     pub(in crate::state) fn reverse_of(&self, id: JobId) -> Vec<JobId> {
         let of = |job: &Job| job.spec.reverse.as_ref().map(|reverse| reverse.of);
         let left = |job: &Job| !matches!(job.phase, Phase::Completed | Phase::Cancelled);
@@ -65,7 +67,7 @@ impl State {
             .collect()
     }
 
-    /// Whether what a job that ends has beside it is ending still.
+    /// Returns whether any reverse replication job of this job has not ended yet.
     pub(in crate::state) fn is_followed_by_others(&self, id: JobId) -> bool {
         let mut left = self.reverse_of(id).into_iter();
         left.any(|id| !self.jobs[&id].phase.is_ended())
@@ -77,7 +79,7 @@ impl State {
         }
     }
 
-    /// Makes the job that is to feed the old side.
+    /// Creates the job that will replicate to the old side.
     pub(super) fn begin_reverse(&mut self, id: JobId) {
         let number = self.next_job + 1;
         let now = self.now;
@@ -100,8 +102,8 @@ impl State {
         self.jobs.insert(JobId(number), stream);
     }
 
-    /// What is changed of a job while it runs (a password, limits) holds for its streams too: nobody can
-    /// change theirs.
+    /// Propagates changed options, such as passwords and limits, to the job's reverse replication
+    /// jobs, which users cannot change directly.
     pub(in crate::state) fn amend_reverse(&mut self, id: JobId) {
         for no in self.reverse_of(id) {
             let Some(reverse) = self.jobs[&no].spec.reverse.clone() else {
@@ -116,7 +118,7 @@ impl State {
                 reverse: stream.spec.reverse.clone(),
                 ..spec
             };
-            // The leader acts by these: whoever follows goes on.
+            // Only the leader uses throttling settings, so replication is not interrupted.
             stream.spec.throttle.clone_from(&spec.throttle);
             if stream.spec != spec {
                 stream.take_options(spec);
@@ -125,7 +127,8 @@ impl State {
         }
     }
 
-    /// It has planned, its source keeps the log, its target has fence and mark.
+    /// Returns whether the reverse replication job, if one is needed, is planned and has its start
+    /// position, fence and checkpoint.
     pub(super) fn is_reverse_ready(&self, id: JobId) -> bool {
         let Some(cutover) = self.jobs[&id].cutover.as_deref() else {
             return false;
@@ -136,8 +139,8 @@ impl State {
         stream.phase == Phase::Following && stream.step_is_done()
     }
 
-    /// Behind the commit point: one stream is over, the other begins where its source's log stood when
-    /// both sides were closed.
+    /// After the commit point, ends the old replication job and starts the new one at the position
+    /// read while both sides were blocked.
     pub(super) fn exchange_streams(
         &mut self,
         id: JobId,
@@ -146,7 +149,8 @@ impl State {
         place: Option<Position>,
     ) {
         if old == id {
-            // The job itself goes on to say who has the authority; its source needn't keep the log.
+            // The original job remains, to track the active side, but its source no longer needs to
+            // retain the change log.
             let job = self.jobs.get_mut(&id).expect("the caller checked that the job exists");
             job.add_task(TaskKind::Release);
         } else {
@@ -163,12 +167,13 @@ impl State {
 }
 
 impl Job {
-    /// A value came that the other side can't hold.
+    /// Returns whether the job failed on a value that its target cannot store.
     pub(in crate::state) fn is_closed_by_value(&self) -> bool {
         self.failure.as_ref().is_some_and(Failure::names_a_value)
     }
 
-    /// The job that feeds one of its sides, for the tables that it has by now.
+    /// Builds the specification of a reverse replication job for the tables that are currently
+    /// replicated.
     fn reverse_spec(&self, reverse: Reverse) -> JobSpec {
         let plan = self.plan.as_deref().expect("a replicating job has a plan");
         let is_kept = |no: TableNo| !self.apart.aside.contains_key(&no);
@@ -177,7 +182,8 @@ impl Job {
 }
 
 impl JobSpec {
-    /// Source and target change places, with what was said of each; the choice of tables stays.
+    /// Swaps source and target, together with their schema map, connection limits and throttling
+    /// settings. The table selection is unchanged.
     pub fn exchange_ends(&mut self) {
         std::mem::swap(&mut self.source, &mut self.target);
         for (from, to) in &mut self.schema_map {

@@ -1,4 +1,4 @@
-//! What each step of a round begins with, and which follows when its tasks are done.
+//! The order of the cutover steps and the tasks that each step starts.
 
 use crate::check::{Check, Grade};
 use crate::code::{Code, Failure};
@@ -8,20 +8,20 @@ use crate::state::cutover::{refusal, wrong};
 use crate::state::{Cutover, EventKind, Job, Phase, Rejected, State, Step, TaskStage};
 use crate::task::{Drain, FollowTo, TaskKind, TaskResult};
 
-/// What a stream's target is brought to.
+/// The goal of a drain task.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum DrainTo {
-    /// Where the source's log ends.
+    /// Wait until all changes in the old side's log are applied.
     End,
-    /// The same, and nobody applies more.
+    /// Wait until all changes are applied, then fence off further replication.
     Seal,
-    /// It stays where it is, and nothing may have come since.
+    /// Apply nothing, and check that no write has reached the old side since.
     Look,
 }
 
 impl State {
-    /// Takes the next step of a job's round, if its present one is done. `id` may be a job that is part
-    /// of it. Loops, because a step may have nothing to do.
+    /// Advances the cutover past every step that is done or has nothing to do. `id` may be any job
+    /// that takes part in it.
     pub(in crate::state) fn step_cutover(&mut self, id: JobId) {
         let Some(id) = self.cutover_with(id) else {
             return;
@@ -39,8 +39,8 @@ impl State {
         }
     }
 
-    /// Whoever follows ends at a table that came or became another one, and nobody else would bring the new
-    /// side to where the old one's log ends: writers needn't stand until their time is over.
+    /// Returns a failure if a schema change has stopped replication during the cutover. The new
+    /// side can then never catch up, so writes are unblocked without waiting for the timeout.
     fn stands_in_vain(&self, id: JobId) -> Option<Failure> {
         let cutover = self.jobs.get(&id)?.cutover.as_deref()?;
         if cutover.step.stops_writes() || cutover.step == Step::Defining {
@@ -50,8 +50,8 @@ impl State {
         }
     }
 
-    /// `reverse = true` was applied since the round began, and comes too late, or the job can't be led back:
-    /// nothing would feed the other side.
+    /// Returns a failure if `reverse = true` was set during the attempt, and either came too late
+    /// or conflicts with the job's rules.
     fn lacks_way_back(&self, id: JobId) -> Option<Failure> {
         let job = self.jobs.get(&id)?;
         let cutover = job.cutover.as_deref()?;
@@ -60,7 +60,7 @@ impl State {
             return None;
         }
         if cutover.step < Step::Arming {
-            // It is made in that step, if it can be.
+            // The Arming step can still create the reverse job, if the mapping is invertible.
             let closed = job.one_way(cutover.to)?;
             return Some(refusal(&[closed]));
         }
@@ -69,7 +69,8 @@ impl State {
         Some(Failure::new(Code::CutoverAborted, what))
     }
 
-    /// A job that is to follow nothing for now: its round may go on.
+    /// Returns whether the job's replication is on hold for a cutover, and if so advances that
+    /// cutover.
     pub(in crate::state) fn waits_for_round(&mut self, id: JobId) -> bool {
         let waits = self.jobs[&id].waits;
         if waits {
@@ -78,7 +79,7 @@ impl State {
         waits
     }
 
-    /// The job whose round is under way and has to do with this one.
+    /// Returns the job whose running cutover involves job `id`.
     pub(in crate::state) fn cutover_with(&self, id: JobId) -> Option<JobId> {
         let job = self.jobs.get(&id)?;
         let main = job.spec.reverse.as_ref().map_or(id, |reverse| reverse.of);
@@ -87,7 +88,8 @@ impl State {
         (!cutover.step.is_over() && concerned.contains(&Some(id))).then_some(main)
     }
 
-    /// Writers stand for this job, or are about to: nothing may hold it back.
+    /// Returns whether writes are blocked, or about to be, for a cutover that involves this job.
+    /// Such a job must not be delayed.
     pub fn is_waited_for(&self, id: JobId) -> bool {
         let main = self.cutover_with(id).and_then(|id| self.jobs.get(&id));
         let round = main.and_then(|main| main.cutover.as_deref());
@@ -97,7 +99,7 @@ impl State {
     fn next_step(&self, id: JobId) -> Option<Step> {
         let job = self.jobs.get(&id)?;
         let cutover = job.cutover.as_deref()?;
-        // Behind the commit point the old stream is ending, which is nobody's business here.
+        // After the commit point, the cutover does not wait for the old replication job to end.
         let before = cutover.step.is_before_commit();
         let stream = self.jobs.get(&cutover.stream).filter(|_| before);
         if job.has_open_step() || stream.is_some_and(Job::has_open_step) {
@@ -121,13 +123,13 @@ impl State {
             Step::Undoing => Some(Step::Resuming),
             Step::Resuming => Some(Step::Disarming),
             Step::Disarming => Some(Step::Undone),
-            // The leader's word.
+            // These steps end only by a command from the leader.
             Step::Nearing | Step::Ready => None,
             Step::Done | Step::Undone => None,
         }
     }
 
-    /// Notes the step, and adds its tasks.
+    /// Records the start of a cutover step and adds its tasks.
     pub(super) fn begin_step(&mut self, id: JobId, step: Step) {
         let now = self.now;
         let job = self.jobs.get_mut(&id).expect("the caller checked that the job exists");
@@ -165,12 +167,13 @@ impl State {
         }
         self.log(Some(id), EventKind::CutoverStep { round, step });
         if step.is_over() {
-            // What was to be copied again has waited for the round.
+            // Start any reload that was waiting for the cutover to end.
             self.begin_reload(id);
         }
     }
 
-    /// While the application works on: gates, what the new side needs beside its rows, the way back.
+    /// Prepares the cutover while applications still write: installs the write blocks, creates
+    /// remaining objects and sets up reverse replication.
     fn arm(&mut self, id: JobId, stream: JobId) {
         let job = self.jobs.get_mut(&id).expect("the caller checked that the job exists");
         job.add_move(Act::Arm);
@@ -178,7 +181,7 @@ impl State {
             job.add_last_objects();
         }
         let reverse = job.spec.cutover.reverse;
-        // So that its position is noted as soon as nothing is left to apply.
+        // Restart CDC in the mode that writes a checkpoint as soon as it is idle.
         self.end_following(stream);
         let stream = self.jobs.get_mut(&stream).expect("a cutover has a replication job");
         stream.closely = true;
@@ -198,15 +201,16 @@ impl State {
         })));
     }
 
-    /// The stream's target stands where the closed source's log ended, and nobody may apply more.
+    /// Stops replication once the new side has all changes and is fenced against further ones.
     pub(in crate::state) fn sealed(&mut self, stream: JobId) {
         self.end_following(stream);
         let job = self.jobs.get_mut(&stream).expect("the caller checked that the job exists");
         (job.waits, job.closely) = (true, false);
     }
 
-    /// Whoever was to seal the new side was lost, perhaps when it had: then nobody who follows can bring it to
-    /// where the old side's log is by now, if only by something that is no row. So another one follows.
+    /// Restarts replication and returns to the Draining step after the fencing task's worker was
+    /// lost. It may already have fenced the CDC task, which could then never reach the log's
+    /// current end.
     pub(in crate::state) fn drain_anew(&mut self, stream: JobId) -> bool {
         let Some(id) = self.cutover_with(stream) else {
             return false;
@@ -234,7 +238,7 @@ impl State {
 }
 
 impl Cutover {
-    /// Writers go on.
+    /// Records the write downtime, when writers resume.
     fn note_stood(&mut self, now: Millis) {
         if let Some(stopped) = self.stopped_at {
             self.stood_ms.get_or_insert(now.since(stopped));
@@ -243,7 +247,8 @@ impl Cutover {
 }
 
 impl Job {
-    /// Of a step whose tasks are done: those that had to wait for them. False if there are none.
+    /// Adds the current step's follow-up tasks after its earlier ones have finished. Returns false
+    /// if there are none.
     fn add_rest_of_step(&mut self, now: Millis) -> bool {
         match self.cutover.as_deref_mut() {
             Some(cutover) if cutover.step == Step::Defining => self.add_definitions(),
@@ -255,7 +260,7 @@ impl Job {
         }
     }
 
-    /// What a worker found or did. `Ok(Err)`: the round is given up for it.
+    /// Applies the result of a cutover task. `Ok(Err(_))` means that the attempt must be aborted.
     pub(in crate::state) fn take_step(
         &mut self,
         step: &Move,
@@ -311,7 +316,8 @@ impl Job {
         })));
     }
 
-    /// Clients were held in this round, or may have been. By what was done: the options may have changed since.
+    /// Returns whether clients may have been paused in this attempt. It checks the tasks, because
+    /// the options may have changed since.
     pub(super) fn has_held(&self) -> bool {
         let round = self.cutover.as_deref().map(|cutover| cutover.round);
         self.tasks.iter().any(|task| match &task.kind {
@@ -329,31 +335,31 @@ impl Job {
         })
     }
 
-    /// Nothing, where no such hook is set.
+    /// Adds a task that calls the hook, if it is configured.
     pub(super) fn add_hook(&mut self, hook: HookKind, authority: Side) {
         if self.spec.cutover.hook(hook).is_some() {
             self.add_move(Act::Hook { hook, authority });
         }
     }
 
-    /// Goes on beside the steps: none waits for it.
+    /// Returns whether a task runs in the background, so that no cutover step waits for it.
     pub(super) fn is_beside(&self, kind: &TaskKind) -> bool {
         match kind {
             TaskKind::Follow { .. } => kind.is_endless(),
             TaskKind::Release => true,
-            // Of a side that was gone when it had lost the authority, see `gone.rs`.
+            // Blocks writes on a side that was unreachable during an emergency failback.
             TaskKind::Cutover(step) => step.act == Act::Close && step.to == self.authority,
             _ => false,
         }
     }
 
-    /// Tasks that a step waits for.
+    /// Returns whether any task that the current cutover step waits for is unfinished.
     fn has_open_step(&self) -> bool {
         let mut open = self.index.tasks.iter();
         open.any(|no| !self.is_beside(&self.tasks[no.0 as usize].kind))
     }
 
-    /// Drops them.
+    /// Drops all unfinished tasks except background tasks.
     pub(super) fn drop_steps(&mut self) {
         for no in self.index.tasks.iter().collect::<Vec<_>>() {
             if !self.is_beside(&self.tasks[no.0 as usize].kind) {

@@ -1,4 +1,5 @@
-//! The way out of a round before its commit point, and what a job that was cut over leaves.
+//! Rolls back a cutover before its commit point, and removes the write blocks when a job that was
+//! cut over completes.
 
 use crate::code::{Code, Failure};
 use crate::cutover::{Act, HookKind, Side, definitions};
@@ -14,7 +15,7 @@ use crate::state::{
 use crate::task::{FollowTo, TaskKind};
 
 impl State {
-    /// The user's word, or the leader's: the time is over.
+    /// Aborts a cutover at the user's request or after a timeout.
     pub(in crate::state) fn abort_cutover(
         &mut self,
         id: JobId,
@@ -47,8 +48,8 @@ impl State {
         Ok(Applied::Done)
     }
 
-    /// The user's word once more: an end that hasn't answered for minutes may be gone for good, and its job
-    /// goes on without it. What may be left there is said.
+    /// On a repeated abort request, abandons the rollback tasks that have been failing for minutes,
+    /// since their server may be lost. The failure message lists what may remain there.
     fn leave_behind(&mut self, id: JobId) {
         let job = self.jobs.get_mut(&id).expect("the caller checked that the job exists");
         let mut left = Vec::new();
@@ -58,7 +59,7 @@ impl State {
                 continue;
             };
             if task.attempts < FOLLOW_ATTEMPTS_MAX {
-                // It may work yet.
+                // The task may still succeed.
                 continue;
             }
             left.push(match &step.act {
@@ -83,15 +84,16 @@ impl State {
         self.step_cutover(id);
     }
 
-    /// Everything becomes as it was: the old side takes writes, and is followed.
+    /// Starts the rollback of a cutover, after which the old side accepts writes and is replicated
+    /// again.
     pub(super) fn undo_cutover(&mut self, id: JobId, mut failure: Failure) {
         let job = self.jobs.get_mut(&id).expect("the caller checked that the job exists");
         let mut once_more = job.left_at_work();
-        // Nobody follows until that is gone.
+        // Replication must not resume until the copied triggers and events are dropped.
         let acts_at_target = job.has_made_what_acts();
         once_more.extend(acts_at_target.then_some((Act::TakeBack, Millis(0))));
         job.drop_steps();
-        // What was made for a round that didn't come about is made, and refreshed, again.
+        // Objects created for the aborted attempt must be created and refreshed again later.
         if job.phase == Phase::Following {
             job.drop_objects();
         }
@@ -118,8 +120,8 @@ impl State {
         if let Some(reverse) = reverse {
             self.end(reverse, Ending::Cancelled);
         }
-        // Whoever sealed the new side has the fence of following, and perhaps nobody knows of it: only a new
-        // task can follow there.
+        // A drain task may have fenced the CDC task without reporting it, so only a new task can
+        // resume replication.
         if next == Step::Undoing || acts_at_target {
             self.end_following(stream);
         }
@@ -135,7 +137,7 @@ impl State {
         self.step_cutover(id);
     }
 
-    /// The stream of a round that is given up goes on as before it.
+    /// Resumes normal replication after an aborted cutover.
     pub(super) fn follow_on(&mut self, stream: JobId) {
         let Some(stream) = self.jobs.get_mut(&stream) else {
             return;
@@ -147,8 +149,8 @@ impl State {
         }
     }
 
-    /// Whether a failure that would stop a job is the business of its round: before the commit point the
-    /// round is undone, after it everything is tried again.
+    /// Returns whether the cutover handles a failure that would otherwise stop the job. Before the
+    /// commit point it rolls back; afterwards the task is retried.
     pub(in crate::state) fn takes_failure(&mut self, id: JobId, failure: &Failure) -> bool {
         let Some(main) = self.cutover_with(id) else {
             return self.jobs.get(&id).is_some_and(Job::only_goes_on);
@@ -161,12 +163,12 @@ impl State {
             self.undo_cutover(main, failure.clone());
             return true;
         }
-        // A reverse stream that fails closes the way back, and nothing else.
+        // A failed reverse replication job only makes failback unavailable.
         id == main
     }
 }
 
-/// Of a server that may be gone: only its administrator can do something about its gate.
+/// Builds the message about a write block that remains on an unreachable server.
 fn left_there(side: Side, why: &str) -> String {
     format!(
         "the write block on the {side} could not be changed and may or may not be active; \
@@ -175,7 +177,7 @@ fn left_there(side: Side, why: &str) -> String {
 }
 
 impl Job {
-    /// Applications write at its target, or did: it is ended by its user alone.
+    /// Returns whether the job has been cut over, after which only the user can end it.
     fn only_goes_on(&self) -> bool {
         self.phase == Phase::CutOver && self.ending.is_none()
     }
@@ -185,7 +187,7 @@ impl Job {
         open.any(|no| matches!(self.tasks[no.0 as usize].kind, TaskKind::Follow { .. }))
     }
 
-    /// Triggers or events of the source may be at the target, by this round.
+    /// Returns whether this attempt may have created triggers or events on the target.
     fn has_made_what_acts(&self) -> bool {
         let is_begun = |task: &Task| task.kind == TaskKind::Objects && task.epoch > Epoch(0);
         let acts = |plan: &Plan| definitions::acting(plan).next().is_some();
@@ -216,14 +218,15 @@ impl Job {
     pub(super) fn add_releasing(&mut self) {
         self.add_hook(HookKind::Release, self.authority);
         let mut once_more = self.left_at_work();
-        // Whoever stops writers at the old side late does no harm.
+        // A delayed write block on the old side is harmless after the commit point.
         once_more.retain(|(act, _)| matches!(act, Act::Hook { .. }));
         if let Some(cutover) = self.cutover.as_deref_mut() {
             cutover.once_more = once_more;
         }
     }
 
-    /// After a first cutover that came to nothing neither side is guarded; later both stay so.
+    /// Removes both write blocks after an aborted first cutover. After later attempts they stay
+    /// installed.
     pub(super) fn add_disarming(&mut self) {
         if self.phase == Phase::Following {
             self.add_move(Act::Disarm { side: Side::Source });
@@ -232,7 +235,8 @@ impl Job {
         self.add_once_more();
     }
 
-    /// False if the round has left nothing for its end.
+    /// Adds the compensating tasks that were deferred to the end of the attempt. Returns false if
+    /// there are none.
     pub(super) fn add_once_more(&mut self) -> bool {
         let round = self.cutover.as_deref_mut();
         let once_more = round.map(|cutover| std::mem::take(&mut cutover.once_more));
@@ -245,9 +249,9 @@ impl Job {
         self.tasks.len() > before
     }
 
-    /// A worker that is lost leaves a program of the user's behind, which may stop writers, or hold clients, when
-    /// they were let go on, or lead them over in the next round. When the program's time is over they are let go on once
-    /// more, and no round begins before.
+    /// Returns compensating actions for hooks whose worker was lost. Such a hook may still be
+    /// running, and could block, pause or switch clients too late. Clients are released again after
+    /// its timeout, and no new attempt starts before that.
     fn left_at_work(&self) -> Vec<(Act, Millis)> {
         let (round, authority) = (self.cutover.as_deref(), self.authority);
         let mut once_more = Vec::new();
@@ -255,7 +259,7 @@ impl Job {
             let TaskKind::Cutover(step) = &task.kind else {
                 continue;
             };
-            // Whoever has it now hears of its end.
+            // The current lease holder will see its own hook finish.
             let is_heard = matches!(task.stage, TaskStage::Leased { .. } | TaskStage::Done);
             let answers = u32::from(task.attempts) + u32::from(is_heard);
             if round.is_none_or(|round| round.round != step.round) || task.epoch.0 <= answers {
@@ -281,8 +285,8 @@ impl Job {
         once_more
     }
 
-    /// The user's word to complete once more: a side that hasn't answered for minutes may be gone for good,
-    /// and the job ends without it. What is left there is said.
+    /// On a repeated completion request, abandons write block removals that have been failing for
+    /// minutes, and records what remains on that server.
     pub(super) fn leave_gates(&mut self) {
         for no in self.index.tasks.iter().collect::<Vec<_>>() {
             let task = &self.tasks[no.0 as usize];
@@ -293,7 +297,7 @@ impl Job {
                 continue;
             };
             if task.attempts < FOLLOW_ATTEMPTS_MAX {
-                // It may work yet.
+                // The task may still succeed.
                 continue;
             }
             let why = task.last_failure.as_ref();
@@ -304,17 +308,17 @@ impl Job {
         }
     }
 
-    /// What a job that was cut over removes at its end.
+    /// Adds the tasks that remove the write blocks when a job that was cut over completes.
     pub(super) fn let_go(&mut self, lift: bool) {
-        // The end of the job lets go of the source once more, and fails by name if that is gone: here it would
-        // be tried for ever.
+        // Background tasks would be retried forever. The job's final cleanup releases the source
+        // again, and reports an error if that fails.
         for no in self.index.tasks.iter().collect::<Vec<_>>() {
             let task = &self.tasks[no.0 as usize];
             if !self.is_beside(&task.kind) {
                 continue;
             }
             if !lift && matches!(task.kind, TaskKind::Cutover(_)) {
-                // Of a side that is gone: nobody closes it any more, should it come back.
+                // Nothing will block writes on the unreachable side if it returns.
                 let why = task.last_failure.as_ref();
                 let why = why.map_or("the server was unreachable", |why| why.what.as_str());
                 let left = left_there(self.authority.other(), why);

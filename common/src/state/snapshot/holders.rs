@@ -1,7 +1,7 @@
-//! Which workers hold a job's snapshot. The snapshot exists as long as one of them does.
+//! Tracks the workers that hold a job's snapshot. The snapshot exists as long as one of them does.
 //!
-//! Import and Hold tasks belong to one worker: the state leases them itself, they take no slot, and they are dropped
-//! rather than reassigned.
+//! Import and Hold tasks belong to one worker: the state leases them itself, they take no slot, and
+//! they are dropped rather than reassigned.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,8 @@ use crate::state::{Applied, EventKind, Intent, Job, Rejected, Stage, State, Task
 use crate::task::TaskKind;
 
 impl State {
-    /// Removes holders that are gone or should let go, and asks further workers to import the snapshot.
+    /// Removes holders that are lost or should release the snapshot, and asks further workers to
+    /// import it.
     pub(super) fn update_holders(&mut self, id: JobId) {
         let Some(job) = self.jobs.get_mut(&id).filter(|job| job.snapshot.is_open()) else {
             return;
@@ -94,7 +95,8 @@ impl State {
 }
 
 impl Job {
-    /// How many more reads each holder can serve. None if any worker can read the source.
+    /// Returns the number of additional reads that each holder can serve, or `None` if any worker
+    /// can read the source.
     pub(crate) fn snapshot_capacity(&self) -> Option<BTreeMap<WorkerId, u32>> {
         let free = |(worker, opened): (WorkerId, &Opened)| match opened.export {
             Some(_) => (worker, u32::MAX),
@@ -119,7 +121,7 @@ impl Job {
         Ok(())
     }
 
-    /// The worker that has a lease, if the failure of that lease means that the worker has lost the snapshot.
+    /// Returns the lease's worker if this failure means that the worker has lost the snapshot.
     pub(in crate::state) fn failed_holder(
         &self,
         lease: Lease,
@@ -155,7 +157,8 @@ impl Job {
         self.snapshot.failures >= limits::ATTEMPTS_MAX
     }
 
-    /// Revokes everything that holds or reads the snapshot, so that no late result is taken for one of the next.
+    /// Revokes all work that holds or reads the snapshot, so that no late result is attributed to
+    /// the next snapshot.
     pub(super) fn close_snapshot(&mut self) {
         for no in self.index.tasks.iter().collect::<Vec<_>>() {
             let kind = &self.tasks[no.0 as usize].kind;
@@ -186,7 +189,7 @@ impl Job {
         }
     }
 
-    /// The most sessions that all holders together keep open.
+    /// Returns the maximum number of sessions that all holders together may keep open.
     pub(super) fn session_budget(&self) -> u32 {
         let writers = self.plan.as_ref().map_or(0, |plan| plan.target.writers_max);
         let allowed = self.spec.parallel.max_source_connections;
@@ -195,7 +198,7 @@ impl Job {
             .min(allowed.unwrap_or(u32::MAX))
     }
 
-    /// How many sessions further workers may open.
+    /// Returns the number of sessions that additional workers may open.
     fn spare_sessions(&self) -> u32 {
         let is_exported = self.holders().any(|(_, opened)| opened.export.is_some());
         if self.intent != Intent::Run || (!is_exported && self.snapshot.mark.is_none()) {

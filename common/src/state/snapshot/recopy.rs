@@ -88,7 +88,7 @@ impl Job {
         Ok(Step::Discarding)
     }
 
-    /// The transaction of a partition that is committed or decided to be.
+    /// Returns the partition's transaction if it is committed or decided as Commit.
     fn copied(&self, no: PartitionNo) -> Option<Decided> {
         match self.partition(no)?.stage {
             Stage::Committed { txn, loaded } => Some(Decided { txn, loaded }),
@@ -118,7 +118,7 @@ impl Job {
     }
 }
 
-/// What to discard of one table, a transaction each.
+/// Groups the partitions of one table that must be discarded, with one group per transaction.
 fn outdated(
     plan: &Plan,
     table: TableNo,

@@ -1,4 +1,4 @@
-//! Guards: each finds the values the target can't hold, and no others.
+//! Tests that each value check detects exactly the values that the target cannot store.
 
 use super::*;
 use crate::fidelity::{ColumnVerdict, Loss, PossibleLoss, Verdict};
@@ -25,7 +25,8 @@ fn guarded(loss: Loss, accepted: bool, source: CanonicalType, target: CanonicalT
     plan
 }
 
-/// `fit` and `unfit` hold values separated by blanks; an unfit one with what it becomes: `a>b`.
+/// Asserts that the space-separated values in `fit` pass and those in `unfit` fail. Each unfit
+/// value is written as `value>replacement`.
 fn finds(loss: Loss, source: &CanonicalType, target: &CanonicalType, fit: &str, unfit: &str) {
     let made = |accepted| compiled(&guarded(loss, accepted, source.clone(), target.clone()));
     for value in fit.split(' ') {
@@ -128,7 +129,8 @@ fn guards_of_numbers_find_their_values_and_no_others() {
         "",
     );
     finds(Loss::NumberRange, &INT, &int(16, false), "-32768 32767", "");
-    // A decimal survives a float that spells it; a double doesn't survive a float that isn't it.
+    // A decimal fits a float that prints the same digits, whereas a double fits only an exactly
+    // equal float.
     finds(
         Loss::NumberRange,
         &numeric,
@@ -179,7 +181,7 @@ fn guards_of_times_find_their_values_and_no_others() {
     );
 }
 
-/// No loss, so nothing has to be accepted.
+/// This conversion is lossless, so nothing needs to be accepted.
 #[test]
 fn whole_numbers_are_written_as_such() {
     let plan = guarded(Loss::NumberRange, false, CanonicalType::Numeric, INT);
@@ -188,7 +190,7 @@ fn whole_numbers_are_written_as_such() {
     assert_eq!(rows(&out), ["7", "-7", "100", "100"]);
 }
 
-/// Too large is too large, accepted or not.
+/// An out-of-range value fails even if the loss is accepted.
 #[test]
 fn what_no_rounding_helps_is_an_error_either_way() {
     for (target, value) in [
@@ -253,7 +255,8 @@ fn long_and_masked_values_are_not_shown_whole() {
 }
 
 proptest! {
-    /// DECIMAL(p,s) holds exactly the numbers of at most p-s and s digits; rounding ends in it.
+    /// DECIMAL(p,s) holds exactly the numbers with at most p-s integer and s fractional digits, and
+    /// rounded values stay within it.
     #[test]
     fn decimals_are_judged_by_their_digits(number in "-?[0-9]{1,8}(\\.[0-9]{1,6})?") {
         let target = CanonicalType::Decimal { precision: 7, scale: 3 };

@@ -1,4 +1,4 @@
-//! A table's columns: their presence, and what each is.
+//! Compares the columns of a table: presence, type, nullability, default, collation and generation.
 
 use super::measure::Measure;
 use super::text::{plain, same_name, same_type};
@@ -6,8 +6,8 @@ use crate::plan::TablePlan;
 use crate::schema::{Column, ColumnDefault, Engine, Member, TableSchema};
 use crate::verify::SchemaDifference;
 
-/// The planned table as the copy may have made it. A comparison accepts every loss, since it can't know
-/// which were, and so has columns take NULL that only an accepted value would need it for.
+/// Returns the planned table, with NOT NULL restored where both source and target have it.
+/// Verification accepts every loss, which makes more columns nullable than the copy did.
 pub fn as_copied(plan: &TablePlan, engine: Engine, other: &TableSchema) -> TableSchema {
     let mut wanted = plan.target.clone();
     for (row, verdict) in plan.rows().copied_columns().zip(&plan.columns) {
@@ -50,7 +50,7 @@ pub fn compare(
 
 fn named<'a>(engine: Engine, table: &'a TableSchema, name: &str) -> Option<&'a Column> {
     let columns = table.columns.iter();
-    // Nearly always: a wide table's names aren't folded for every pair of them.
+    // Try an exact match first, to avoid case folding every pair of names in a wide table.
     let spelled_alike = columns.clone().find(|known| known.name == name);
     spelled_alike.or_else(|| { columns }.find(|known| same_name(engine, &known.name, name)))
 }
@@ -68,7 +68,7 @@ fn of_column(
     if !same_type(measure.alike, column, there) {
         let (one, two) = (&column.native_type, &there.native_type);
         differs("type", one.clone(), two.clone());
-        // What hangs on the type is another's too.
+        // Further differences would only be consequences of the type.
         return;
     }
     let of_key = wanted.primary_key.contains(&column.name);
@@ -90,7 +90,7 @@ fn of_column(
         let said = |column: &Column| column.collation.clone().unwrap_or_default();
         differs("collation", said(column), said(there));
     }
-    // Only from PostgreSQL 17 on a partition is said to number its rows as its table does.
+    // Before PostgreSQL 17, a table partition does not report its parent's identity columns.
     let is_own = measure.alike && wanted.member != Some(Member::Leaf);
     if is_own && column.auto_increment != there.auto_increment {
         let said = |column: &Column| {
@@ -108,7 +108,7 @@ fn of_column(
 fn same_generated(measure: Measure<'_>, one: &Column, two: &Column) -> bool {
     match (&one.generated, &two.generated) {
         (Some(one), Some(two)) => {
-            // SQLite's catalogue has none.
+            // SQLite's catalog does not report generation expressions.
             let unsaid = one.expression.is_empty() || two.expression.is_empty();
             !measure.alike || unsaid || plain(&one.expression) == plain(&two.expression)
         }
@@ -117,7 +117,8 @@ fn same_generated(measure: Measure<'_>, one: &Column, two: &Column) -> bool {
     }
 }
 
-/// Between engines only a plain value that is missing is told: each has its own words for others.
+/// Returns whether two defaults match. Across engines only a missing literal default counts,
+/// because expressions are dialect-specific.
 fn same_default(measure: Measure<'_>, wanted: &Column, there: &Column) -> bool {
     if wanted.auto_increment || wanted.generated.is_some() {
         return true;

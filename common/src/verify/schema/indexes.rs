@@ -1,4 +1,4 @@
-//! A table's indexes and foreign keys, by what they are over, not by their names.
+//! Compares the indexes and foreign keys of a table by their definitions, ignoring their names.
 
 use super::measure::Measure;
 use super::text::{plain, same_name, same_names};
@@ -19,7 +19,7 @@ pub fn compare(
         let there = there.map(said);
         found.push(measure.differs("index", &index.name, Some(said(index)), there));
     }
-    // Another engine makes indexes of its own.
+    // Extra indexes are ignored across engines, since the target may create its own.
     let extra = other.indexes.iter().filter(|_| measure.alike);
     for index in extra {
         let known = wanted.indexes.iter().any(|known| known.name == index.name);
@@ -30,8 +30,8 @@ pub fn compare(
     foreign_keys(measure, wanted, other, found);
 }
 
-/// Whether the table has an index that does what `index` does. Between engines a primary key over
-/// the same columns serves as well, and so does a unique index for a plain one.
+/// Returns whether the table has an equivalent of `index`. Across engines, a primary key on the
+/// same columns counts, and a unique index can replace a non-unique one.
 fn serves(measure: Measure<'_>, table: &TableSchema, index: &Index) -> bool {
     if measure.alike {
         return table
@@ -51,7 +51,7 @@ fn serves(measure: Measure<'_>, table: &TableSchema, index: &Index) -> bool {
         return known.any(|known| same_names(measure.engine, &over(known), &over(partial)));
     }
     if index.native.is_some() {
-        // It isn't carried to another engine.
+        // Such an index is not migrated to another engine.
         return true;
     }
     let columns = names(index);
@@ -64,7 +64,7 @@ fn serves(measure: Measure<'_>, table: &TableSchema, index: &Index) -> bool {
 fn same_index(engine: Engine, one: &Index, two: &Index) -> bool {
     let native = |index: &Index| {
         let text = index.native.as_deref().map(plain)?;
-        // Its own name is no difference.
+        // The index name is ignored.
         Some(text.replace(&index.name, ""))
     };
     let parts = |index: &Index| -> Vec<(Option<u32>, bool)> {
@@ -79,7 +79,8 @@ fn same_index(engine: Engine, one: &Index, two: &Index) -> bool {
         && native(one) == native(two)
 }
 
-/// A server may make an index for a foreign key that has none, and drops it once another begins with its columns.
+/// Returns whether the server created this index implicitly for a foreign key. It drops such an
+/// index once another one starts with the same columns.
 fn of_foreign_key(measure: Measure<'_>, table: &TableSchema, index: &Index) -> bool {
     let over = names(index);
     let begins_alike = |other: &Index| {
@@ -120,7 +121,7 @@ fn foreign_keys(
         let (expected, there) = (Some(said_key(key)), there.map(said_key));
         found.push(measure.differs("foreign_key", &key.name, expected, there));
     }
-    // A key that points out of the job is left out of the plan.
+    // The plan omits foreign keys to tables outside the job.
     let points_in = |key: &&ForeignKey| {
         let mut tables = measure.tables.iter().map(|table| &table.target.name);
         tables.any(|table| same_name(measure.engine, table, &key.references_table))

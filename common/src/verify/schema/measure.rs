@@ -1,23 +1,24 @@
-//! One table of a comparison of schemas: how closely it is looked at, and how a difference is told.
+//! The context for comparing the schema of one table.
 
 use crate::plan::TablePlan;
 use crate::schema::Engine;
 use crate::verify::SchemaDifference;
 
-/// What is compared, and how closely.
+/// The table whose schema is being compared, and the strictness of the comparison.
 #[derive(Clone, Copy)]
 pub struct Measure<'a> {
     pub engine: Engine,
-    /// One engine and one flavour of it: what is read at both ends is spelled alike.
+    /// Whether both sides have the same engine and flavor, so that definitions can be compared as
+    /// text.
     pub alike: bool,
-    /// The table by the source's name.
+    /// The source name of the table.
     pub object: &'a str,
-    /// All that are planned.
+    /// All tables of the plan.
     pub tables: &'a [TablePlan],
 }
 
 impl Measure<'_> {
-    /// Something of this table that is otherwise.
+    /// Builds a schema difference for this table.
     pub fn differs(
         &self,
         kind: &str,

@@ -1,4 +1,4 @@
-//! Every part of a table changed alone, and spellings that mean the same.
+//! Tests that each kind of schema change is detected and that equivalent notations are not.
 
 use super::*;
 use crate::schema::{CanonicalType, Column, ColumnDefault, Engine, ForeignKey, Index, IndexColumn};
@@ -195,7 +195,7 @@ fn between_engines_only_what_is_certain_is_told() {
     );
 }
 
-/// The words by which SQLite's own number of a row is marked are anybody's elsewhere.
+/// The comment that marks SQLite's hidden rowid has no special meaning on other engines.
 #[test]
 fn a_comment_hides_no_column() {
     let measure = Measure {

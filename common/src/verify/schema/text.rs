@@ -1,11 +1,12 @@
-//! When two spellings are one.
+//! Normalizes DDL, identifiers and type names, so that equivalent notations compare as equal.
 
 use crate::schema::{Column, Engine, TableSchema};
 
-/// Lines of a definition that a difference shows.
+/// Maximum number of DDL lines shown in a difference.
 const LINES_SHOWN_MAX: usize = 5;
 
-/// White space makes no difference, nor do words that an engine prints or leaves out as it likes.
+/// Normalizes white space and removes clauses that a server may print or omit without changing the
+/// meaning.
 pub fn plain(text: &str) -> String {
     let words: Vec<&str> = text.split_whitespace().collect();
     let mut kept = Vec::with_capacity(words.len());
@@ -22,7 +23,8 @@ pub fn plain(text: &str) -> String {
     Engine::ALL.iter().fold(kept.join(" "), settled)
 }
 
-/// A table's own definition without quotes around its name: a server may write them when it renames a table.
+/// Returns a table's native DDL with its name unquoted, since a server may add quotes when it
+/// renames a table.
 pub fn definition(table: &TableSchema) -> Option<String> {
     let (name, definition) = (&table.name, table.native_ddl.as_ref()?);
     let quoted = ["\"\"", "``", "[]"].map(|marks| format!("{}{name}{}", &marks[..1], &marks[1..]));
@@ -34,7 +36,7 @@ pub fn definition(table: &TableSchema) -> Option<String> {
     ))
 }
 
-/// The lines that only one of them has.
+/// Returns the lines that occur only in `one` and those that occur only in `two`.
 pub fn lines_apart(one: &str, two: &str) -> (String, String) {
     let lines = |text: &str| -> Vec<String> {
         let lines = text
@@ -51,7 +53,7 @@ pub fn lines_apart(one: &str, two: &str) -> (String, String) {
     (only(&one, &two), only(&two, &one))
 }
 
-/// A server may keep names in lower case, or not tell cases apart.
+/// Returns whether two names are equal under the engine's case rules.
 pub fn same_name(engine: Engine, one: &str, two: &str) -> bool {
     engine.facts().names.alike(one, two)
 }
@@ -61,8 +63,8 @@ pub fn same_names(engine: Engine, one: &[String], two: &[String]) -> bool {
     one.len() == two.len() && pairs.all(|(one, two)| same_name(engine, one, two))
 }
 
-/// Between others than databases of one flavour (`alike`), a type is as planned if its name is, or what
-/// it holds: the server may give its own word for what it was told.
+/// Returns whether two columns have the same type. Unless both sides are the same flavor (`alike`),
+/// equal canonical types also match, since a server may report a synonym.
 pub fn same_type(alike: bool, one: &Column, two: &Column) -> bool {
     let name = |column: &Column| {
         let lower = plain(&column.native_type).to_lowercase();

@@ -1,4 +1,4 @@
-//! Servers that never come back: their user goes on without them.
+//! Cutover scenarios in which a database server is lost and the user continues without it.
 
 use common::code::{Code, Failure};
 use common::cutover::Side;
@@ -23,7 +23,7 @@ impl World {
         }
     }
 
-    /// Until no cutover is under way.
+    /// Runs until no cutover is in progress.
     pub(super) fn until_over(&mut self) {
         for _ in 0..4_000 {
             if !self.cuts_over() {
@@ -33,8 +33,8 @@ impl World {
         }
     }
 
-    /// The side that applications were led to is gone for good, and the job is to be completed. None = it is
-    /// over, well or not, and says what it left.
+    /// Permanently loses the target after a cutover, then completes the job. Returns `None` if the
+    /// job ends, successfully or not, and reports the write block that it left behind.
     pub fn lose_authority(&mut self) -> Option<String> {
         self.lead_to_target(Step::Done);
         if self.authority() != Side::Target {
@@ -56,8 +56,9 @@ impl World {
         Some(format!("{:?}", self.phase()))
     }
 
-    /// The target is gone when it has got the authority, took no write yet, and clients are held. Its user leads
-    /// them back. None = they write at the source, and nobody at the target when that is there again after all.
+    /// Loses the target after it became the active side, before its first write and while clients
+    /// are held, then fails back. Returns `None` if clients write to the source and the target
+    /// rejects writes when it returns.
     pub fn lose_new_side(&mut self) -> Option<String> {
         self.hold_clients();
         self.lead_to_target(Step::Ready);
@@ -77,7 +78,7 @@ impl World {
         if refused < 100 || is != (true, false, Side::Source, Some(Step::Done)) {
             return Some(format!("refused {refused} times, then {is:?}"));
         }
-        // It had opened its gate, and nobody heard of it.
+        // The target had unblocked writes, but the result was never reported.
         self.target.gate.as_mut().expect("the write block is installed").closed = false;
         self.target.away = false;
         for _ in 0..1_000 {
@@ -100,7 +101,7 @@ impl World {
             .or((!ended).then(|| self.phase().to_string()))
     }
 
-    /// The user leads applications to this side until that is taken. How often it was refused.
+    /// Requests a cutover to `to` until the request is accepted. Returns the number of rejections.
     fn insist(&mut self, to: Side) -> u32 {
         let (job, dry_run) = (JOB, false);
         let mut refused = 0;
@@ -115,7 +116,8 @@ impl World {
         refused
     }
 
-    /// The same, but the target never comes back: what its job leaves there, as it says when it is completed.
+    /// Permanently loses the target at the commit point, fails back and completes the job. Returns
+    /// the leftovers that the job reports.
     pub fn leave_new_side(&mut self) -> String {
         self.lead_to_target(Step::Ready);
         self.target.away = true;
@@ -128,8 +130,9 @@ impl World {
         job.map(|job| job.left.join("; ")).unwrap_or_default()
     }
 
-    /// Neither side answers right behind the commit point, and the user tries the one and then the other. None =
-    /// applications write at the other one when both are there again.
+    /// Makes both sides unreachable right after the commit point, while the user requests a cutover
+    /// to the source and then to the target. Returns `None` if the target accepts writes once both
+    /// sides are back.
     pub fn lose_both_sides(&mut self) -> Option<String> {
         self.lead_to_target(Step::Ready);
         (self.source.away, self.target.away) = (true, true);
@@ -146,8 +149,8 @@ impl World {
             .or((is != wanted).then(|| format!("{is:?}")))
     }
 
-    /// The target is gone for good in the middle of a cutover, and the user gives that up again and again.
-    /// None = the round is over, and says what it left.
+    /// Permanently loses the target during a cutover, which the user aborts repeatedly. Returns
+    /// `None` if the attempt ends and reports the write block that it left behind.
     pub fn lose_target(&mut self) -> Option<String> {
         let job = JOB;
         self.lead_to_target(Step::Nearing);

@@ -1,4 +1,4 @@
-//! Answers that nobody heard, and a leader that is lost.
+//! Cutover scenarios in which the leader is lost, or a worker crashes before reporting its result.
 
 use common::code::{Code, Failure};
 use common::cutover::{Act, Side};
@@ -11,8 +11,8 @@ use crate::model::JOB;
 use crate::sides::Gate;
 
 impl World {
-    /// Somebody gets past what stops writers when everything is ready and nobody leads. Why the round is given up by
-    /// the next leader.
+    /// Bypasses the write block while the cutover is ready and there is no leader. Returns the
+    /// failure with which the next leader aborts the attempt.
     pub fn switch_late(&mut self) -> String {
         self.lead_to_target(Step::Ready);
         self.write(Side::Source);
@@ -22,7 +22,7 @@ impl World {
         format!("{:?}", cutover.and_then(|cutover| cutover.failure.as_ref()))
     }
 
-    /// The worker that is given this step next dies before it has said anything.
+    /// Kills the next worker that is assigned a matching step, before it reports a result.
     fn lose_who(&mut self, takes: impl Fn(&Act) -> bool) {
         let takes = |kind: &TaskKind| matches!(kind, TaskKind::Cutover(step) if takes(&step.act));
         for _ in 0..100 {
@@ -37,8 +37,9 @@ impl World {
         panic!("the step was not assigned to any worker");
     }
 
-    /// Whoever has a program of the user's hold clients dies, another goes on, and the program is done when they were
-    /// released. Where the round ends, and whether clients are held then.
+    /// Kills the worker that runs the hold hook. Another worker continues, and the orphaned hook
+    /// takes effect after clients were released. Returns the final step and whether clients are
+    /// still held.
     pub fn hold_late(&mut self) -> (Option<Step>, bool) {
         self.hold_clients();
         self.lead_to_target(Step::Holding);
@@ -53,8 +54,8 @@ impl World {
         (cutover.map(|cutover| cutover.step), self.held)
     }
 
-    /// Whoever has a program of the user's stop writers dies, the round is given up, and only then the program is done.
-    /// Whether writers go on in the end.
+    /// Kills the worker that runs the close hook and aborts the cutover. The orphaned hook takes
+    /// effect only afterwards. Returns whether writes resume eventually.
     pub fn close_late(&mut self) -> bool {
         self.lead_to_target(Step::Closing);
         self.lose_who(|act| *act == Act::Close);
@@ -81,8 +82,8 @@ impl World {
         is_closed && self.source.takes_writes()
     }
 
-    /// Whoever seals the target dies when that is done, and the source's log goes on by something that is no
-    /// row. Where the round ends.
+    /// Kills the worker right after it sealed the target, then appends a non-row entry to the
+    /// source's change log. Returns the final step.
     pub fn lose_seal(&mut self) -> Option<Step> {
         self.lead_to_target(Step::Sealing);
         let seals = |kind: &TaskKind| matches!(kind, TaskKind::Drain(drain) if drain.seal);

@@ -1,4 +1,4 @@
-//! Options that are changed in the middle of a round.
+//! Scenarios that vary the cutover options or change them during a cutover attempt.
 
 use common::code::{Code, Failure};
 use common::cutover::{Act, Hook, HookRun, Side, Stop};
@@ -23,13 +23,14 @@ impl World {
         self.model.apply(amend).expect("the options are accepted");
     }
 
-    /// Whoever writes at the source is stopped like this.
+    /// Sets the method that blocks writes on the source.
     pub fn stopped_by(mut self, stop: &Stop) -> World {
         self.amend(|spec| spec.cutover.stop.clone_from(stop));
         self
     }
 
-    /// How they are stopped can't be changed while they are, or they would never be let go on.
+    /// Returns whether the write block method can be changed before and after a cutover. A change
+    /// while writes are blocked must be rejected, or they would never be unblocked.
     pub fn exchange_stop(&mut self) -> (bool, bool) {
         let takes = |world: &mut World| {
             let mut spec = world
@@ -52,8 +53,8 @@ impl World {
         (before, takes(self))
     }
 
-    /// A job with a filter is being cut over without a way back, which is then asked for. Where its round
-    /// stands right after that, and why.
+    /// Starts the cutover of a job with a row filter, then enables reverse replication. Returns the
+    /// attempt's step and failure immediately afterwards.
     pub fn ask_for_way_back(&mut self) -> (Step, String) {
         self.amend(|spec| {
             spec.cutover.reverse = false;
@@ -79,7 +80,8 @@ impl World {
         (cutover.step, format!("{:?}", cutover.failure))
     }
 
-    /// A cutover is asked for while the target is so far behind. Where its round stands a minute later, and why.
+    /// Requests a cutover while the target lags by `lag_ms`. Returns the attempt's step and failure
+    /// one minute later.
     pub fn ask_behind(&mut self, lag_ms: u64) -> (Step, String) {
         self.lag_ms = lag_ms;
         while self.phase() != Phase::Following || self.work.is_empty() {
@@ -105,8 +107,9 @@ impl World {
         });
     }
 
-    /// Whether whoever closes the gate is told that clients are held, so that the guards were counted: by what
-    /// was done, not by a hook that came later.
+    /// Returns the `held` flag of the Close task, which implies that the write-blocking triggers
+    /// were already counted. The flag must reflect the steps that ran, not a hook that was
+    /// configured later.
     pub fn closes_held(&mut self, hold_first: bool) -> Option<bool> {
         if hold_first {
             self.hold_clients()
@@ -124,8 +127,8 @@ impl World {
         })
     }
 
-    /// Clients are held for a cutover, the hook that did it is taken out of the options, and the cutover is
-    /// given up. Whether they were held, and are still.
+    /// Holds clients for a cutover, removes the hold hook from the options and aborts the cutover.
+    /// Returns whether clients were held before and after the abort.
     pub fn forget_who_held(&mut self) -> (bool, bool) {
         self.hold_clients();
         self.lead_to_target(Step::Closing);

@@ -1,5 +1,5 @@
-//! believes_nobody: a table that is called verified has the source's rows as they were when its server
-//! was asked, also where no log told of a change.
+//! Invariant: a verified table matches the source as of the time when the source was checked, even
+//! if a change is missing from the change log.
 
 use common::epoch::{Lease, Unit};
 use common::id::{PartitionNo, TableNo};

@@ -1,4 +1,5 @@
-//! bounded: no worker has more units at work than slots, beside what it is told to stop.
+//! Invariant `bounded`: no worker runs more work units than it has slots, excluding units that are
+//! being stopped.
 
 use crate::process::{Process, SLOTS};
 use crate::world::World;

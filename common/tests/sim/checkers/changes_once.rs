@@ -1,5 +1,5 @@
-//! changes_once, position_monotonic: the source's transactions are in the target in their order,
-//! each once, from P0 on, and the mark beside them says how far.
+//! Invariants `changes_once` and `position_monotonic`: source transactions after the start position
+//! are applied to the target in order and exactly once, and the checkpoint identifies the last one.
 
 use common::state::Phase;
 
@@ -20,7 +20,8 @@ pub fn check(world: &World) -> Option<String> {
     None
 }
 
-/// Of a job that has ended well: all that was logged while it copied, and what it says it has.
+/// Checks that a completed job has applied exactly the changes between its start position and its
+/// final checkpoint.
 pub fn at_the_end(world: &World) -> Option<String> {
     let (_, job) = world.cluster.state.jobs().next()?;
     if job.phase != Phase::Completed || !job.is_followed() {

@@ -1,13 +1,13 @@
-//! decision_stable: the log never decides a transaction both ways; no transaction is both
-//! committed and rolled back after it was prepared; and where prepared transactions last, Commit
-//! is decided only for one that is prepared, and no other epoch is committed in its place.
+//! Invariant `decision_stable`: the Raft log never records both Commit and Abort for a transaction,
+//! and no prepared transaction is both committed and rolled back. On targets with durable prepare,
+//! Commit is decided only for a prepared transaction, and no other epoch commits in its place.
 
 use common::state::Decision;
 
 use crate::target::{State, Txn};
 use crate::world::World;
 
-/// Over what the newest entry decided.
+/// Checks the decisions of the newest Raft log entry.
 pub fn check(world: &World) -> Vec<String> {
     let mut broken = Vec::new();
     for (txn, decision, before) in &world.memory.fresh {
@@ -30,7 +30,7 @@ fn is_prepared(world: &World, txn: Txn) -> bool {
         || world.target.commits.contains(&txn)
 }
 
-/// Over what was committed since the last step.
+/// Checks the transactions committed since the last step.
 pub fn commits(world: &World, new: &[Txn]) -> Vec<String> {
     let mut broken = Vec::new();
     for txn in new {
@@ -47,7 +47,7 @@ pub fn commits(world: &World, new: &[Txn]) -> Vec<String> {
     broken
 }
 
-/// Over everything, at the end.
+/// Checks all rollbacks at the end of a run.
 pub fn rollbacks(world: &World) -> Vec<String> {
     let aborted = world.target.aborted.iter();
     let wrong = aborted.filter(|txn| {

@@ -1,5 +1,5 @@
-//! exactly_once: what is committed is whole; at the end every row of the source is in the target,
-//! once.
+//! Invariant `exactly_once`: only fully loaded partitions are committed, and at the end the target
+//! contains every source row exactly once.
 
 use common::id::PartitionNo;
 
@@ -8,7 +8,7 @@ use crate::scene;
 use crate::target::Txn;
 use crate::world::World;
 
-/// Over what was committed since the last step.
+/// Checks the transactions committed since the last step.
 pub fn commits(world: &World, new: &[Txn]) -> Vec<String> {
     let mut broken = Vec::new();
     for (no, epoch) in new {
@@ -28,7 +28,7 @@ pub fn check(world: &World) -> Vec<String> {
     wrong.map_or(Vec::new(), |wrong| vec![format!("exactly_once: {wrong}")])
 }
 
-/// Rows that aren't there once, if there are any.
+/// Describes the missing and duplicate rows, if there are any.
 pub fn wrong_rows(world: &World) -> Option<String> {
     let mut counts = ROWS.map(|rows| vec![0u32; rows as usize]);
     for (no, loads) in &world.target.data {

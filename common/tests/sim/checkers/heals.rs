@@ -1,4 +1,4 @@
-//! heals: once faults have stopped, the job ends.
+//! Liveness property "heals": the job finishes once faults have stopped.
 
 use crate::world::World;
 

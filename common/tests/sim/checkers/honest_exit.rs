@@ -1,4 +1,4 @@
-//! honest_exit: a job that says Completed has every row, once.
+//! Invariant `honest_exit`: if a job reports Completed, the target contains every row exactly once.
 
 use common::state::Phase;
 

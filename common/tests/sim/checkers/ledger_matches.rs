@@ -1,5 +1,5 @@
-//! ledger_matches: what the state calls committed is in the target, and a ledger row is there
-//! exactly where its rows are, as long as the job keeps its books.
+//! Invariant `ledger_matches`: every partition recorded as committed is in the target. While the
+//! metadata tables exist, a partition has a ledger row if and only if its rows are present.
 
 use common::id::PartitionNo;
 use common::state::Stage;

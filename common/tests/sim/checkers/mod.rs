@@ -1,5 +1,5 @@
-//! What must always be so, one file each, as far as this model can see it. Each looks at
-//! the world from outside: at the log, the target's rows and its list of transactions.
+//! The invariants of the simulation, one per module. Each checker observes the system from outside,
+//! through the Raft log and the target's rows and transactions.
 
 mod believes_nobody;
 mod bounded;

@@ -1,4 +1,5 @@
-//! no_commit_without_decision: what is committed in the target was decided in the log before.
+//! Invariant `no_commit_without_decision`: a transaction commits on the target only after its
+//! Commit decision is in the Raft log.
 
 use crate::target::Txn;
 use crate::world::World;

@@ -1,4 +1,4 @@
-//! no_lost_key: every row of the source is in exactly one partition of the plan.
+//! Invariant `no_lost_key`: every source row belongs to exactly one partition of the plan.
 
 use crate::rows::ROWS;
 use crate::world::World;

@@ -1,5 +1,5 @@
-//! no_orphans: when a job has ended nothing of it is left in the target but its rows, and nothing
-//! at the source.
+//! Invariant `no_orphans`: a finished job leaves only its rows on the target and nothing on the
+//! source.
 
 use crate::world::World;
 

@@ -1,4 +1,4 @@
-//! The log alone gives the state: applied again from the beginning, entry by entry.
+//! Invariant `replay`: applying the Raft log from the beginning reproduces the current state.
 
 use common::state::State;
 

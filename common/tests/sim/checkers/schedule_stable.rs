@@ -1,4 +1,5 @@
-//! schedule_stable: once what `schedule` plans is in the log, a second call plans nothing.
+//! Invariant `schedule_stable`: after the commands from `schedule` are applied, a second call
+//! returns no commands.
 
 use common::state::{Command, Entry};
 

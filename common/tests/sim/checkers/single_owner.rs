@@ -1,4 +1,4 @@
-//! single_owner: no two epochs of one partition are ever both committed.
+//! Invariant `single_owner`: at most one epoch of a partition is ever committed.
 
 use crate::world::World;
 

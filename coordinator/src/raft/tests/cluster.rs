@@ -1,4 +1,4 @@
-//! Several members: elections, crashes, membership.
+//! Tests of elections, crashes and membership changes in a Raft cluster.
 
 use std::time::{Duration, Instant};
 
@@ -62,7 +62,7 @@ async fn a_killed_leader_is_replaced_and_nothing_acknowledged_is_lost() {
         nodes.push(Node::restart(old).await);
         all_have(&nodes, 11 + round).await;
     }
-    // Of three: a busy machine may be late once.
+    // Use the fastest of three rounds, because a busy machine can delay any one of them.
     assert!(fastest < Duration::from_secs(3), "{fastest:?}");
     let mut configs = Vec::new();
     for node in nodes {
@@ -88,7 +88,7 @@ async fn one_member_is_a_cluster_and_resumes() {
     for no in 0..90 {
         register(&nodes, no).await;
     }
-    // Beside the proposals, in its own time.
+    // Snapshots are taken in the background.
     until("a snapshot exists and the log is compacted", async || {
         let figures = nodes[0].consensus.figures();
         let cut = figures.snapshot_bytes > 0 && figures.log_entries < 60;
@@ -112,9 +112,8 @@ async fn one_member_is_a_cluster_and_resumes() {
     end(nodes).await;
 }
 
-/// Found by coordinator/tests/turmoil, seeds 7 and 11: a leader that crashed and came back within its
-/// lease led on in its old term, with a commit index from before, and confirmed reads without
-/// entries it had acknowledged.
+/// Regression test (turmoil seeds 7 and 11): a leader that restarted within its lease resumed its
+/// old term with a stale commit index, and served reads that lacked acknowledged entries.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_came_back_reads_what_it_had_acknowledged() {
     let dir = TempDir::new().expect("temp dir");
@@ -154,7 +153,7 @@ async fn members_are_added_promoted_and_removed() {
     let lead = nodes[leading].consensus.clone();
     lead.add_peer(fourth.peer(), true).await.expect("added");
     nodes.push(fourth);
-    // Its log begins behind the leader's: only a snapshot can bring it there.
+    // The leader has purged the early entries, so the new member needs a snapshot.
     all_have(&nodes, 60).await;
     let voters = async || {
         let peers = lead.peers().await;
@@ -220,7 +219,7 @@ async fn the_leadership_is_handed_over() {
     .await;
     register(&nodes, 2).await;
 
-    // The fastest of some: a busy machine may be late.
+    // Use the fastest of several attempts, because a busy machine can delay any one of them.
     let mut fastest = Duration::MAX;
     for _ in 0..5 {
         let started = Instant::now();
@@ -291,8 +290,8 @@ async fn messages_of_another_cluster_are_refused() {
     end(theirs).await;
 }
 
-/// The library gives a message of entries one heartbeat (150 ms). A plan of a large job takes
-/// longer than that to send, read and write down.
+/// openraft allows an AppendEntries request one heartbeat (150 ms). Sending, decoding and storing
+/// the plan of a large job takes longer.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_entry_larger_than_a_heartbeat_arrives() {
     let dir = TempDir::new().expect("temp dir");
@@ -364,8 +363,7 @@ async fn five_members_survive_two_and_hand_over() {
     end(nodes).await;
 }
 
-/// How long the cluster is without a leader after one is killed. Goal of the project: a commit
-/// within two seconds.
+/// Measures the time from killing the leader to the next commit, which should be under two seconds.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_leader_costs_less_than_two_seconds() {
     let dir = TempDir::new().expect("temp dir");
@@ -385,15 +383,16 @@ async fn a_killed_leader_costs_less_than_two_seconds() {
     }
     times.sort();
     println!("from kill to commit: {times:?}");
-    // With room for a machine three times slower that has other work, too: the fastest keep the goal, most three
-    // times that.
+    // Allow for a slow or busy machine: the fastest runs must meet the limit, and the median three
+    // times the limit.
     let (best, median) = (times[1], times[times.len() / 2]);
     let kept = best < Duration::from_secs(2) && median < Duration::from_secs(6);
     assert!(kept, "{times:?}");
     end(nodes).await;
 }
 
-/// A directory of another cluster under a name of this one: said by name, not waited out.
+/// A member that starts with another cluster's state directory stops with an error instead of
+/// waiting forever.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_directory_of_another_cluster_is_named() {
     let (one, other) = (

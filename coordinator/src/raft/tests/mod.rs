@@ -1,4 +1,4 @@
-//! A cluster in one process, over real connections on the loopback.
+//! Test support: runs a Raft cluster in one process, over real loopback connections.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -17,7 +17,7 @@ use super::{Consensus, Ground, Peer, ProposeError, RaftConfig};
 mod cluster;
 mod storage;
 
-/// A member and its server.
+/// A Raft member and its gRPC server.
 struct Node {
     consensus: Consensus,
     config: RaftConfig,
@@ -53,7 +53,7 @@ impl Node {
         self.consensus.role().borrow().leading
     }
 
-    /// As a crash: nobody is told.
+    /// Simulates a crash: stops the member without notifying the others.
     async fn kill(self) -> RaftConfig {
         self.server.abort();
         self.consensus.halt().await;
@@ -80,7 +80,8 @@ impl Node {
     }
 }
 
-/// Polls until there is something, for some minutes if need be: the machine may be busy.
+/// Polls until the closure returns a value. Panics after four minutes, which allows for a busy
+/// machine.
 async fn until<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
     let started = Instant::now();
     loop {
@@ -95,7 +96,7 @@ async fn until<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
     }
 }
 
-/// `count` members that begin together; `name` → `dir/name`.
+/// Starts a new cluster of `count` members, each with a state directory under `dir`.
 async fn cluster(dir: &TempDir, count: usize, snapshot_every: u64) -> Vec<Node> {
     let mut listeners = Vec::new();
     for _ in 0..count {
@@ -119,7 +120,7 @@ async fn cluster(dir: &TempDir, count: usize, snapshot_every: u64) -> Vec<Node> 
     nodes
 }
 
-/// A further member that finds the cluster and waits to be added.
+/// Starts an additional member that finds the existing cluster and waits to be added.
 async fn newcomer(dir: &Path, name: &str, others: &[Node]) -> Node {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
     let config = RaftConfig {
@@ -159,7 +160,7 @@ fn hello(no: usize) -> Command {
     })
 }
 
-/// Asks whoever leads to hand over until it is done: on a busy machine a successor may be too late.
+/// Transfers leadership, retrying because the successor can time out on a busy machine.
 async fn hand_over(nodes: &[Node], to: Option<&str>) {
     until("leadership is transferred", async || {
         let leader = nodes.iter().find(|node| node.leads())?;
@@ -168,7 +169,7 @@ async fn hand_over(nodes: &[Node], to: Option<&str>) {
     .await;
 }
 
-/// Proposes at whoever leads until it is accepted.
+/// Proposes the registration of a worker to the current leader, retrying until it is accepted.
 async fn register(nodes: &[Node], no: usize) {
     until("a proposal is accepted", async || {
         for node in nodes.iter().filter(|node| node.leads()) {

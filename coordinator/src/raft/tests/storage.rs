@@ -1,4 +1,4 @@
-//! What is on disk: the library's own suite, and what happens when the disk fails.
+//! Tests of Raft storage: openraft's conformance suite, corruption and disk failures.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -151,8 +151,8 @@ async fn a_torn_record_is_named() {
     ));
 }
 
-/// Found by coordinator/tests/turmoil, seed 22: the library purges the log that a leader's snapshot
-/// covers before that is installed. A crash in between left neither, and the member never started
+/// Regression test (turmoil seed 22): openraft purges the entries that a leader's snapshot covers
+/// before the snapshot is installed. A crash in between lost both, and the member could not start
 /// again.
 #[tokio::test(flavor = "multi_thread")]
 async fn entries_are_kept_until_the_snapshot_that_covers_them_is_on_disk() {
@@ -180,7 +180,7 @@ async fn entries_are_kept_until_the_snapshot_that_covers_them_is_on_disk() {
     assert_eq!(state.last_purged_log_id, Some(upto));
 }
 
-/// A disk that can be full.
+/// A storage backend that can simulate a full disk.
 #[derive(Debug)]
 struct Filling(FileBackend, Arc<AtomicBool>);
 

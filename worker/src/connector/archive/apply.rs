@@ -1,11 +1,13 @@
-//! What is written to a source while it is copied. An archive's files are never changed in place, so the
-//! replay's changes are kept beside them, and merged into them once it has ended: see `merge`.
+//! Stores CDC changes in a backup that is in progress.
 //!
-//! `job/changes/000017`: the seventeenth commit of the replay, its mark, and which objects hold its changes. It
-//! is created where there is none, with the number after those that its owner has read. So commits follow each
-//! other without a gap, whoever writes them: one that was built on an older commit finds its place taken.
+//! Archive files are immutable, so a full backup stages changes in separate objects and merges them
+//! into the data files after CDC ends. An incremental backup writes them to its permanent change
+//! files through [`Journal`].
 //!
-//! Of an incremental backup commits name its own files instead, see `journal`.
+//! `job/changes/000017` is commit record 17: a checkpoint and the list of objects that hold the
+//! changes. A worker writes each record with a conditional create, using the number after the last
+//! record that it read. Commit numbers therefore have no gaps, and a commit based on stale state
+//! fails because its number is taken.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,39 +34,39 @@ use crate::faults;
 
 const COMMITS: &str = "job/changes";
 const ROWS: &str = "job/rows";
-/// Changes in one object.
+/// Size at which buffered changes are written to a staging object.
 const PIECE_BYTES: usize = 8 << 20;
 
-/// What a transaction of the replay has brought.
+/// The stored record of one committed CDC apply transaction.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Commit {
-    /// Whose: a later owner has a higher number.
+    /// Fencing epoch of the applier that wrote the record.
     by: Epoch,
-    /// Empty = nothing was replayed by then.
+    /// The serialized checkpoint, or empty if no changes had been applied yet.
     mark: String,
     pieces: Vec<Piece>,
     #[serde(default)]
     journaled: Journaled,
 }
 
-/// Changes, in their order.
+/// A staging object that holds changes in apply order, and the tables that they affect.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Piece {
     stored: Stored,
     tables: BTreeSet<TableNo>,
 }
 
-/// See [`TargetApplier`].
+/// The [`TargetApplier`] that stores CDC changes in an archive.
 pub struct Applier {
     books: Books,
     work: ApplyWork,
-    /// Whose tables they are.
+    /// Engine of the source database.
     engine: Engine,
-    /// Of an incremental backup.
+    /// Writer of change files. Present only for an incremental backup.
     journal: Option<Journal>,
     /// The number of the next commit.
     next: u32,
-    /// Objects that this owner has written.
+    /// Number of staging objects written under this fencing epoch.
     written: u32,
     gathered: Vec<u8>,
     tables: BTreeSet<TableNo>,
@@ -79,7 +81,7 @@ async fn commit(books: &Books, no: u32) -> Result<Option<Commit>> {
     books.get(&commit_no(no)).await
 }
 
-/// One that must be there.
+/// Reads commit record `no`, and reports a damaged archive if it is missing.
 async fn known(books: &Books, no: u32) -> Result<Commit> {
     commit(books, no).await?.ok_or_else(|| {
         let what = format!("commit record {}/{} is missing", books.0.url(), commit_no(no));
@@ -87,7 +89,7 @@ async fn known(books: &Books, no: u32) -> Result<Commit> {
     })
 }
 
-/// All files of an incremental backup.
+/// Returns all committed change files of an incremental backup.
 pub async fn journaled(books: &Books) -> Result<Journaled> {
     let mut all = Journaled::default();
     for no in 0..commits(books).await? {
@@ -96,12 +98,12 @@ pub async fn journaled(books: &Books) -> Result<Journaled> {
     Ok(all)
 }
 
-/// How many there are.
+/// Returns the number of commit records.
 async fn commits(books: &Books) -> Result<u32> {
     Ok(u32::try_from(books.0.list(COMMITS).await?.len()).unwrap_or(u32::MAX))
 }
 
-/// What the target stands for; None = nothing was replayed.
+/// Returns the last committed checkpoint, or `None` if no changes have been applied.
 pub async fn mark(books: &Books) -> Result<Option<Mark>> {
     let last = match commits(books).await?.checked_sub(1) {
         Some(last) => commit(books, last).await?,
@@ -111,7 +113,7 @@ pub async fn mark(books: &Books) -> Result<Option<Mark>> {
     marked.map(|last| mark_of(&last.mark)).transpose()
 }
 
-/// Hands all changes of a table to `take`, in their order.
+/// Calls `take` with each staged change set of `table`, in apply order.
 pub async fn each(
     books: &Books,
     table: TableNo,
@@ -152,7 +154,8 @@ impl Applier {
         }
     }
 
-    /// Stores what is gathered; it counts for nothing before a commit names it.
+    /// Writes the buffered changes to a staging object. The object is ignored until a commit record
+    /// lists it.
     async fn store(&mut self) -> Result<()> {
         if self.gathered.is_empty() {
             return Ok(());
@@ -167,8 +170,9 @@ impl Applier {
         Ok(())
     }
 
-    /// Takes the place where an older owner would commit next, which then commits nothing any more: what it
-    /// has read may lie beyond the end that a later one has told. Returns the mark so far.
+    /// Claims the next commit number so that an applier with an older epoch can no longer commit.
+    /// That applier may have read past the end position that a newer one reports. Returns the
+    /// current checkpoint.
     async fn take_over(&mut self, last: Option<Commit>) -> Result<String> {
         let own = self.work.fence();
         let next = last.as_ref().map_or(0, |last| last.journaled.next);
@@ -192,7 +196,7 @@ impl Applier {
         Ok(mark)
     }
 
-    /// Creates the next commit, unless somebody else did.
+    /// Creates the next commit record. Fails if another applier has already used its number.
     async fn append(&mut self, own: &Commit) -> Result<()> {
         if self.books.put(&commit_no(self.next), own).await? == Created::New {
             self.next += 1;
@@ -202,7 +206,8 @@ impl Applier {
         if let Some(other) = other.filter(|other| other.by > own.by) {
             return Err(Error::fenced(other.by, own.by));
         }
-        // An older owner was woken. What it has written is right, and is what goes on from.
+        // An applier with an older epoch resumed and committed. Its commit is valid, and the retry
+        // continues from it.
         let what = "another worker committed changes to the backup concurrently";
         Err(Error::transient(Code::TargetRejected, what))
     }
@@ -213,7 +218,8 @@ impl Applier {
         self.pieces.clear();
     }
 
-    /// Whose row of a table without a key was read when: changes that it holds already are left out.
+    /// Returns the source snapshot in which each partition of a keyless table was read, so that CDC
+    /// can skip changes that the copy already contains.
     async fn snapshots(&self) -> Result<BTreeMap<common::id::PartitionNo, String>> {
         let has_none = |table: &TablePlan| table.change_key().is_empty();
         if !self.work.tables.iter().any(has_none) {
@@ -236,7 +242,7 @@ impl TargetApplier for Applier {
         let fence = self.work.fence();
         let own = format!("{ROWS}/{}-", fence.0);
         let written = self.books.0.list(ROWS).await?;
-        // An attempt of this owner that was cut off has left some.
+        // An interrupted attempt under the same epoch may have left staging objects.
         let written = written.iter().filter(|entry| entry.path.starts_with(&own));
         self.written = u32::try_from(written.count()).unwrap_or(u32::MAX);
         let mut marks = Marks {
@@ -260,8 +266,9 @@ impl TargetApplier for Applier {
     }
 
     async fn apply(&mut self, net: NetChanges) -> Result<Vec<Vec<Vec<u8>>>> {
-        // Whether the copy has a row that came from another key isn't looked up: as it was at the one
-        // moment that is kept it is always right, see `common::change::net`.
+        // A row whose key changed is always reported as missing, without a lookup in the copy.
+        // Re-reading it from the source is safe because a full backup stores only the final state;
+        // see [`NetChanges`].
         let mut net = net;
         let mut missing = Vec::new();
         if !net.strict {
@@ -375,7 +382,7 @@ mod tests {
         old.commit(&marked).await.expect("committed");
         let marks = new.begin().await.expect("the newer applier takes over");
         assert_eq!(marks.lanes.get(&0), Some(&text));
-        // The new one has nothing to commit, and the old one wakes up.
+        // The old applier resumes before the new one has committed any changes.
         let late = old.commit(&marked).await.expect_err("the old applier is fenced");
         assert_eq!(late.class, ErrorClass::Fenced);
     }

@@ -1,4 +1,4 @@
-//! Which columns and which files of a table a reader asks for.
+//! Translates a read request into the columns, files and partitions to read from a backup.
 
 use common::code::Code;
 use common::engine::archive;
@@ -9,7 +9,7 @@ use common::task::Part;
 use super::layout::Layout;
 use crate::connector::{Error, Portion, ReadRequest, Result, Room};
 
-/// Where the columns that are asked for are among those that are kept.
+/// Returns the index in `layout` of each copied column of `table`.
 pub fn places(layout: &Layout, table: &TableSchema) -> Result<Vec<usize>> {
     let place = |column: &Column| {
         let found = layout
@@ -24,7 +24,7 @@ pub fn places(layout: &Layout, table: &TableSchema) -> Result<Vec<usize>> {
     table.copied_columns().map(place).collect()
 }
 
-/// Runs of numbers that a request is about.
+/// Returns the key ranges of `request` as ranges of file or partition numbers.
 pub fn runs(request: &ReadRequest) -> Vec<std::ops::Range<usize>> {
     let number =
         |bound: &Option<KeyBound>| -> Option<usize> { bound.as_ref()?.0.first()?.parse().ok() };
@@ -34,7 +34,7 @@ pub fn runs(request: &ReadRequest) -> Vec<std::ops::Range<usize>> {
         .collect()
 }
 
-/// The partitions that a request is about.
+/// Returns the partitions that `request` selects, or `None` if it does not select by partition.
 pub fn partitions(request: &ReadRequest) -> Option<Part> {
     let is_about = request.key.iter().any(|key| key == archive::PARTITIONS);
     let run = runs(request).into_iter().next().filter(|_| is_about)?;
@@ -45,7 +45,7 @@ pub fn partitions(request: &ReadRequest) -> Option<Part> {
     })
 }
 
-/// Every row of a table.
+/// Builds a request for all rows of `table`.
 pub fn whole(table: &TableSchema, form: CellForm) -> ReadRequest {
     ReadRequest {
         table: table.clone(),

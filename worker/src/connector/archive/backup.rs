@@ -1,5 +1,5 @@
-//! One backup as it is read: by its manifest if it is whole; while its job is at work, by what that has
-//! noted.
+//! Opens a backup for reading and lists its files. A complete backup is described by its manifest,
+//! and a backup in progress by its job records.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -24,29 +24,32 @@ use crate::connector::{Error, Result};
 
 static WHOLE: Mutex<BTreeMap<String, Backup>> = Mutex::new(BTreeMap::new());
 
-/// See the module.
+/// A backup opened for reading, including the chain that it depends on.
 #[derive(Clone)]
 pub struct Backup {
-    /// As a plan names it, see [`Named`].
+    /// The backup name as stored in a plan; see [`Named`].
     pub name: String,
-    /// Of an incremental one, that of the full one which it rests on.
+    /// The backup's folder. For an incremental backup, the folder of the full backup that starts
+    /// its chain.
     pub folder: Bucket,
     pub schema: Arc<Schema>,
-    /// Of what is in the folder; None = it isn't whole yet.
+    /// Manifest of the backup in `folder`, or `None` while the backup is in progress.
     pub manifest: Option<Arc<Manifest>>,
-    /// The incremental ones behind that, up to this one.
+    /// The incremental backups from the full backup up to and including this one, oldest first.
     later: Arc<Vec<Link>>,
-    /// Of the last of them the first transactions alone.
+    /// For a point-in-time restore, the number of transactions to read from the last incremental
+    /// backup.
     until: Option<u64>,
 }
 
 impl Backup {
-    /// The backup of that name; empty = what the URL means, the newest whole one if it leads to several.
+    /// Opens the backup `name`. An empty name selects the backup in the URL, or the latest complete
+    /// backup if the URL refers to a whole archive.
     pub async fn open(archive: &Bucket, name: &str) -> Result<Backup> {
         let key = |name: &str| format!("{}/{name}", archive.url());
         let known = || WHOLE.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(backup) = known().get(&key(name)).filter(|_| !name.is_empty()) {
-            // Rows are read with the credentials of who asks, not of who asked first.
+            // Use this caller's credentials, not those of the caller that filled the cache.
             let full = backup.folder.name().unwrap_or_default();
             return Ok(Backup {
                 folder: folder_of(archive, full),
@@ -135,7 +138,8 @@ impl Backup {
         Error::permanent(Code::ArchiveDamaged, what)
     }
 
-    /// What people are told of a backup that isn't whole in itself.
+    /// Returns a note for the user that describes the chain of an incremental backup, or `None` for
+    /// a full backup.
     pub fn note(&self) -> Option<String> {
         let full = self.folder.name().filter(|_| !self.later.is_empty())?;
         let others = match self.later.len() {
@@ -148,7 +152,7 @@ impl Backup {
         ))
     }
 
-    /// What has changed in a table since the full backup; None = nothing.
+    /// Returns the changes to `table` since the full backup, or `None` if there are none.
     pub fn later(&self, table: &Table) -> Option<Later> {
         let name = table.schema.full_name();
         let mut files = Vec::new();
@@ -169,7 +173,8 @@ impl Backup {
         })
     }
 
-    /// The files of a table, all or those that some partitions of the job at work have written.
+    /// Returns the data files of `table`. For a backup in progress, `part` restricts the result to
+    /// the files of those partitions.
     pub async fn objects(&self, table: &Table, part: Option<Part>) -> Result<Vec<DataObject>> {
         if let Some(manifest) = &self.manifest {
             let name = table.schema.full_name();
@@ -198,7 +203,7 @@ impl Backup {
     }
 }
 
-/// The folder of the backup that a job makes; None = it has made none.
+/// Returns the folder of the backup that `job` writes, or `None` if the job has not created one.
 pub async fn of_job(archive: &Bucket, job: &JobUid) -> Result<Option<Bucket>> {
     let names = archive.folders().await?;
     let own = names

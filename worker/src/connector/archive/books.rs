@@ -1,19 +1,23 @@
-//! What a job notes in its unfinished backup, in place of a database's fence, ledger and prepared
-//! transactions. Nothing there is ever replaced: an object is created where there is none, and whoever was
-//! first is right.
+//! Job records of a backup in progress. They implement two-phase commit on object storage, in place
+//! of a database's fence, ledger and prepared transactions. Records are never overwritten: each is
+//! written with a conditional create, and the first writer wins.
 //!
-//! `job/open`: the job is at work here; which object is the schema, and since when.
-//! `job/00017-e3.prepared`: what epoch 3 has written of partition 17.
-//! `job/00017-e3.ended`: what became of it: committed with the same record, or given up. That decides it, so a
-//! fence at epoch 4 is that all before 4 have ended; a zombie that comes later finds its own end. No partition
-//! has a folder of its own: to make one durable takes a disk as long as two notes.
-//! `job/00017-e3.discarded`: the epoch was committed, is outdated by a newer snapshot, and counts as given up.
+//! - `job/open`: marks the backup as in progress, and gives its schema file and start time.
+//! - `job/00017-e3.prepared`: the files that epoch 3 wrote for partition 17.
+//! - `job/00017-e3.ended`: the final outcome of that epoch, either committed (with the same file
+//!   list) or aborted.
+//! - `job/00017-e3.discarded`: the epoch committed, but a newer snapshot superseded it, so it
+//!   counts as aborted.
+//! - `job/merged/…`: the files of a table after CDC changes were merged.
+//! - `job/next/…`: the next auto-increment value of a table.
+//! - `job/objects`: the source's schema objects at the end of the job.
 //!
-//! `job/merged/…`, `job/next/…`, `job/objects`: what came of a table's replay, the next value of its counter,
-//! and what else the source has by then.
+//! Fencing at epoch 4 means recording an outcome for all earlier epochs, so a stale worker finds
+//! its epoch already ended. Outcomes are recorded in epoch order: a worker ends all earlier epochs
+//! before it starts or ends a later one.
 //!
-//! Epochs end in their order: who ends one has ended those before it, or is its owner, who has done so when
-//! it began.
+//! Partitions have no separate folders, because syncing a new folder to disk takes as long as
+//! writing two records.
 
 use std::collections::BTreeSet;
 
@@ -30,42 +34,42 @@ use serde::{Deserialize, Serialize};
 use super::bucket::{Bucket, Created};
 use crate::connector::{Error, Result};
 
-/// Where all of it is.
+/// Folder within a backup that holds the job records.
 pub const BOOKS: &str = "job";
 const OPEN: &str = "job/open";
-/// Of the source's schema, as it is at the end of the job.
+/// Path of the record that holds the source's schema objects as of the end of the job.
 pub const OBJECTS: &str = "job/objects";
-/// Records that are read at a time.
+/// Maximum number of job records read concurrently.
 const READS: usize = 16;
 
-/// See the module.
+/// The `job/open` record, which marks a backup as in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Opened {
     pub schema: Stored,
     pub began: Moment,
-    /// The backup that this one goes on from; None = it has every row.
+    /// Name of the parent backup, or `None` for a full backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent: Option<String>,
-    /// What the database is called at its server.
+    /// Name of the source database.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub database: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scope: Option<Scope>,
 }
 
-/// What a partition's rows are in.
+/// The data files and row digest that one epoch wrote for a partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     /// The table's folder.
     pub table: String,
     pub loaded: Loaded,
     pub objects: Vec<DataObject>,
-    /// The snapshot at the source in which they were read, of a table without a key.
+    /// For a keyless table, the source snapshot in which the rows were read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<String>,
 }
 
-/// What became of an epoch.
+/// The final outcome of one epoch of a partition: committed or aborted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum End {
@@ -73,7 +77,7 @@ enum End {
     GivenUp,
 }
 
-/// A job's notes in its backup's folder.
+/// Access to the job records in a backup's folder.
 #[derive(Clone)]
 pub struct Books(pub Bucket);
 
@@ -111,18 +115,19 @@ impl Books {
         })
     }
 
-    /// What is noted there; None = nothing.
+    /// Reads the record at `path`, or returns `None` if it does not exist.
     pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>> {
         let text = self.0.get(path).await?;
         text.map(|text| self.parsed(path, &text)).transpose()
     }
 
-    /// Notes something, unless there is something.
+    /// Creates a record at `path` unless one already exists.
     pub async fn put<T: Serialize>(&self, path: &str, note: &T) -> Result<Created> {
         self.0.create(path, written(note)?).await
     }
 
-    /// The files of a table that was merged with its changes; None = it has only what was copied.
+    /// Returns the files of `table` after CDC changes were merged, or `None` if no merge is
+    /// recorded.
     pub async fn merged(&self, table: &str) -> Result<Option<Vec<DataObject>>> {
         self.get(&merged(table)).await
     }
@@ -131,7 +136,7 @@ impl Books {
         self.put(&merged(table), &objects).await.map(drop)
     }
 
-    /// The next value that a table's counter gives, if somebody has asked for it since it was copied.
+    /// Returns the next auto-increment value of `table`, if one was recorded after the copy.
     pub async fn next(&self, table: &str) -> Result<Option<u64>> {
         self.get(&next(table)).await
     }
@@ -140,12 +145,14 @@ impl Books {
         self.put(&next(table), &value).await.map(drop)
     }
 
-    /// What the job's create task has noted; None = there is no such job here, or not any more.
+    /// Returns the record written by the job's create task, or `None` if the backup is not in
+    /// progress.
     pub async fn opened(&self) -> Result<Option<Opened>> {
         self.get(OPEN).await
     }
 
-    /// The same for whoever is to write here: an error if there is none.
+    /// Returns the start record, or an error if the backup is no longer in progress and must not be
+    /// written to.
     pub async fn at_work(&self) -> Result<Opened> {
         self.opened().await?.ok_or_else(|| {
             let what = format!(
@@ -157,7 +164,7 @@ impl Books {
         })
     }
 
-    /// Notes it, unless somebody did before.
+    /// Writes the start record unless it already exists.
     pub async fn open(&self, opened: &Opened) -> Result<()> {
         self.0.create(OPEN, written(opened)?).await.map(drop)
     }
@@ -170,7 +177,8 @@ impl Books {
         }
     }
 
-    /// The end of an epoch whose commit was decided. That it has no note isn't that it has no rows.
+    /// Returns the outcome for an epoch that the coordinator decided to commit. A missing record is
+    /// an error; it does not mean that the partition is empty.
     async fn decided(&self, partition: PartitionNo, epoch: Epoch) -> Result<End> {
         let path = prepared(partition, epoch);
         if let Some(record) = self.get::<Record>(&path).await? {
@@ -188,8 +196,8 @@ impl Books {
         })
     }
 
-    /// Ends every epoch before `epoch`: `decided` as it was decided, and all others without a trace. Returns
-    /// the one that is committed.
+    /// Ends every epoch before `epoch` by committing `decided` and aborting the others. Returns the
+    /// committed epoch, if any.
     pub async fn close_before(
         &self,
         partition: PartitionNo,
@@ -203,7 +211,7 @@ impl Books {
             Some(End::Committed(_)) if !self.is_discarded(partition, Epoch(last)).await? => {
                 return Ok(Some(Epoch(last)));
             }
-            // It is given up, and so are all before it.
+            // The previous epoch was aborted or discarded, so all earlier ones were too.
             Some(_) => return Ok(None),
             None => {}
         }
@@ -222,7 +230,8 @@ impl Books {
         Ok(None)
     }
 
-    /// Notes what an epoch has written; refused if it has ended.
+    /// Records the files that `epoch` wrote. Returns a fencing error if the epoch has already
+    /// ended.
     pub async fn prepare(
         &self,
         partition: PartitionNo,
@@ -238,7 +247,7 @@ impl Books {
         }
     }
 
-    /// Makes what was prepared a part of the archive; Ok if it is one already.
+    /// Commits a prepared epoch, which makes its files part of the backup. Idempotent.
     pub async fn commit(&self, partition: PartitionNo, epoch: Epoch) -> Result<()> {
         let record: Option<Record> = self.get(&prepared(partition, epoch)).await?;
         let ended = match record {
@@ -262,12 +271,13 @@ impl Books {
         }
     }
 
-    /// Ends an epoch without a trace; false = it is committed. Its owner has ended those before it.
+    /// Aborts an epoch, or returns `false` if it is already committed. All earlier epochs must have
+    /// ended.
     pub async fn give_up(&self, partition: PartitionNo, epoch: Epoch) -> Result<bool> {
         Ok(self.end(partition, epoch, End::GivenUp).await? == End::GivenUp)
     }
 
-    /// Removes what an epoch that was given up has written.
+    /// Deletes the data files of an aborted epoch.
     pub async fn sweep(&self, table: &str, partition: PartitionNo, epoch: Epoch) -> Result<()> {
         self.remove_files(table, &[(partition, epoch)]).await
     }
@@ -295,7 +305,7 @@ impl Books {
         self.0.remove(paths.collect()).await
     }
 
-    /// What is committed, by partition.
+    /// Returns the record of every committed partition.
     pub async fn committed(&self) -> Result<Vec<(PartitionNo, Record)>> {
         let entries = self.0.list(BOOKS).await?;
         let discarded: BTreeSet<_> = entries
@@ -309,7 +319,7 @@ impl Books {
         self.committed_by(notes.collect()).await
     }
 
-    /// The same of one table, by the partitions that have left objects in its folder.
+    /// Returns the records of the committed partitions that have files in the folder of `table`.
     pub async fn committed_of(&self, table: &str) -> Result<Vec<(PartitionNo, Record)>> {
         let entries = self.0.list(&format!("data/{table}")).await?;
         let mut units: Vec<(PartitionNo, Epoch)> = { entries.iter() }
@@ -320,14 +330,14 @@ impl Books {
         self.committed_by(notes.collect()).await
     }
 
-    /// The last partition that has left objects; None = none has.
+    /// Returns the highest partition number that has data files, if any.
     pub async fn last_written(&self) -> Result<Option<PartitionNo>> {
         let entries = self.0.list("data").await?;
         let units = entries.iter().filter_map(|entry| unit_of(&entry.path));
         Ok(units.map(|(partition, _)| partition).max())
     }
 
-    /// What these notes say of how epochs have ended, of those that are committed.
+    /// Reads the given outcome records and returns those that are commits.
     async fn committed_by(
         &self,
         notes: Vec<(PartitionNo, String)>,
@@ -347,12 +357,14 @@ impl Books {
     }
 }
 
-/// How the paths begin under which an epoch puts the rows of a partition; the number of the file follows.
+/// Returns the path prefix of the data files that `epoch` writes for a partition. The caller
+/// appends the file number.
 pub fn data(table: &str, partition: PartitionNo, epoch: Epoch) -> String {
     format!("data/{table}/{:05}-e{}", partition.0, epoch.0)
 }
 
-/// Who has written such an object, or such a note without the end of its name.
+/// Parses the partition and epoch from the path of a data file, or from the path of a job record
+/// without its extension.
 fn unit_of(path: &str) -> Option<(PartitionNo, Epoch)> {
     let (_, name) = path.rsplit_once('/')?;
     let mut parts = name.split('-');

@@ -1,7 +1,9 @@
-//! Objects of an archive, in a folder or in a bucket. They are created where there is none, read, listed
-//! and removed; never replaced or renamed, which no two stores do alike.
+//! Object operations on a local directory or a cloud bucket: conditional create, read, list and
+//! delete. Objects are never overwritten or renamed, because stores differ in the semantics of
+//! these operations.
 //!
-//! A create whose answer was lost is known by its content: what is there and equal is our own.
+//! If the response to a create is lost, an existing object with identical content counts as
+//! success.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,13 +24,15 @@ use super::seal::SUFFIX;
 use crate::connector::{Error, Result, Role};
 use crate::secret::Secrets;
 
-/// S3 refuses a create while another one of the same name is under way, which may fail.
+/// Maximum attempts of a conditional create. S3 rejects a create while another create of the same
+/// key is in flight, even if that one later fails.
 const CREATE_TRIES: u32 = 20;
 const CREATE_PAUSE: Duration = Duration::from_millis(250);
-/// Digests of more are made off the async threads.
+/// Largest object that is hashed on an async thread. Larger objects are hashed on a blocking
+/// thread.
 const INLINE_BYTES_MAX: usize = 256 << 10;
 
-/// A folder of objects. Paths are relative to it.
+/// A local directory or bucket prefix. Object paths are relative to it.
 #[derive(Clone)]
 pub struct Bucket {
     place: Arc<Place>,
@@ -41,26 +45,26 @@ impl std::fmt::Debug for Bucket {
     }
 }
 
-/// What came of [`Bucket::create`].
+/// The result of [`Bucket::create`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Created {
-    /// The object is there as it was given.
+    /// The object now exists with the given content.
     New,
-    /// Somebody else's was there before; this is its content.
+    /// A different object already existed. Holds its content.
     There(Bytes),
 }
 
-/// An object as a listing has it.
+/// One object in a folder listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     pub path: String,
     pub bytes: u64,
-    /// By the store's clock.
+    /// Modification time according to the store's clock.
     pub modified: Millis,
 }
 
 impl Bucket {
-    /// The archive of a URL; reaches nothing yet.
+    /// Creates a handle for the archive at `endpoint` without contacting the store.
     pub fn open(endpoint: &Endpoint, secrets: &Secrets) -> Result<Bucket> {
         let place = place::of(endpoint, secrets)?;
         Ok(Bucket {
@@ -69,7 +73,7 @@ impl Bucket {
         })
     }
 
-    /// A folder in this one.
+    /// Returns a handle for a subfolder.
     pub fn within(&self, folder: &str) -> Bucket {
         Bucket {
             place: self.place.clone(),
@@ -77,7 +81,7 @@ impl Bucket {
         }
     }
 
-    /// The folder of that name in the one that holds this one.
+    /// Returns a handle for the sibling folder `name`.
     pub fn beside(&self, name: &str) -> Bucket {
         let around = Bucket {
             folder: self.folder.parent().unwrap_or_default(),
@@ -90,12 +94,12 @@ impl Bucket {
         around.within(name)
     }
 
-    /// For messages: holds no secret.
+    /// Returns the folder's URL without credentials, for use in messages.
     pub fn url(&self) -> String {
         self.shown(&self.folder)
     }
 
-    /// What this folder is called; None = it is the top of a bucket.
+    /// Returns the folder's name, or `None` for the root of a bucket.
     pub fn name(&self) -> Option<&str> {
         self.folder.filename()
     }
@@ -112,7 +116,7 @@ impl Bucket {
 
     fn at(&self, path: &str) -> Path {
         let parts = path.split('/').filter(|part| !part.is_empty());
-        // A name that a listing gave has its escapes already.
+        // Names that come from a listing are already escaped.
         parts.fold(self.folder.clone(), |path, part| {
             path.join(PathPart::parse(part).unwrap_or_else(|_| part.into()))
         })
@@ -122,7 +126,8 @@ impl Bucket {
         classify(doing, &self.shown(path), error)
     }
 
-    /// Writes an object of rows or of the schema, which nobody else writes.
+    /// Writes a data or schema file, encrypted if the archive has a key. No other writer may use
+    /// the same path.
     pub async fn write(&self, path: &str, data: Bytes) -> Result<Stored> {
         let (path, data) = match self.place.keys {
             Some(_) => (
@@ -132,7 +137,7 @@ impl Bucket {
             None => (path.to_owned(), data),
         };
         let path = path.as_str();
-        // Its digest is made while it is on its way.
+        // Compute the checksum during the upload.
         let (digesting, creating) = (stored(path, data.clone()), self.create(path, data));
         let (stored, created) = try_join(digesting, creating).await?;
         match created {
@@ -145,7 +150,8 @@ impl Bucket {
         }
     }
 
-    /// Reads what [`Bucket::write`] wrote; anything else is damage, and named.
+    /// Reads and decrypts a file written by [`Bucket::write`]. Reports a damaged archive if the
+    /// file is missing or its size or checksum differs.
     pub async fn read(&self, wanted: &Stored) -> Result<Bytes> {
         let data = self.read_raw(wanted).await?;
         if wanted.path.ends_with(SUFFIX) {
@@ -176,7 +182,7 @@ impl Bucket {
         Ok(data)
     }
 
-    /// Encrypted, or decrypted: off the async threads.
+    /// Encrypts `data` if `seal` is true and decrypts it otherwise, on a blocking thread.
     async fn turned(&self, path: &str, data: Bytes, seal: bool) -> Result<Bytes> {
         let (place, path) = (Arc::clone(&self.place), path.to_owned());
         let turning = tokio::task::spawn_blocking(move || match (&place.keys, seal) {
@@ -193,7 +199,7 @@ impl Bucket {
         turned.map(Bytes::from)
     }
 
-    /// Creates an object if there is none of that name.
+    /// Creates an object unless one already exists at `path`.
     pub async fn create(&self, path: &str, data: Bytes) -> Result<Created> {
         let at = self.at(path);
         for _ in 0..CREATE_TRIES {
@@ -238,7 +244,8 @@ impl Bucket {
         }
     }
 
-    /// The store allocates a file's full size at once, and a failed allocation aborts the process.
+    /// Checks that a file is within `bytes_max` and fits in memory. The store client allocates the
+    /// full size at once, and a failed allocation would abort the process.
     fn check_size(&self, at: &Path, bytes: u64, bytes_max: u64) -> Result<()> {
         if bytes > bytes_max {
             let what = format!(
@@ -260,7 +267,7 @@ impl Bucket {
         })
     }
 
-    /// Every object below `folder`, by path.
+    /// Lists all objects under `folder` recursively, sorted by path.
     pub async fn list(&self, folder: &str) -> Result<Vec<Entry>> {
         let at = self.at(folder);
         let listed = self.place.store.list(Some(&at)).try_collect::<Vec<_>>();
@@ -282,7 +289,7 @@ impl Bucket {
         Ok(entries)
     }
 
-    /// The folders right in this one.
+    /// Returns the sorted names of the immediate subfolders.
     pub async fn folders(&self) -> Result<Vec<String>> {
         let listed = self.place.store.list_with_delimiter(Some(&self.folder));
         let listed = listed.await;
@@ -294,7 +301,7 @@ impl Bucket {
         Ok(names)
     }
 
-    /// Removes objects; one that isn't there is none to remove.
+    /// Deletes objects, ignoring any that do not exist.
     pub async fn remove(&self, paths: Vec<String>) -> Result<()> {
         let paths: Vec<Path> = paths.iter().map(|path| self.at(path)).collect();
         let paths = futures::stream::iter(paths.into_iter().map(Ok)).boxed();
@@ -309,7 +316,7 @@ impl Bucket {
         Ok(())
     }
 
-    /// Removes everything below this folder, what a killed writer left of a file too.
+    /// Deletes everything under this folder, including partial files left by a killed writer.
     pub async fn clear(&self) -> Result<()> {
         let entries = self.list("").await?;
         self.remove(entries.into_iter().map(|entry| entry.path).collect())
@@ -317,7 +324,7 @@ impl Bucket {
         let Some(root) = &self.place.folder else {
             return Ok(());
         };
-        // Folders of a file system stay when they are empty; a bucket has none.
+        // Unlike a bucket, a file system keeps empty directories.
         let below = self.folder.prefix_match(&self.place.prefix);
         let below = below.into_iter().flatten().map(text);
         let folder = below.fold(root.clone(), |path, part| path.join(part));
@@ -330,8 +337,9 @@ impl Bucket {
         }
     }
 
-    /// Whether the archive can be reached. A folder to be read must be there; of one to be written to, the
-    /// one around it: below a disk that isn't mounted nobody wants a backup.
+    /// Checks that the archive is reachable. A local source directory must exist. For a local
+    /// target, the parent directory must exist, which prevents writing a backup under the mount
+    /// point of an unmounted disk.
     pub async fn reach(&self, role: Role) -> Result<()> {
         let Some(folder) = &self.place.folder else {
             return self.folders().await.map(|_| ());
@@ -349,8 +357,8 @@ impl Bucket {
         }
     }
 
-    /// Whether an object that is there is left alone, on which everything rests: old servers that speak
-    /// like S3 take the condition and ignore it. Leaves nothing behind.
+    /// Verifies with a temporary object that the store honors conditional creates, which all
+    /// archive writes depend on. Some old S3-compatible servers accept the condition but ignore it.
     pub async fn prove_create(&self, probe: &str) -> Result<()> {
         let first = self.create(probe, Bytes::from_static(b"first")).await?;
         let second = self.create(probe, Bytes::from_static(b"second")).await;
@@ -371,7 +379,7 @@ impl Bucket {
 
 #[cfg(test)]
 impl Bucket {
-    /// An archive in a folder of this machine.
+    /// Opens an archive in a local directory.
     pub fn in_folder(folder: &std::path::Path) -> Bucket {
         let url = url::Url::from_file_path(folder).expect("an absolute path");
         let endpoint = Endpoint {
@@ -387,7 +395,7 @@ fn text(part: PathPart<'_>) -> String {
     text.to_owned()
 }
 
-/// What an object is that holds `data`.
+/// Returns the path, size and SHA-256 checksum of an object with content `data`.
 async fn stored(path: &str, data: Bytes) -> Result<Stored> {
     let (path, bytes) = (path.to_owned(), data.len() as u64);
     let digest = if data.len() <= INLINE_BYTES_MAX {

@@ -1,5 +1,5 @@
-//! As of when an archive is read, where its URL says that: which backup holds the moment, and how many of its
-//! transactions come before it.
+//! Resolves the target time or change log position of a point-in-time restore to a backup and the
+//! number of its transactions to apply.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,16 +19,16 @@ use super::shelf::{self, Link, State, Summary};
 use super::sink::blocking;
 use crate::connector::{Error, Result};
 
-/// Chains that an error names.
+/// Maximum number of backup chains listed in an error message.
 const NAMED_MAX: usize = 3;
 
-/// A transaction of the source.
+/// Commit time and change log position of a source transaction.
 struct Committed {
     at: Moment,
     order: LogOrder,
 }
 
-/// A moment, as it is compared.
+/// A recovery target in a form that can be compared with backups and transactions.
 #[derive(Clone, Copy)]
 enum Asked {
     Time(Moment),
@@ -53,7 +53,7 @@ impl Asked {
         }
     }
 
-    /// Whether a full backup lies before it.
+    /// Returns whether this point is at or after the end of a backup.
     fn is_after(self, until: Moment, to: Option<&Position>) -> bool {
         match self {
             Asked::Time(time) => until <= time,
@@ -61,7 +61,8 @@ impl Asked {
         }
     }
 
-    /// Whether an incremental one has all that came before it.
+    /// Returns whether this point is at or before the end of a backup, so that its chain has all
+    /// earlier transactions.
     fn is_within(self, until: Moment, to: Option<&Position>) -> bool {
         match self {
             Asked::Time(time) => time <= until,
@@ -77,7 +78,7 @@ impl Asked {
     }
 }
 
-/// The backup to read, as a plan names it.
+/// Finds the backup that covers `until` and returns its name in the format of [`Named`].
 pub async fn as_of(archive: &Bucket, until: &Until, wanted: &Selection) -> Result<String> {
     if archive.name().is_some_and(is_backup_name) {
         let links = shelf::chain(archive, "").await?;
@@ -143,10 +144,10 @@ pub async fn as_of(archive: &Bucket, until: &Until, wanted: &Selection) -> Resul
     Err(outside(archive, until, &spans))
 }
 
-/// The full backup that one rests on; None = some of its chain is missing.
+/// Returns the full backup that starts the chain of `name`, or `None` if the chain is broken.
 pub fn first<'a>(whole: &BTreeMap<&str, &'a Summary>, name: &str) -> Option<&'a Summary> {
     let mut found = *whole.get(name)?;
-    // A chain that leads back to itself has no beginning.
+    // Bound the loop in case the parent links form a cycle.
     for _ in 0..whole.len() {
         match &found.parent {
             Some(parent) => found = *whole.get(parent.as_str())?,
@@ -161,7 +162,7 @@ fn engine_of(links: &[Link]) -> Engine {
     last.map_or(Engine::ALL[0], |last| last.manifest.source.engine)
 }
 
-/// From when to when a chain tells of every moment, as people read it.
+/// Formats the range of times and positions to which a chain can be restored.
 fn span(links: &[Link]) -> String {
     let place = |link: &Link| match &link.manifest.to {
         Some(to) => format!("{} ({})", link.manifest.until(), to.shown()),
@@ -187,10 +188,12 @@ fn outside(archive: &Bucket, until: &Until, spans: &[String]) -> Error {
     Error::permanent(Code::NoSuchBackup, what)
 }
 
-/// Where a chain is to end; None = it doesn't tell of that moment.
+/// Returns the backup and transaction at which a restore to `asked` must stop, or `None` if the
+/// chain does not cover that point.
 async fn cut(links: &[Link], asked: Asked) -> Result<Option<String>> {
     let [full, .., last] = links else {
-        // Between the end of its rows and its own others may have committed.
+        // A full backup alone covers no time range: transactions may have committed between its
+        // last change and its completion.
         return Ok(None);
     };
     if !asked.is_after(full.manifest.until(), full.manifest.to.as_ref()) {
@@ -218,7 +221,7 @@ async fn cut(links: &[Link], asked: Asked) -> Result<Option<String>> {
     Ok(is_covered.then(|| last.name.clone()))
 }
 
-/// The transactions of an incremental backup, in their order.
+/// Reads the transaction list of an incremental backup, in commit order.
 async fn committed(link: &Link) -> Result<Vec<Committed>> {
     let layout = Arc::new(Layout::of_transactions()?);
     let place = |name: &str| layout.columns.iter().position(|column| column.name == name);
@@ -279,7 +282,7 @@ pub mod tests {
         text.parse().expect("a time")
     }
 
-    /// A backup of a source at which nothing happens, and whose clock is behind ours.
+    /// Creates an empty backup of a source whose clock is behind the worker's clock.
     pub async fn make(archive: &Bucket, name: &str, parent: Option<&str>, until: &str) {
         let folder = archive.within(name);
         let schema = folder.write(SCHEMA, Bytes::from_static(b"{}")).await;

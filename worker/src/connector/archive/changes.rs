@@ -1,5 +1,5 @@
-//! Net changes as bytes, one after another. Whoever writes them reads them: they are gone before a backup is
-//! whole.
+//! Binary encoding of the net changes that a full backup stages. Only the job that wrote the data
+//! reads it, and it is not part of the complete backup.
 
 use common::change::net::{NetChanges, Patch};
 use common::id::TableNo;
@@ -47,7 +47,7 @@ fn batch(out: &mut Vec<u8>, batch: &RowBatch) {
     batch.cells().for_each(|one| cell(out, one));
 }
 
-/// Takes the next changes off `rest`; None = these are none.
+/// Decodes one change set and advances `rest`. Returns `None` if the input is truncated or invalid.
 pub fn read(rest: &mut &[u8]) -> Option<NetChanges> {
     let table = TableNo(take_number(rest)?);
     let (truncate, strict) = (take_flag(rest)?, take_flag(rest)?);

@@ -1,5 +1,5 @@
-//! Whether a backup is as it was written: every object there and as long as it was, and of as many as
-//! are asked for every byte.
+//! Checks the integrity of a backup: the presence and size of every file, and the checksums of all
+//! files or of a sample.
 
 use std::collections::BTreeMap;
 
@@ -11,40 +11,41 @@ use super::bucket::Bucket;
 use super::shelf;
 use crate::connector::{Error, Result, listed};
 
-/// Objects read at a time, each whole in memory.
+/// Maximum number of files read concurrently. Each is held in memory in full.
 const READS: usize = 4;
 
-/// How much to read.
+/// The sample of files whose checksums an integrity check verifies.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Depth {
-    /// Thousandths of the objects; 0 = none.
+    /// Fraction of the files to read, in thousandths.
     pub permille: u32,
-    /// Others are chosen by another one.
+    /// Seed that determines which files are sampled.
     pub seed: u64,
 }
 
-/// An object that isn't as it was.
+/// A backup file that is missing or corrupt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Damage {
-    /// None = the schema, without which no table can be made, or the list of transactions.
+    /// The affected table. `None` for the transaction list and for the schema file, without which
+    /// no table can be restored.
     pub table: Option<String>,
     pub path: String,
     pub what: String,
 }
 
-/// What was looked at.
+/// The result of checking the integrity of one backup.
 #[derive(Clone, Debug, Default)]
 pub struct Checked {
     pub objects: usize,
     pub read: usize,
     pub read_bytes: u64,
     pub damages: Vec<Damage>,
-    /// Files that aren't part of it, see [`shelf::strays`].
+    /// Number of files in the folder that the manifest does not list.
     pub strays: usize,
     pub stray_bytes: u64,
 }
 
-/// Checks one backup; `backup` is its folder.
+/// Checks the files in the folder `backup` against `manifest`.
 pub async fn check(backup: &Bucket, manifest: &Manifest, depth: Depth) -> Result<Checked> {
     let listed = backup.list("").await?;
     let sizes: BTreeMap<&str, u64> = { listed.iter() }
@@ -67,7 +68,7 @@ pub async fn check(backup: &Bucket, manifest: &Manifest, depth: Depth) -> Result
         let wrong = match backup.read(stored).await {
             Ok(_) => None,
             Err(error) if error.failure.code == Code::ArchiveDamaged => {
-                // The path stands beside it.
+                // Strip the path from the message, because the report shows it separately.
                 let what = error.failure.what;
                 let location = format!("{}/{}", backup.url(), stored.path);
                 let bare = what
@@ -100,7 +101,7 @@ fn size_mismatch(sizes: &BTreeMap<&str, u64>, stored: &Stored) -> Option<String>
     }
 }
 
-/// How thoroughly [`require_intact`] checks files.
+/// The thoroughness of [`require_intact`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Level {
     /// One listing: every file exists and has its recorded size.
@@ -154,7 +155,7 @@ fn damage(table: Option<&str>, stored: &Stored, what: String) -> Damage {
     }
 }
 
-/// The same objects for the same seed.
+/// Returns whether `path` is in the sample. The result is deterministic for a given seed.
 fn is_chosen(path: &str, depth: Depth) -> bool {
     let digest = sha256(format!("{} {path}", depth.seed).as_bytes());
     let number = u64::from_str_radix(&digest[..12], 16).unwrap_or(0);

@@ -1,4 +1,4 @@
-//! What the client of any store is made of: the options of a URL, deadlines, retries. Knows no store by name.
+//! Provider-independent settings of an object store client: URL options, timeouts and retries.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,28 +11,28 @@ use url::Url;
 
 use crate::connector::{Error, Result};
 
-/// One request: the object of a partition over a slow line.
+/// Timeout of one request, long enough to transfer a data file over a slow link.
 const REQUEST_DEADLINE: Duration = Duration::from_secs(300);
 
-/// Then the unit's own retries go on, which give it to another worker too.
+/// Maximum retries of one request. After that the work unit is retried, possibly on another worker.
 const RETRIES_MAX: usize = 8;
 
 const RETRY_DEADLINE: Duration = Duration::from_secs(60);
 
-/// Variables of the process.
+/// Environment variables by name.
 pub type Variables = BTreeMap<String, String>;
 
-/// What a URL says behind its `?`.
+/// The query parameters of an archive URL.
 #[derive(Debug, Default)]
 pub struct Options {
-    /// Of a server that isn't the well-known one.
+    /// A custom endpoint URL that replaces the provider's default.
     pub endpoint: Option<String>,
     pub region: Option<String>,
-    /// Of `~/.aws`.
+    /// Name of a profile in `~/.aws`.
     pub profile: Option<String>,
-    /// The bucket stands in the path, not in the host's name.
+    /// Whether to put the bucket name in the request path instead of the host name.
     pub path_style: Option<bool>,
-    /// Where the key is that encrypts.
+    /// Reference to the age encryption key.
     pub age: Option<SecretRef>,
 }
 
@@ -64,7 +64,7 @@ impl Options {
     }
 }
 
-/// `env:NAME`, or a file.
+/// Parses `env:NAME` as an environment variable, and anything else as a file path.
 fn reference(text: String) -> SecretRef {
     match text.strip_prefix("env:") {
         Some(name) => SecretRef::Env(name.to_owned()),
@@ -76,7 +76,7 @@ pub fn usage(what: impl Into<String>) -> Error {
     Error::permanent(Code::Usage, format!("the archive URL {}", what.into()))
 }
 
-/// What a store's client is made of.
+/// The bucket, credentials and options from which an object store client is built.
 pub struct Asked<'a> {
     pub bucket: &'a str,
     pub user: Option<&'a str>,
@@ -84,10 +84,10 @@ pub struct Asked<'a> {
     pub options: &'a Options,
 }
 
-/// The store's settings don't make a client.
+/// Builds the error for an object store client that could not be created.
 pub fn unusable(asked: &Asked<'_>, error: &object_store::Error) -> Error {
     let mut what = format!("cannot create a client for bucket {}: {error}", asked.bucket);
-    // The reason is the innermost one: a machine without certificates, for example.
+    // The innermost error holds the cause, such as missing CA certificates.
     let mut inner = std::error::Error::source(error);
     while let Some(error) = inner {
         let why = error.to_string();
@@ -99,7 +99,7 @@ pub fn unusable(asked: &Asked<'_>, error: &object_store::Error) -> Error {
     Error::permanent(Code::AccessDenied, what)
 }
 
-/// Plain HTTP only where the user has written it.
+/// Returns the HTTP client options. Plain HTTP is allowed only if `endpoint` starts with `http://`.
 pub fn client(endpoint: Option<&str>) -> ClientOptions {
     let plain = endpoint.is_some_and(|endpoint| endpoint.starts_with("http://"));
     ClientOptions::new()

@@ -1,5 +1,6 @@
-//! An archive as an endpoint. As a source it is the database that it was made from, as a target one that
-//! takes whatever tables come.
+//! Implements the connector traits for an archive. As a source, an archive presents the engine and
+//! schema of the database that was backed up. As a target, it adopts the source's engine and
+//! accepts any table.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,16 +52,17 @@ use crate::connector::{
 use crate::faults;
 use crate::secret::Secrets;
 
-/// See the module.
+/// The connector that reads and writes the backups in an archive.
 pub struct Archive {
     bucket: Bucket,
     engine: Engine,
     version: String,
-    /// See [`archive::Named`]; empty before one is chosen.
+    /// Name of the backup in the format of [`archive::Named`], or empty if the plan has not
+    /// selected one yet.
     backup: String,
-    /// As of when it is to be read.
+    /// Target time or position of a point-in-time restore.
     until: Option<Until>,
-    /// What that came to, or the newest one: the same for all that is asked of this connector.
+    /// The backup selected on first use, cached so that all calls read the same backup.
     chosen: OnceCell<Chosen>,
 }
 
@@ -77,7 +79,7 @@ impl Archive {
         let planned = archive::planned(&endpoint.url);
         Ok(Archive {
             bucket: Bucket::open(&place, secrets)?,
-            // Until it is known whose tables come.
+            // Use a placeholder engine until the plan supplies the real one.
             engine: planned
                 .as_ref()
                 .map_or(Engine::ALL[0], |planned| planned.engine),
@@ -94,7 +96,8 @@ impl Archive {
         self.open_for(None).await
     }
 
-    /// The first call chooses the backup, by the tables that `spec` asks for.
+    /// Opens the backup to read. The first call selects it, based on the tables that `spec`
+    /// requests.
     async fn open_for(&self, spec: Option<&JobSpec>) -> Result<Backup> {
         if !self.backup.is_empty() {
             return Backup::open(&self.bucket, &self.backup).await;
@@ -133,7 +136,7 @@ impl Archive {
             .await
     }
 
-    /// The folder of the backup that is being made.
+    /// Returns the folder of the backup that the job writes.
     fn folder(&self) -> Result<Bucket> {
         if self.backup.is_empty() {
             let what = "the plan does not specify a backup to write to";
@@ -209,7 +212,7 @@ impl Archive {
         if !abroad && spec.source.is_archive() {
             naming::refuse_moves(&spec.reading(&facts), schema.engine).map_err(Error::refused)?;
         }
-        // A job's target that is read back is what the job's rules have made.
+        // When a job verifies its own backup, the tables already reflect the job's rules.
         if abroad || spec.source.is_archive() {
             notes.extend(fit::tables(self, &mut tables, schema.engine, spec).await?);
         }
@@ -222,7 +225,7 @@ impl Archive {
         })
     }
 
-    /// The files that a request is about, table by table.
+    /// Returns the files to read for `request`, grouped by table.
     async fn files(&self, backup: &Backup, request: &ReadRequest) -> Result<Vec<Files>> {
         let schema = &backup.schema;
         let table = schema.table(&request.table)?;
@@ -279,7 +282,8 @@ impl Archive {
             parent::check_tables(&self.bucket, (&work.spec, parent), &schema).await?;
         }
         let text = schema.to_text()?;
-        // A task that was cut off here may have left one, encrypted otherwise.
+        // Include the epoch: an interrupted attempt may have left a schema file with different
+        // ciphertext.
         let path = format!("{BOOKS}/schema-{}.json", work.epoch.0);
         work.current.still_ours().await?;
         let schema = books.0.write(&path, text.into()).await?;
@@ -297,12 +301,12 @@ impl Archive {
     }
 }
 
-/// What the backup that a job begins now is called. Names tell whole seconds, and whoever reads a chain by hand goes
-/// by their order: one that goes on from another waits until that one's second is over.
+/// Returns the name for a backup that starts now. Names have one-second resolution, so an
+/// incremental backup waits up to one second to sort after its parent.
 pub async fn name_for(job: &JobUid, spec: &JobSpec) -> String {
     let before = spec.since().and_then(|since| taken_at(&since.backup));
     let left = before.map_or(0, |at| (at.0 + 1_000).saturating_sub(now().0.0));
-    // More than that is another machine's clock.
+    // A longer wait could only result from clock skew between machines.
     tokio::time::sleep(Duration::from_millis(left.min(1_000))).await;
     backup_name(now().0, job)
 }
@@ -431,7 +435,7 @@ impl Connector for Archive {
 #[async_trait]
 impl Writable for Archive {
     async fn occupied(&self, tables: &[TableRef]) -> Result<Vec<Occupied>> {
-        // Every job makes a backup of its own.
+        // Each job writes a new backup, so no table exists yet.
         Ok(vec![Occupied::Absent; tables.len()])
     }
 
@@ -445,12 +449,13 @@ impl Writable for Archive {
             TaskKind::Index { table } => {
                 merge::run(Books(self.folder()?), self.engine, *table, &work).await
             }
-            // As it is by now; what it was was kept with the tables.
+            // Record the current schema objects. The schema file has them as of the start of the
+            // job.
             TaskKind::Objects => {
                 let books = Books(self.folder()?);
                 books.put(OBJECTS, &objects_of(&work)).await.map(drop)
             }
-            // Keys and all else are in the schema.
+            // Keys and other definitions are already in the schema file.
             _ => Ok(()),
         }
     }

@@ -1,5 +1,5 @@
-//! Files of the archive as rows: the mirror of `encode`. Some thousand rows of every column are held at a
-//! time, as many as make a batch.
+//! Decodes Parquet files into row batches. Holds about one batch of decoded values at a time, at
+//! most a few thousand rows.
 
 use bytes::Bytes;
 use common::code::Code;
@@ -19,18 +19,18 @@ use super::layout::{Kept, Layout};
 use super::typed::{Shape, Value};
 use crate::connector::{Error, Result};
 
-/// Rows that are read to learn how long they are, and the most that are read at a time.
+/// Number of rows in the first read, which is used to estimate the row size.
 const ROWS_FIRST: usize = 16;
 const ROWS_MAX: usize = 8 << 10;
 
-/// What is wanted of a table's files.
+/// The columns to read from a Parquet file and the cell form to return.
 pub struct Wanted {
     pub form: CellForm,
-    /// Places of columns among the table's own, in the order in which they are wanted.
+    /// Indexes of the columns in the file layout, in output order.
     pub columns: Vec<usize>,
 }
 
-/// What a cell can't be turned into, or why a file isn't one.
+/// A decoding failure: an invalid file, or a cell that cannot be converted.
 enum Broken {
     File(ParquetError),
     Cell(String),
@@ -42,7 +42,8 @@ impl From<ParquetError> for Broken {
     }
 }
 
-/// Hands every batch of a file to `take`, which ends it with false. Returns how many rows there were.
+/// Decodes a file and passes each batch to `take`, which returns `false` to stop early. Returns the
+/// number of rows read.
 pub fn rows(
     layout: &Layout,
     wanted: &Wanted,
@@ -62,24 +63,26 @@ pub fn rows(
     })
 }
 
-/// Bytes that the longest row of a file has at least, decoded; 0 of a file that can't be read.
+/// Returns a lower bound on the decoded size of the largest row in a file, in bytes, or 0 if the
+/// file is unreadable.
 pub fn longest_row(data: &Bytes) -> usize {
     let Ok(file) = SerializedFileReader::new(data.clone()) else {
         return 0;
     };
     let longest = file.metadata().row_groups().iter().map(|group| {
-        // Short numbers may take several times their text.
+        // Count only byte arrays: a small number can take several times more space than its text
+        // form.
         let texts = { group.columns().iter() }.filter(|one| one.column_type() == Type::BYTE_ARRAY);
         let bytes: i64 = texts.map(ColumnChunkMetaData::uncompressed_size).sum();
         let bytes = usize::try_from(bytes).unwrap_or_default();
         let rows = usize::try_from(group.num_rows()).unwrap_or_default();
-        // A group ends with the batch that fills it.
+        // A row group ends with the batch that fills it, so any excess belongs to one large row.
         (bytes / rows.max(1)).max(bytes.saturating_sub(GROUP_BYTES + BATCH_BYTES))
     });
     longest.max().unwrap_or_default()
 }
 
-/// A cell of the column at `place` as it is wanted, of one that is as it is kept.
+/// Converts a cell of the column at index `place` from its stored form to `form`.
 pub fn cell(layout: &Layout, (place, form): (usize, CellForm), text: &[u8]) -> Result<Vec<u8>> {
     let (kept, mut cell) = (&layout.columns[place], Vec::new());
     let turned = untyped(kept, (layout.form, form), text, &mut cell);
@@ -97,8 +100,9 @@ fn read(
 ) -> std::result::Result<u64, Broken> {
     let file = SerializedFileReader::new(data)?;
     let (mut rows, mut at_a_time) = (0, ROWS_FIRST);
-    // A group's last rows may be one huge row. They are put together when no reader holds their pages, after the last
-    // group not the file either, and are handed on when the pages are gone.
+    // The last chunk of a row group may be one huge row. To limit peak memory, assemble it after
+    // dropping the column readers (and, for the last group, the file), and pass it on after its
+    // pages are freed.
     let mut last: Option<Chunk> = None;
     for group in 0..file.num_row_groups() {
         if let Some(last) = last.take()
@@ -111,7 +115,7 @@ fn read(
             let what = "the number of columns does not match the table definition";
             return Err(ParquetError::General(what.to_owned()).into());
         }
-        // That rows are large is known before one is read.
+        // The row group metadata reveals large rows before any is read.
         let (bytes, count) = (
             group.metadata().total_byte_size(),
             group.metadata().num_rows(),
@@ -147,14 +151,14 @@ fn read(
     Ok(rows)
 }
 
-/// Some rows of the wanted columns, and of `_exact` behind them.
+/// A run of decoded values for each requested column, followed by the `_exact` column.
 struct Chunk {
     columns: Vec<Column>,
     rows: usize,
 }
 
 impl Chunk {
-    /// Takes the next rows in place of those that were held; false = there are none.
+    /// Replaces the buffered rows with the next ones. Returns `false` at the end of the row group.
     fn fill(&mut self, readers: &mut [ColumnReader], rows: usize) -> Parquet<bool> {
         let mut found = None;
         for (column, reader) in self.columns.iter_mut().zip(readers) {
@@ -182,7 +186,7 @@ impl Chunk {
     }
 }
 
-/// Puts cells side by side.
+/// Assembles a row batch from column buffers.
 fn assemble(
     layout: &Layout,
     wanted: &Wanted,
@@ -224,7 +228,7 @@ fn assemble(
     Ok(batch)
 }
 
-/// Appends the cell of a value.
+/// Formats a Parquet value in the requested form and appends it to `cell`.
 #[inline(always)]
 fn typed(
     kept: &Kept,
@@ -246,7 +250,7 @@ fn typed(
     kept.spelling.native(canonical, cell)
 }
 
-/// A cell that is kept as it was, in the form that is wanted.
+/// Converts `text` from the first of `forms` to the second and appends it to `cell`.
 fn untyped(
     kept: &Kept,
     forms: (CellForm, CellForm),
@@ -263,9 +267,9 @@ fn untyped(
     }
 }
 
-/// Some rows of one column.
+/// Buffered values of one Parquet column, with a read cursor.
 struct Column {
-    /// 1 where there is a value.
+    /// Parquet definition levels: 1 for a value, 0 for NULL.
     levels: Vec<i16>,
     held: Held,
     row: usize,
@@ -302,7 +306,7 @@ impl Column {
         }
     }
 
-    /// Takes the next rows in place of those that were held; how many there were.
+    /// Replaces the buffered rows with the next ones and returns their count.
     fn fill(&mut self, reader: &mut ColumnReader, rows: usize) -> Parquet<usize> {
         use ColumnReader as R;
         self.levels.clear();
@@ -342,7 +346,7 @@ impl Column {
         Ok(found)
     }
 
-    /// The next row's value; None = NULL.
+    /// Returns the value of the next row, or `None` for NULL.
     #[inline(always)]
     fn next(&mut self) -> Option<Value<'_>> {
         let level = self.levels.get(self.row).copied();

@@ -1,5 +1,6 @@
-//! Rows into files of the archive. Every column of a row group is written at once, batch by batch, so that
-//! no more than a group is held, encoded; a file ends after the group in which it got large enough.
+//! Encodes row batches as Parquet files. All columns of a row group are encoded together, batch by
+//! batch, so only one group is in progress at a time. A file ends at a row group boundary when it
+//! approaches the size limit.
 
 use std::sync::Arc;
 
@@ -19,30 +20,32 @@ use super::threads;
 use super::typed::{Shape, Value};
 use crate::connector::{Error, Result};
 
-/// Cells of a row group: what a reader has to hold, and a writer.
+/// Target uncompressed size of a row group, which bounds the memory use of readers and writers.
 pub const GROUP_BYTES: usize = 8 << 20;
-/// A file is in memory until it is stored: none gets longer, but for one whose first group is.
+/// Target maximum size of a file, which stays in memory until it is stored. An oversized row group
+/// can exceed it.
 const FILE_BYTES: usize = 16 << 20;
-/// Long rows gain nothing by standing together, and cost most: each is held several times while it is encoded. Their
-/// groups and files are smaller by this factor.
+/// Average row size from which row groups and files shrink by the factor `LONG_ROWS_SHARE`. Large
+/// rows gain nothing from grouping, and encoding holds several copies of each.
 const LONG_ROW_BYTES: usize = 32 << 10;
 const LONG_ROWS_SHARE: usize = 4;
-/// A batch that is longer holds a row of which every further copy counts.
+/// Batch size above which the encoder assumes a huge row and minimizes copies in memory.
 const HUGE_BYTES: usize = 8 << 20;
-/// What stands behind the groups, of most tables.
+/// Space reserved for the Parquet footer, sufficient for most tables.
 const FOOTER_BYTES: usize = 64 << 10;
-/// Of a value whose length is fixed.
+/// Size of a `FIXED_LEN_BYTE_ARRAY` value.
 const FIXED_BYTES: usize = 16;
 
-/// A file of rows.
+/// An encoded Parquet file in memory.
 pub struct File {
     pub data: Bytes,
     pub rows: u64,
-    /// Cells that are in `_exact`.
+    /// Number of cells stored in the `_exact` column.
     pub exact: u64,
 }
 
-/// One file of `first` and what `more` gives, which ends with None; it may leave some for the next.
+/// Encodes `first` and further batches from `more` into one file. Stops when `more` returns `None`
+/// or the file is full.
 pub fn file(
     layout: &Arc<Layout>,
     first: RowBatch,
@@ -67,7 +70,7 @@ fn write(
         exact: 0,
     };
     let weight = |batch: &RowBatch| {
-        // A NULL is something too.
+        // Count one bit per cell, so that NULLs also add to the size.
         batch.bytes() + batch.rows() * layout.schema.num_columns() / 8
     };
     let mut next = Some(first);
@@ -88,7 +91,7 @@ fn write(
         let broken = || ParquetError::General("a Parquet encoder thread panicked or is unavailable".to_owned());
         open = added.ok_or_else(broken)??;
         let written = open.file.bytes_written();
-        // The next group is about as long as this one.
+        // Assume that the next row group is about as large as this one.
         if written + (written - before) <= FILE_BYTES / share {
             next = more();
         }
@@ -100,7 +103,7 @@ fn write(
     })
 }
 
-/// A file that is being written.
+/// A Parquet file under construction.
 struct Open {
     file: SerializedFileWriter<Vec<u8>>,
     rows: u64,
@@ -138,7 +141,7 @@ impl Open {
         let closed = writers.into_iter().map(ColumnWriter::close);
         let closed: Parquet<Vec<ColumnCloseResult>> = closed.collect();
         let bytes: usize = sinks.iter().map(TrackedWrite::bytes_written).sum();
-        // A buffer that grows step by step leaves what it was before to the allocator, which keeps it.
+        // Reserve once: the allocator would retain the intermediate buffers of incremental growth.
         self.file.inner_mut().reserve(bytes + FOOTER_BYTES);
         let mut group = self.file.next_row_group()?;
         for (sink, closed) in sinks.into_iter().zip(closed?) {
@@ -151,12 +154,12 @@ impl Open {
 
 /// Values of one batch, column by column.
 struct Filling {
-    /// The last one is `_exact`.
+    /// One buffer per table column, followed by one for `_exact`.
     columns: Vec<Buffer>,
     exact: u64,
 }
 
-/// Values of one column. A level is 1 where there is a value, 0 for NULL.
+/// Values of one column that await encoding. The definition level is 1 for a value and 0 for NULL.
 struct Buffer {
     levels: Vec<i16>,
     values: Values,
@@ -168,12 +171,12 @@ enum Values {
     Int64(Vec<i64>),
     Float(Vec<f32>),
     Double(Vec<f64>),
-    /// All bytes, and where each value ends.
+    /// The concatenated values and the end offset of each.
     Bytes(Vec<u8>, Vec<usize>),
     Fixed(Vec<u8>),
 }
 
-/// Room for what is made in steps.
+/// Reusable scratch buffers for cell conversion.
 #[derive(Default)]
 struct Spare {
     canonical: Vec<u8>,
@@ -247,7 +250,8 @@ impl Buffer {
         }
     }
 
-    /// Takes a cell, if a value of the column's type gives just this cell back.
+    /// Appends `cell` if it converts to the column's Parquet type and back without change. Returns
+    /// `false` otherwise.
     fn take(&mut self, column: &Kept, native: bool, cell: &[u8], spare: &mut Spare) -> bool {
         let Spare {
             canonical,
@@ -286,7 +290,7 @@ impl Buffer {
         }
     }
 
-    /// Takes a value of the column's own type.
+    /// Appends `value`, or returns `false` if its type does not match the column.
     #[inline(always)]
     fn push(&mut self, value: Value<'_>) -> bool {
         match (&mut self.values, value) {
@@ -360,8 +364,8 @@ impl Buffer {
     }
 }
 
-/// What was gathered, of which values are parts: none is copied. The next batch finds room for as much, unless
-/// this one was a single long row.
+/// Takes the buffer's contents so that values can be sliced from them without copying. Leaves an
+/// empty buffer of similar capacity, at most `BATCH_BYTES`.
 fn taken(gathered: &mut Vec<u8>) -> Bytes {
     let room = Vec::with_capacity(gathered.len().min(BATCH_BYTES));
     Bytes::from(std::mem::replace(gathered, room))

@@ -1,11 +1,11 @@
-//! What a store or a folder refuses, classified once, in words a user can act on.
+//! Classifies object store and file system errors and gives them actionable messages.
 
 use common::code::Code;
 use object_store::Error as Store;
 
 use crate::connector::Error;
 
-/// What was being done.
+/// The storage operation that failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Doing {
     Reading,
@@ -24,7 +24,7 @@ impl Doing {
         }
     }
 
-    /// What a refusal of no special kind is.
+    /// Returns the error code for a failure that has no more specific classification.
     fn failed(self) -> Code {
         match self {
             Doing::Reading | Doing::Listing => Code::SourceFailed,
@@ -33,13 +33,15 @@ impl Doing {
     }
 }
 
-/// Whether the whole bucket is missing, which stores tell as they tell of a missing object.
+/// Returns whether the bucket itself is missing. Stores report this with the same status as a
+/// missing object.
 pub fn is_no_bucket(error: &Store) -> bool {
     let text = error.to_string();
     text.contains("NoSuchBucket") || text.contains("ContainerNotFound")
 }
 
-/// Names the object, what was being done, and the store's own words.
+/// Converts a store error to a connector error that gives the object, the operation and the store's
+/// message.
 pub fn classify(doing: Doing, object: &str, error: &Store) -> Error {
     let response = error.to_string();
     let words = words(&response);
@@ -53,7 +55,7 @@ pub fn classify(doing: Doing, object: &str, error: &Store) -> Error {
         Store::PermissionDenied { .. } if is_wrong_key(&response) => {
             Error::permanent(Code::AccessDenied, what)
         }
-        // A bucket's policy, or a folder's rights.
+        // Denied by a bucket policy or by directory permissions.
         Store::PermissionDenied { .. } => Error::permanent(Code::Privileges, what),
         Store::NotFound { .. } => Error::permanent(Code::ArchiveDamaged, what),
         Store::InvalidPath { .. }
@@ -77,7 +79,8 @@ pub fn classify(doing: Doing, object: &str, error: &Store) -> Error {
     }
 }
 
-/// S3 answers alike whether the key is wrong or may not do something.
+/// Returns whether the message indicates invalid credentials. S3 uses the same HTTP status for
+/// these and for missing permissions.
 fn is_wrong_key(what: &str) -> bool {
     let words = [
         "InvalidAccessKeyId",
@@ -87,7 +90,7 @@ fn is_wrong_key(what: &str) -> bool {
     words.iter().any(|word| what.contains(word))
 }
 
-/// The file system's own reason; a network's is another matter.
+/// Returns the I/O error kind of a local file system error, or `None` for a remote store.
 fn disk(error: &Store) -> Option<std::io::ErrorKind> {
     if !matches!(error, Store::Generic { store, .. } if *store == "LocalFileSystem") {
         return None;
@@ -116,7 +119,8 @@ fn is_lasting(what: &str) -> bool {
         || matches!(status, Some(status @ (300..=499 | 501)) if status != 408 && status != 429)
 }
 
-/// The store's message without the XML around it, nor the crate's account of its retries.
+/// Extracts the store's message, without the XML envelope and the retry details that `object_store`
+/// adds.
 fn words(text: &str) -> String {
     let between = |tag: &str| {
         let (_, rest) = text.split_once(&format!("<{tag}>"))?;

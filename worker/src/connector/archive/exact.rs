@@ -1,9 +1,10 @@
-//! The column `_exact`: of the cells whose value no type of Parquet's has, the texts that they were, by
-//! column. `{"born": "infinity", "raw": {"hex": "00ff"}}`: what isn't UTF-8 is in hexadecimal digits.
+//! The `_exact` column, which preserves cells that their column's Parquet type cannot represent. It
+//! holds a JSON object from column name to original text, with non-UTF-8 data in hexadecimal:
+//! `{"born": "infinity", "raw": {"hex": "00ff"}}`.
 
 use serde_json::{Map, Value};
 
-/// The exact cells of one row.
+/// The cells of one row that are stored verbatim in the `_exact` column.
 #[derive(Debug, Default)]
 pub struct Exact(Map<String, Value>);
 
@@ -25,18 +26,18 @@ impl Exact {
         self.0.insert(column.to_owned(), value);
     }
 
-    /// Appends the column's text, and is empty after.
+    /// Appends the cells to `out` as a JSON object and clears `self`.
     pub fn write(&mut self, out: &mut Vec<u8>) {
         let text = Value::Object(std::mem::take(&mut self.0)).to_string();
         out.extend_from_slice(text.as_bytes());
     }
 
-    /// None = it isn't such a text.
+    /// Parses a value of the `_exact` column. Returns `None` if it is not a JSON object.
     pub fn read(text: &[u8]) -> Option<Exact> {
         serde_json::from_slice(text).ok().map(Exact)
     }
 
-    /// The cell of a column, if it is here.
+    /// Returns the cell stored for `column`, if any.
     pub fn cell(&self, column: &str) -> Option<Vec<u8>> {
         match self.0.get(column)? {
             Value::String(text) => Some(text.as_bytes().to_vec()),

@@ -1,5 +1,5 @@
-//! An archive's tables as their own source would show them to a job: for another engine, under rules and casts, or
-//! to be appended to others.
+//! Adapts the table definitions of a backup to a restore job, as inspection of the original source
+//! would. This is needed for cross-engine restores, transformation rules, casts and append mode.
 
 use common::family::Family;
 use common::job::{JobSpec, TargetMode};
@@ -10,15 +10,16 @@ use super::asked::whole;
 use super::engine_formats::engine_formats;
 use crate::connector::{Connector, Result};
 
-/// Rows that are looked at for their types.
+/// Amount of row data sampled per table for type inference.
 const SURVEY_BYTES: usize = 8 << 20;
 
-/// Whether tables of `engine` go to another one.
+/// Returns whether the job's target uses an engine other than `engine`.
 pub fn is_abroad(engine: Engine, spec: &JobSpec) -> bool {
     spec.target.engine().is_some_and(|other| other != engine)
 }
 
-/// Fits the tables of `archive`, which are of `engine`. Returns what there is to say.
+/// Adapts `tables`, which were backed up from `engine`, to the job `spec`. Returns notes for the
+/// user.
 pub async fn tables(
     archive: &dyn Connector,
     tables: &mut [TableSchema],
@@ -61,7 +62,8 @@ pub async fn tables(
     Ok(notes)
 }
 
-/// To another engine a partitioned table is one, with the rows of all its partitions.
+/// Sets the size estimates of each partitioned table to the sum over its table partitions, because
+/// another engine receives it as one table.
 fn count_partitions(tables: &mut [TableSchema], engine: Engine) {
     let all = tables.to_vec();
     let family = Family::new(engine, &all);
@@ -78,7 +80,7 @@ fn count_partitions(tables: &mut [TableSchema], engine: Engine) {
 async fn first_rows(archive: &dyn Connector, table: &TableSchema) -> Result<Vec<RowBatch>> {
     let mut request = whole(table, CellForm::Native);
     for column in &mut request.canonical.columns {
-        // Its values are there.
+        // The backup stores the values of generated columns, so read them too.
         column.generated = None;
     }
     let mut reader = archive.read(request).await?;

@@ -1,8 +1,9 @@
-//! What the changes of a replay come to for one table, and what that makes of each row of its copy. Rows are
-//! known by hashes of their keys, as digests are made: 128 bits.
+//! Compacts the staged CDC changes of one table in memory and determines their effect on each
+//! copied row. Rows are identified by a 128-bit hash of the key, computed as for row digests.
 //!
-//! A change that doesn't hold every cell (PostgreSQL's large values) is one of the copy's row, which may have
-//! got another key since; so it is remembered which row of the copy a key's row is made from.
+//! A partial update (one that omits unchanged TOAST values) needs the remaining cells from the
+//! copied row, whose key may since have changed. The compactor therefore tracks which copied row
+//! each partially updated row derives from.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,7 @@ use common::change::net::{NetChanges, Patch, Row};
 use common::digest::RowHasher;
 use common::value::{DigestColumn, RowBatch};
 
-/// A part of all keys, so that a large replay can be merged in several goes.
+/// A hash-based subset of all keys, used to merge a large change set in several passes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Share {
     pub no: u32,
@@ -25,49 +26,50 @@ impl Share {
     }
 }
 
-/// What stands under a key at the end.
+/// The state of a key after all changes so far.
 #[derive(Debug)]
 enum Now {
     Gone,
     Row(Row),
-    /// That row of the copy, with these new cells.
+    /// A copied row, identified by the hash of its original key, with some cells replaced.
     Patched {
         of: u128,
         cells: BTreeMap<u32, Option<Vec<u8>>>,
     },
 }
 
-/// What becomes of a row of the copy.
+/// The effect of the compacted changes on one copied row.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Fate {
     Stays,
     Goes,
-    /// With these cells in place of its own.
+    /// Keep the row, but replace these cells.
     Changes(Vec<(u32, Option<Vec<u8>>)>),
 }
 
-/// See the module.
+/// The net effect of CDC changes on one key shard of a table.
 pub struct Fold {
     hashes: Hashes,
     share: Share,
-    /// The copy's rows are all gone.
+    /// Whether the table was truncated, which deletes all copied rows.
     emptied: bool,
     now: BTreeMap<u128, Now>,
-    /// Rows of the copy that were patched, and under which keys they stand.
+    /// Maps the original key hash of each partially updated copied row to its current key hash.
     patched: BTreeMap<u128, u128>,
-    /// Of a table without a key: how many of a row come (or go).
+    /// For a keyless table, the net number of inserts (positive) or deletes (negative) of each
+    /// distinct row.
     copies: BTreeMap<u128, (i64, Row)>,
-    /// And each that goes must be there.
+    /// Whether every row deleted from a keyless table must exist in the copy.
     strict: bool,
     bytes: usize,
-    /// A row got another key and not every cell of it is known: shares aren't independent.
+    /// Whether a partial update changed a key, in which case shards cannot be merged independently.
     moves: bool,
 }
 
-/// How rows are recognized.
+/// Computes the 128-bit key hash that identifies a row.
 pub struct Hashes {
     columns: Vec<DigestColumn>,
-    /// Places of the key in a row; empty = the whole row.
+    /// Indexes of the key columns. If empty, the whole row is hashed.
     key: Vec<usize>,
     hasher: RowHasher,
 }
@@ -81,7 +83,7 @@ impl Hashes {
         }
     }
 
-    /// Of the cells of a key, in its order, or of a whole row.
+    /// Hashes the cells of a key in key order, or all cells of a row if the table is keyless.
     pub fn of<'a>(&mut self, cells: impl Iterator<Item = Option<&'a [u8]>>) -> u128 {
         for (at, cell) in cells.enumerate() {
             let column = &self.columns[self.key.get(at).copied().unwrap_or(at)];
@@ -103,7 +105,7 @@ impl Hashes {
     }
 }
 
-/// The rows of a batch, cell by cell.
+/// Iterates over the rows of `batch`, each as a vector of cells.
 pub fn rows(batch: &RowBatch) -> impl Iterator<Item = Vec<Option<&[u8]>>> {
     let mut cells = batch.cells();
     let columns = batch.columns();
@@ -121,7 +123,8 @@ fn size(row: &[Option<&[u8]>]) -> usize {
 }
 
 impl Fold {
-    /// `columns`: how the cells of a row enter a digest; `key`: where the key's are.
+    /// Creates an empty compactor. `columns` defines how each cell is hashed, and `key` holds the
+    /// indexes of the key columns.
     pub fn new(columns: Vec<DigestColumn>, key: Vec<usize>, share: Share) -> Fold {
         Fold {
             hashes: Hashes::new(columns, key),
@@ -136,17 +139,17 @@ impl Fold {
         }
     }
 
-    /// Nothing changes.
+    /// Returns whether no changes are recorded.
     pub fn is_empty(&self) -> bool {
         !self.emptied && self.now.is_empty() && self.copies.is_empty()
     }
 
-    /// Bytes it holds, about.
+    /// Returns the approximate memory use in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Whether it may be done in shares.
+    /// Returns whether the changes can be merged one key shard at a time.
     pub fn can_be_shared(&self) -> bool {
         !self.moves
     }
@@ -155,7 +158,8 @@ impl Fold {
         self.share
     }
 
-    /// Leaves half of its keys to other shares; it is the first one.
+    /// Doubles the shard count and drops the keys that now belong to another shard. Valid only for
+    /// shard 0.
     pub fn halve(&mut self) {
         self.share.of *= 2;
         let share = self.share;
@@ -165,7 +169,7 @@ impl Fold {
         self.bytes /= 2;
     }
 
-    /// Takes in what came next.
+    /// Adds the next change set.
     pub fn take(&mut self, net: &NetChanges) {
         if net.truncate {
             self.emptied = true;
@@ -209,12 +213,13 @@ impl Fold {
         }
     }
 
-    /// Whatever stood under the key, this does now.
+    /// Replaces the state of `key`.
     fn put(&mut self, key: u128, now: Now) {
         self.bytes += 64;
         if let Some(Now::Patched { of, .. }) = self.now.insert(key, now) {
             self.patched.remove(&of);
-            // That row of the copy is no more, whatever became of its key.
+            // The copied row behind the replaced state must be deleted, even if its key had
+            // changed.
             self.now.entry(of).or_insert(Now::Gone);
         }
     }
@@ -246,7 +251,7 @@ impl Fold {
             Some(before) => before,
         };
         let after = match before {
-            // What took it away came before; see `common::change::net`.
+            // An earlier change deleted the row; see [`NetChanges`].
             Now::Gone => {
                 self.now.insert(from, Now::Gone);
                 return;
@@ -274,8 +279,8 @@ impl Fold {
         self.put(to, after);
     }
 
-    /// Whether the row of the copy with this key (or this row, without one) is one that doesn't stay as it
-    /// is. Changes nothing.
+    /// Returns whether the copied row with this key is updated or deleted, without recording
+    /// anything. For a keyless table, `key` is the whole row.
     pub fn touches_key(&mut self, key: &[Option<&[u8]>]) -> bool {
         let hash = self.hashes.of(key.iter().copied());
         if !self.share.has(hash) {
@@ -285,7 +290,8 @@ impl Fold {
         self.emptied || self.now.contains_key(&hash) || self.copies.get(&hash).is_some_and(goes)
     }
 
-    /// What becomes of a row of the copy; each is asked about once.
+    /// Returns the action for a copied row. Call this once per row, because it counts the deletes
+    /// of a keyless table.
     pub fn fate(&mut self, row: &[Option<&[u8]>]) -> Fate {
         let hash = self.hashes.of_row(row);
         if !self.share.has(hash) {
@@ -309,13 +315,14 @@ impl Fold {
         }
     }
 
-    /// Once the whole copy was asked about: how many rows had to go and weren't there.
+    /// Returns the number of required deletes that matched no copied row. Valid after all copied
+    /// rows have been processed.
     pub fn missing(&self) -> u64 {
         let missing = { self.copies.values() }.map(|(by, _)| (*by).min(0).unsigned_abs());
         if self.strict { missing.sum() } else { 0 }
     }
 
-    /// The rows that are there beside those of the copy.
+    /// Returns the rows to add to the copied rows.
     pub fn come(self) -> impl Iterator<Item = Row> {
         let keyed = self.now.into_values().filter_map(|now| match now {
             Now::Row(row) => Some(row),

@@ -1,4 +1,4 @@
-//! What becomes of a copy by the changes of a replay.
+//! Tests the effect of compacted changes on copied rows.
 
 use common::id::TableNo;
 use common::schema::{CanonicalType, CellForm};
@@ -46,7 +46,7 @@ fn patched(key: &str, cells: &[(u32, &str)]) -> NetChanges {
     }
 }
 
-/// What a copy with the keys 1 to 4 and their tens is after that, in order.
+/// Applies `changes` to the rows (1, 10) to (4, 40) and returns the sorted result.
 fn after(key: Vec<usize>, share: Share, changes: &[NetChanges]) -> Vec<String> {
     let key_is_first = !key.is_empty();
     let mut fold = Fold::new(columns(), key, share);
@@ -111,7 +111,7 @@ fn shares_come_to_the_same_one_after_another() {
         let share = Share { no, of: 3 };
         let others = after(vec![0], share, &[]);
         whole.extend(after(vec![0], share, &changes).into_iter().filter(|row| {
-            // What another share has to say of it is said there.
+            // Keep only the rows of this shard.
             let key = row.split('=').next().expect("a key").to_owned();
             let mut hashes = Fold::new(columns(), vec![0], share).hashes;
             share.has(hashes.of(std::iter::once(Some(key.as_bytes()))))
@@ -141,7 +141,7 @@ fn a_patched_row_of_the_copy_is_found_under_its_new_key() {
         after(vec![0], Share::ALL, &gone),
         ["1=10", "2=22", "3=30", "4=40"]
     );
-    // What is patched was inserted before, or is no more.
+    // Partial updates of a newly inserted row and of a deleted row.
     let fresh = [
         net(1, &[&["3"]], &[&["5", "50"]]),
         patched("5", &[(1, "51")]),

@@ -1,5 +1,5 @@
-//! How many of each row of the full backup went, in one reading of a table without a key. All of them may have gone,
-//! and differ, so this is counted in a file without a name, as `upshot` gathers what it is about.
+//! Counts the rows of a full backup that have been dropped during one scan of a keyless table.
+//! Every row may be distinct and deleted, so the counts are kept in a temporary SQLite database.
 
 use rusqlite::{Connection, params};
 
@@ -12,12 +12,15 @@ const TABLE: &str = "
 const ONE_MORE: &str = "INSERT INTO gone VALUES (?1, 1) ON CONFLICT (key) DO UPDATE \
                         SET copies = copies + 1 WHERE copies < ?2";
 
-/// See the module. Made when the first one goes.
+/// Counts the duplicates of each row dropped during one scan of a keyless table. Every row may be
+/// distinct and deleted, so the counts are kept in a temporary SQLite database, created on the
+/// first delete.
 #[derive(Default)]
 pub struct Gone(Option<Connection>);
 
 impl Gone {
-    /// Whether this one goes too, of which `most` go in all.
+    /// Counts one more deleted duplicate of `row` and returns `true`, unless `most` have already
+    /// been deleted.
     pub fn takes(&mut self, row: [u8; 16], most: i64) -> rusqlite::Result<bool> {
         if most <= 0 {
             return Ok(false);
@@ -34,7 +37,7 @@ impl Gone {
         Ok(counted > 0)
     }
 
-    /// How many went.
+    /// Returns the total number of deleted rows.
     pub fn count(&self) -> rusqlite::Result<i64> {
         let sql = "SELECT coalesce(sum(copies), 0) FROM gone";
         let db = self.0.as_ref();

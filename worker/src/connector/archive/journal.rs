@@ -1,6 +1,8 @@
-//! What an incremental backup keeps: the changes of each transaction of the source, in files by table, and a
-//! list of the transactions. What stands in both says `layout`. A file counts once a commit of the replay names
-//! it, see `apply`; a transaction that is too large to be held goes on in the next file.
+//! Writes the contents of an incremental backup: per-table Parquet files with the changes of each
+//! source transaction, and a list of the transactions. [`Layout`] defines both formats.
+//!
+//! A file becomes part of the backup only when a commit record lists it. A transaction that exceeds
+//! the buffer continues in the next file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,24 +24,25 @@ use super::kept;
 use super::writer::{Storing, Work, encode_all};
 use crate::connector::{ApplyWork, Error, Result};
 
-/// Where the files are.
+/// Folder within a backup that holds the change files.
 pub const CHANGES: &str = "changes";
-/// No table's folder is called so: those end with the digest of a name.
+/// Subfolder for the transaction list. It cannot collide with a table's folder, whose name ends
+/// with a hash.
 const LIST: &str = "transactions";
-/// Changes that are held before they are stored.
+/// Size at which buffered changes are written to files.
 const HELD_BYTES: usize = 16 << 20;
 
-/// What lies in the archive.
+/// The change files and transaction list files written for an incremental backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Journaled {
     pub tables: BTreeMap<TableNo, Vec<DataObject>>,
     pub transactions: Vec<DataObject>,
-    /// Transactions so far: the number of the next.
+    /// Number of transactions so far, which is also the number of the next one.
     pub next: u64,
 }
 
 impl Journaled {
-    /// Adds what came after it.
+    /// Appends the files of a later commit.
     pub fn extend(&mut self, later: Journaled) {
         for (no, objects) in later.tables {
             self.tables.entry(no).or_default().extend(objects);
@@ -49,21 +52,21 @@ impl Journaled {
     }
 }
 
-/// See the module.
+/// Buffers source transactions and writes them to the change files of an incremental backup.
 pub struct Journal {
     books: Books,
     engine: Engine,
     plans: Vec<TablePlan>,
-    /// How the names of this owner's files begin.
+    /// File name prefix: the fencing epoch of this writer.
     owner: String,
     written: usize,
     tables: BTreeMap<TableNo, Table>,
     list: Gathered,
     bytes: usize,
-    /// The number of the present transaction, and whether it has changed anything.
+    /// Number of the current transaction.
     no: u64,
     is_begun: bool,
-    /// Since the last commit, at which `committed` was the next number.
+    /// Files written since the last commit.
     stored: Journaled,
     committed: u64,
 }
@@ -71,13 +74,13 @@ pub struct Journal {
 struct Table {
     folder: String,
     work: Arc<Work>,
-    /// Names of its columns, and which of them are its key.
+    /// Column names in row order.
     columns: Vec<String>,
     key: Vec<usize>,
     gathered: Gathered,
 }
 
-/// Rows that aren't stored yet.
+/// Rows that have not been written to a file yet.
 struct Gathered {
     columns: usize,
     batches: Vec<RowBatch>,
@@ -91,7 +94,7 @@ impl Gathered {
         }
     }
 
-    /// Appends a row; the bytes it takes, about.
+    /// Appends a row and returns its approximate size in bytes.
     fn push<'c>(&mut self, cells: impl Iterator<Item = Option<&'c [u8]>>) -> usize {
         if self.batches.last().is_none_or(RowBatch::is_full) {
             self.batches.push(RowBatch::new(self.columns));
@@ -111,13 +114,13 @@ impl Gathered {
 }
 
 impl Table {
-    /// Takes what a transaction has changed, in the order in which it takes effect. Returns the bytes.
+    /// Buffers the changes of transaction `no` in apply order and returns their size in bytes.
     fn take(&mut self, no: &str, net: &NetChanges) -> usize {
         let mut bytes = 0;
         if net.truncate {
             bytes += self.row((no, "t", None), &vec![None; self.columns.len()]);
         }
-        // Whatever stood under its key, a row that comes takes its place.
+        // An insert replaces any row with the same key, so a delete of that key is redundant.
         let coming = rows(&net.inserts).filter(|_| !self.key.is_empty());
         let coming = coming.map(|row| self.key.iter().map(|place| row[*place]).collect());
         let replaced: BTreeSet<Vec<Option<&[u8]>>> = coming.collect();
@@ -150,7 +153,7 @@ impl Table {
         bytes
     }
 
-    /// Cells of the key where they stand in a row.
+    /// Expands key cells to a full row with NULL in all other columns.
     fn spread<'c>(&self, key: impl Iterator<Item = Option<&'c [u8]>>) -> Vec<Option<&'c [u8]>> {
         let mut row = vec![None; self.columns.len()];
         for (place, cell) in self.key.iter().zip(key) {
@@ -167,7 +170,7 @@ impl Table {
 }
 
 impl Journal {
-    /// Goes on behind the transactions that are committed.
+    /// Opens a writer that continues after the committed transactions, at number `next`.
     pub async fn open(
         books: &Books,
         engine: Engine,
@@ -175,7 +178,7 @@ impl Journal {
         next: u64,
     ) -> Result<Journal> {
         let owner = work.fence().0.to_string();
-        // An attempt of this owner that was cut off has left some.
+        // An interrupted attempt under the same epoch may have left files.
         let written = books.0.list(CHANGES).await?.into_iter().filter(|entry| {
             let name = entry.path.rsplit('/').next().unwrap_or_default();
             name.split('-').next() == Some(owner.as_str())
@@ -213,7 +216,7 @@ impl Journal {
         })
     }
 
-    /// Takes changes of the present transaction.
+    /// Adds changes to the current transaction, and flushes if the buffer is full.
     pub async fn take(&mut self, net: &NetChanges) -> Result<()> {
         if net.is_empty() {
             return Ok(());
@@ -233,12 +236,12 @@ impl Journal {
         }
     }
 
-    /// The present transaction has ended.
+    /// Ends the current transaction and adds it to the transaction list, unless it had no changes.
     pub fn ended(&mut self, position: &Position, at: Millis) {
         if !std::mem::take(&mut self.is_begun) {
             return;
         }
-        // As a cell of that type is written.
+        // Use the canonical timestamp format.
         let at = Moment(at).to_string().replace('T', " ").replace('Z', "");
         let (file, offset) = (position.order.0.to_string(), position.order.1.to_string());
         let no = self.no.to_string();
@@ -249,7 +252,7 @@ impl Journal {
         self.no += 1;
     }
 
-    /// Stores what is gathered.
+    /// Writes all buffered changes and transaction list entries to files.
     async fn store(&mut self) -> Result<()> {
         for (no, table) in &mut self.tables {
             let batches = std::mem::take(&mut table.gathered.batches);
@@ -276,7 +279,7 @@ impl Journal {
         Ok(())
     }
 
-    /// Everything since the last commit, stored.
+    /// Flushes the buffers and returns the files written since the last commit.
     pub async fn commit(&mut self) -> Result<Journaled> {
         self.store().await?;
         let mut stored = std::mem::take(&mut self.stored);
@@ -284,7 +287,7 @@ impl Journal {
         Ok(stored)
     }
 
-    /// Forgets what came after the last commit.
+    /// Discards everything added since the last commit.
     pub fn rollback(&mut self) {
         for table in self.tables.values_mut() {
             table.gathered.batches.clear();
@@ -432,7 +435,7 @@ mod tests {
         };
         journal.take(&net()).await.expect("taken");
         journal.ended(&position, Millis(1_797_613_200_007));
-        // One that changed nothing of ours.
+        // A transaction that changed none of the job's tables.
         journal.ended(&position, Millis(1_797_613_200_008));
         let stored = journal.commit().await.expect("stored");
         assert_eq!(stored.next, 8);

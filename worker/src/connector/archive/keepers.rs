@@ -1,7 +1,8 @@
-//! Under whose names sources keep their logs for an archive: those of the jobs from whose backups others go on.
+//! Tracks the jobs for which a source retains its change log so that incremental backups can
+//! follow.
 //!
-//! `logs/JOB`, beside the backups: the source may keep its log for this job's backup. The note outlives the backup,
-//! which may be removed before its log was let go of.
+//! The marker `logs/JOB` in the archive means that the source may be retaining its log under that
+//! job's ID. The marker outlives the backup, which can be deleted before the log is released.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +21,7 @@ use crate::secret::Secrets;
 
 const LOGS: &str = "logs";
 
-/// See the module.
+/// The change log retention markers of an archive.
 pub struct Keepers(Bucket);
 
 fn note(job: &JobUid) -> String {
@@ -32,27 +33,31 @@ impl Keepers {
         Ok(Keepers(parent::open(endpoint, secrets)?))
     }
 
-    /// Repeatable.
+    /// Records that the source retains its change log for `job`. Idempotent.
     pub async fn add(&self, job: &JobUid) -> Result<()> {
         let text = Bytes::from(job.to_string());
         self.0.create(&note(job), text).await.map(drop)
     }
 
-    /// The source keeps nothing under this name any more.
+    /// Deletes the marker of `job` after the source has released its change log.
     pub async fn forget(&self, job: &JobUid) -> Result<()> {
         self.0.remove(vec![note(job)]).await
     }
 
-    /// Those of `kept`, which are all of one source, whose logs nothing needs any more: no backup that is being made,
-    /// and not the next one, which goes on from the latest. That may be an incremental one that was made while a full
-    /// one was being finished.
+    /// Returns the jobs in `kept` whose change log can be released. All jobs in `kept` must belong
+    /// to one source.
+    ///
+    /// A log is still needed by a backup in progress, and by the next incremental backup, which
+    /// continues from the latest backup. The latest may be an incremental backup taken while a full
+    /// backup was finishing.
     pub async fn past(&self, kept: &BTreeSet<JobUid>, now: Millis) -> Result<BTreeSet<JobUid>> {
         let noted = self.0.list(LOGS).await?.into_iter().filter_map(|entry| {
             let (_, job) = entry.path.rsplit_once('/')?;
             JobUid::parse(job)
         });
         let mut jobs: BTreeSet<JobUid> = noted.collect();
-        // After the notes: a job adds its own before its backup is whole.
+        // List the backups after the markers, because a job adds its marker before it completes its
+        // backup.
         let found = shelf::backups(&self.0).await?;
         let whole: BTreeMap<&str, &Summary> = { found.iter() }
             .filter_map(|found| match &found.state {
@@ -60,7 +65,7 @@ impl Keepers {
                 _ => None,
             })
             .collect();
-        // Somebody may have removed notes.
+        // Markers may have been deleted externally.
         let full = whole.values().filter(|one| one.kind == Kind::Full);
         jobs.extend(full.map(|one| one.job.clone()));
         jobs.retain(|job| kept.contains(job));
@@ -69,7 +74,7 @@ impl Keepers {
                 continue;
             };
             jobs.retain(|job| !is_of_job(&one.name, job));
-            // One that nobody goes on with would have the source keep its log for ever.
+            // An abandoned backup must not make the source retain its log forever.
             let is_alive = rest.written.is_some_and(|at| now.since(at) < ABANDONED_MS);
             let parent = rest.parent.as_deref().filter(|_| is_alive);
             if let Some(begin) = parent.and_then(|parent| first(&whole, parent)) {
@@ -132,11 +137,11 @@ mod tests {
         let [old, other, next, away] = &names;
         make(&archive, old, None, "2026-12-18 11:00").await;
         make(&archive, other, None, "2026-12-18 12:00").await;
-        // Another source's.
+        // A backup of a different source.
         make(&archive, away, None, "2026-12-18 14:00").await;
         let kept = jobs(&[old, other]);
         assert_eq!(past(&archive, &kept, 0).await, jobs(&[old]));
-        // It is being made from the old one, until nobody goes on with it.
+        // An incremental backup in progress retains the log of its parent until it is abandoned.
         let opened = Opened {
             schema: Stored::of("schema.json", b""),
             began: Moment::default(),
@@ -149,7 +154,7 @@ mod tests {
         assert_eq!(past(&archive, &kept, 0).await, jobs(&[]));
         let abandoned = past(&archive, &kept, 2 * ABANDONED_MS).await;
         assert_eq!(abandoned, jobs(&[old]));
-        // Made while the other one was being finished.
+        // The incremental backup was taken while the other full backup was finishing.
         make(&archive, next, Some(old), "2026-12-18 13:00").await;
         assert_eq!(past(&archive, &kept, 0).await, jobs(&[other]));
     }

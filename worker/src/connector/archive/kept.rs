@@ -1,5 +1,5 @@
-//! What a backup's `schema.json` holds: the source's tables and all else of its schema, as a plan for
-//! another server of the kind has them.
+//! The `schema.json` file of a backup: the source's tables and other schema objects, as planned for
+//! a target of the same engine.
 
 use std::collections::BTreeMap;
 
@@ -14,30 +14,31 @@ use serde::{Deserialize, Serialize};
 
 use crate::connector::{DefineWork, Error, Result};
 
-/// Characters of a table's name in that of its folder: any may be followed by an escape of three.
+/// Maximum number of characters of a table name used in its folder name. Leaves room for
+/// three-character escapes.
 const SHOWN_MAX: usize = 40;
 /// Caps the row and byte estimates of a table, so that the planner can add them without overflow.
 const ESTIMATE_MAX: u64 = 1 << 45;
 
-/// See the module.
+/// The contents of a backup's `schema.json`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Schema {
     pub engine: Engine,
-    /// As the server said it.
+    /// Version string reported by the source server.
     pub version: String,
-    /// What the source called the schema of tables that name none.
+    /// The source's default schema, which applies to unqualified tables.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub default_schema: Option<String>,
     pub tables: Vec<Table>,
     pub objects: Vec<SchemaObject>,
 }
 
-/// A table, and how its rows are kept.
+/// A table definition, with the location and cell form of its rows in the backup.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Table {
-    /// Below `data/`.
+    /// Name of the table's folder under `data/`.
     pub folder: String,
-    /// Canonical where a rule has changed the rows.
+    /// Form of the stored cells. Canonical if a transformation rule changed the rows.
     pub form: CellForm,
     #[serde(flatten)]
     pub schema: TableSchema,
@@ -59,11 +60,12 @@ impl Schema {
         }
     }
 
-    /// The objects that go with the tables which a job chooses.
+    /// Returns the schema objects to restore with the tables that `spec` selects.
     pub fn objects_for(&self, spec: &JobSpec, notes: &mut Vec<String>) -> Vec<SchemaObject> {
         let chosen = spec.choose(self.engine, self.tables.iter().map(|table| &table.schema));
         let mut objects = needs::of_chosen(&self.objects, &chosen, notes);
-        // The version that an application has given its file is that of all its tables.
+        // A SQLite version pragma describes the whole database, so it is optional in a partial
+        // restore.
         for object in objects.iter_mut().filter(|one| one.kind == "pragma") {
             object.optional |= spec.restores_some();
         }
@@ -107,7 +109,8 @@ impl Schema {
         }
     }
 
-    /// The table of that name.
+    /// Returns the table with the same schema and name as `wanted`, or an error if the backup lacks
+    /// it.
     pub fn table(&self, wanted: &TableSchema) -> Result<&Table> {
         let same = |table: &&Table| {
             table.schema.name == wanted.name && table.schema.schema == wanted.schema
@@ -119,7 +122,8 @@ impl Schema {
     }
 }
 
-/// A job's objects, with the tables that they need called as the backup calls them.
+/// Returns the job's schema objects, with their table dependencies renamed to the names used in the
+/// backup.
 pub fn objects_of(work: &DefineWork) -> Vec<SchemaObject> {
     let called = |table: &TablePlan| (table.source.full_name(), table.target.full_name());
     let called: BTreeMap<String, String> = work.tables.iter().map(called).collect();
@@ -130,8 +134,8 @@ pub fn objects_of(work: &DefineWork) -> Vec<SchemaObject> {
     objects
 }
 
-/// `orders-1f3a9c02`: people find it, and no two tables share one, whatever a file system thinks of case
-/// and of other scripts.
+/// Returns the folder name for a table, such as `orders-1f3a9c02`. The hash keeps names distinct
+/// regardless of how a file system treats case and non-ASCII characters.
 pub fn folder(name: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "_.".contains(c);
     let shown = name

@@ -1,6 +1,6 @@
-//! The rows of a full backup as they are at the end of the chain that follows it: its files without the rows that
-//! went or changed, and then, slice by slice, those that came. Slices are parts of all keys, so that a table is
-//! read in partitions as any other.
+//! Reads a table as of the end of a backup chain. The files of the full backup are read first, with
+//! deleted and replaced rows removed and partial updates applied. Inserted rows follow, in slices
+//! of the key hash space, so that the table can be split into partitions like any other.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -22,11 +22,12 @@ use super::sink::{Sink, blocking};
 use super::upshot::{Fate, Known, Making, Rows, Upshot};
 use crate::connector::Result;
 
-/// Changes, as they are stored, whose rows are read at once.
+/// Stored size of change files per slice of the key hash space.
 const SLICE_BYTES: u64 = 4 << 20;
-/// Tables whose changes are gathered in this process: every partition needs them ...
+/// Maximum number of tables whose net changes this process caches. All partitions of a table share
+/// them.
 const REMEMBERED_MAX: usize = 16;
-/// ... until nobody has asked for so long.
+/// Idle time after which the cache of net changes is cleared.
 const REMEMBERED: Duration = Duration::from_secs(300);
 
 type Gathered = Arc<OnceCell<Arc<Upshot>>>;
@@ -36,17 +37,17 @@ static FORGETTING: Mutex<Option<AbortOnDropHandle<()>>> = Mutex::new(None);
 /// A table's changes since the full backup.
 #[derive(Clone)]
 pub struct Later {
-    /// Where they are from, and which table.
+    /// Cache key that identifies the archive, backup and table.
     pub name: String,
     pub schema: Arc<Schema>,
     pub table: Table,
-    /// In their order; of the last backup the first transactions alone.
+    /// The change files in apply order. Files of the last backup may have a transaction limit.
     pub files: Vec<File>,
-    /// Which parts of the keys are read.
+    /// Numbers of the key hash slices to read.
     pub slices: Vec<u32>,
 }
 
-/// Changes of one backup.
+/// One change file of an incremental backup.
 #[derive(Clone)]
 pub struct File {
     pub folder: Bucket,
@@ -54,7 +55,7 @@ pub struct File {
     pub until: Option<u64>,
 }
 
-/// How many slices there are.
+/// Returns the number of key hash slices for these change files.
 pub fn slices(files: &[File]) -> u32 {
     let bytes: u64 = files.iter().map(|file| file.object.stored.bytes).sum();
     u32::try_from(1 + bytes / SLICE_BYTES).unwrap_or(u32::MAX)
@@ -65,12 +66,13 @@ fn gathered() -> MutexGuard<'static, BTreeMap<String, Gathered>> {
 }
 
 impl Later {
-    /// Whether files and slices can be read apart: of equal rows it isn't known which went.
+    /// Returns whether files and slices can be read independently. A keyless table needs a single
+    /// reader, because separate readers could not agree on which duplicate rows to drop.
     pub fn can_be_cut(&self) -> bool {
         !Rows::new(&self.table.schema, self.table.form).keyless
     }
 
-    /// What they come to.
+    /// Returns the net effect of the changes, computing and caching it on first use.
     pub async fn upshot(&self) -> Result<Arc<Upshot>> {
         let cell = {
             let mut gathered = gathered();
@@ -116,14 +118,15 @@ impl Later {
     }
 }
 
-/// What becomes of the rows of a file, by their places in it. All of them may go.
+/// The deletes and updates that apply to one data file, by row index. Any number of rows may be
+/// deleted.
 #[derive(Default)]
 struct Fates {
     goes: Vec<bool>,
     changes: BTreeMap<usize, Vec<Known>>,
 }
 
-/// One reading of such rows.
+/// The state of one scan that merges a full backup with its incremental changes.
 pub struct Merging {
     upshot: Arc<Upshot>,
     hashes: Hashes,
@@ -142,12 +145,13 @@ impl Merging {
         })
     }
 
-    /// Nothing of the full backup is left.
+    /// Returns whether the table was truncated, so that no row of the full backup remains.
     pub fn is_emptied(&self) -> bool {
         self.upshot.emptied
     }
 
-    /// Hands on what is left of a file. Returns how many rows it had.
+    /// Sends the surviving rows of a full backup file to `sink`, with updates applied. Returns the
+    /// number of rows read from the file.
     pub fn file(
         &mut self,
         (layout, wanted): (&Layout, &Wanted),
@@ -180,7 +184,7 @@ impl Merging {
         refused.map_or(Ok(read), Err)
     }
 
-    /// What becomes of a file's rows.
+    /// Reads the keys of a file and determines which rows are deleted or updated.
     fn fates(&mut self, layout: &Layout, path: &str, data: Bytes) -> Result<Fates> {
         let keys = Wanted {
             form: layout.form,
@@ -208,7 +212,7 @@ impl Merging {
         asked.map(|()| fates)
     }
 
-    /// Hands on the rows of a slice that are there besides.
+    /// Sends the inserted rows of key hash slice `no` to `sink`.
     pub fn slice(
         &self,
         no: u32,
@@ -244,7 +248,7 @@ impl Merging {
         Ok(())
     }
 
-    /// After everything was read.
+    /// Checks, after the scan, that every delete in a keyless table matched a row.
     pub fn end(&self) -> Result<()> {
         self.upshot.check(&self.gone)
     }
@@ -262,7 +266,8 @@ fn push<'a>(batch: &mut RowBatch, cells: impl Iterator<Item = Option<&'a [u8]>>)
     }
 }
 
-/// Adds a row whose cells, as they are kept, are known; of others those that it had, as they are wanted.
+/// Appends a row that takes its new values from `cells`, converted from the stored form, and its
+/// unchanged values from `row`.
 fn changed(
     layout: &Layout,
     wanted: &Wanted,

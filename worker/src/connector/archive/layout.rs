@@ -1,11 +1,18 @@
-//! What a table's files look like: a typed column for each of the table's, and `_exact` for the cells that
-//! no value of these types prints. Files of changes have three columns more, before the table's own:
+//! The Parquet schema and writer settings of backup files.
 //!
-//! - `_tx`: the number of the source's transaction in this backup.
-//! - `_op`, in the order in which they take effect: `t` the table is emptied; `d` the row with this key is gone
-//!   (of a table without a key one such row); `i` under its key there is this row now, whatever was there; `k` and
-//!   `p` right after it: the row with the key of `k` has the cells of `p` now, if there is one.
-//! - `_same`: of `p`, the names of the columns that are as they were, whose values the log doesn't hold.
+//! A data file has one typed column per table column, plus `_exact` for cells that those types
+//! cannot reproduce. A change file has three additional leading columns:
+//!
+//! - `_tx`: the number of the source transaction within the backup.
+//! - `_op`: the operation.
+//! - `_same`: for `p`, the names of the unchanged columns whose values the change log omits.
+//!
+//! The operations, in apply order, are:
+//!
+//! - `t`: truncate the table.
+//! - `d`: delete the row with this key, or one matching row of a keyless table.
+//! - `i`: insert this row, replacing any row with the same key.
+//! - `k` followed by `p`: update the row with the key in `k`, if it exists, with the cells in `p`.
 
 use std::sync::Arc;
 
@@ -25,34 +32,35 @@ use super::typed::Shape;
 use crate::connector::spelling::{Spelling, Style};
 use crate::connector::{Error, Result};
 
-/// The last column's name, unless the table has one of that name.
+/// Name of the last column. Underscores are appended if the table has a column with this name.
 const EXACT: &str = "_exact";
 
-/// Columns before a table's own in a file of its changes.
+/// Number of metadata columns that precede the table's columns in a change file.
 pub const CHANGE_COLUMNS: usize = 3;
 const NUMBER: Shape = Shape::Int {
     bits: 64,
     unsigned: true,
 };
 
-/// See the module.
+/// The columns, Parquet schema and writer settings for the files of one table.
 pub struct Layout {
-    /// As errors call it.
+    /// Table name for error messages.
     pub table: String,
     pub columns: Vec<Kept>,
-    /// The form in which the cells came, and in which those of `_exact` are.
+    /// Form of the cells given to the writer, which `_exact` preserves.
     pub form: CellForm,
     pub root: TypePtr,
     pub schema: SchemaDescPtr,
     pub properties: WriterPropertiesPtr,
 }
 
-/// A column as it is kept.
+/// A column's Parquet type and the source engine's text format for its values.
 pub struct Kept {
     pub name: String,
     pub shape: Shape,
     pub spelling: Box<dyn Spelling>,
-    /// What `spelling` says of all its cells.
+    /// Formatting style of the column's decimals and fractional seconds, cached from the value
+    /// format.
     pub style: Style,
     pub is_plain: bool,
 }
@@ -70,7 +78,8 @@ impl Kept {
 }
 
 impl Layout {
-    /// Of a table of `engine`, with its generated columns; `objects` are those of its database.
+    /// Builds the layout of a table's data files, including generated columns. `objects` holds the
+    /// schema objects of its database.
     pub fn new(
         table: &TableSchema,
         form: CellForm,
@@ -80,7 +89,7 @@ impl Layout {
         Layout::laid(table.full_name(), kept(table, engine, objects), form)
     }
 
-    /// Of the table's changes.
+    /// Builds the layout of a table's change files.
     pub fn of_changes(
         table: &TableSchema,
         form: CellForm,
@@ -105,8 +114,8 @@ impl Layout {
         Layout::laid(table.full_name(), columns, form)
     }
 
-    /// Of the list of transactions: number, commit time at the source, and where in its log each ends, as its
-    /// server calls it and as numbers that grow. All cells are canonical.
+    /// Builds the layout of the transaction list: number, source commit time, and end position both
+    /// in the server's notation and as sortable numbers. All cells are canonical.
     pub fn of_transactions() -> Result<Layout> {
         let moment = Shape::Moment {
             fraction: 3,
@@ -148,12 +157,12 @@ fn kept(table: &TableSchema, engine: Engine, objects: &[SchemaObject]) -> Vec<Ke
     table.columns.iter().map(kept).collect()
 }
 
-/// A column of our own.
+/// Creates a metadata column, which does not come from the source table.
 fn own(name: &str, shape: Shape) -> Kept {
     Kept::new(name.to_owned(), shape, Box::new(AsIs))
 }
 
-/// Cells that have one form.
+/// The value format of cells whose native and canonical forms are identical.
 struct AsIs;
 
 impl Spelling for AsIs {
@@ -183,7 +192,7 @@ impl Spelling for AsIs {
     }
 }
 
-/// What all columns have in common.
+/// Returns the writer settings shared by all columns, including Zstandard compression.
 fn compressed() -> Parquet<WriterPropertiesBuilder> {
     Ok(WriterProperties::builder()
         .set_compression(Compression::ZSTD(ZstdLevel::try_new(1)?))
@@ -191,8 +200,8 @@ fn compressed() -> Parquet<WriterPropertiesBuilder> {
         .set_offset_index_disabled(true))
 }
 
-/// For a group with a huge row, of which three copies may be held at a time. A dictionary and statistics would each be
-/// one more, and so would a page that is made before the column is closed, while its values are still there.
+/// Returns writer settings that keep at most three copies of a huge row in memory. A dictionary,
+/// statistics, or a page flushed before the column is closed would each add another copy.
 pub fn frugal() -> Parquet<WriterPropertiesPtr> {
     let properties = compressed()?
         .set_encoding(Encoding::PLAIN)
@@ -212,8 +221,8 @@ fn described(columns: &[Kept]) -> Parquet<(TypePtr, SchemaDescPtr, WriterPropert
     for column in columns {
         let field = field(&column.name, &column.shape)?;
         let path = ColumnPath::new(vec![column.name.clone()]);
-        // Measured: numbers and times are smallest as differences, and texts in a dictionary while that
-        // is small.
+        // In measurements, delta encoding was smallest for numbers and times, and dictionary
+        // encoding for text with few distinct values.
         let (encoding, dictionary) = match field.get_physical_type() {
             Physical::INT32 | Physical::INT64 => (Encoding::DELTA_BINARY_PACKED, false),
             Physical::BYTE_ARRAY => {
@@ -223,8 +232,8 @@ fn described(columns: &[Kept]) -> Parquet<(TypePtr, SchemaDescPtr, WriterPropert
             Physical::FIXED_LEN_BYTE_ARRAY | Physical::BOOLEAN => (Encoding::PLAIN, false),
             _ => (Encoding::PLAIN, true),
         };
-        // Nobody looks for documents and pictures between two others, and the writer keeps whole batches for
-        // the least and the greatest.
+        // Range queries on JSON and binary data are unlikely, and min/max statistics would keep
+        // whole batches in memory.
         let statistics = match column.shape {
             Shape::Bytes | Shape::Json => EnabledStatistics::None,
             _ => EnabledStatistics::Chunk,
@@ -252,7 +261,8 @@ fn typed(name: &str, physical: Physical, logical: LogicalType) -> Parquet<Type> 
     plain(name, physical, Some(logical))
 }
 
-/// Every column may be NULL: a cell of `_exact` is NULL in its own.
+/// Builds a Parquet field. Every field is nullable, because a cell stored in `_exact` is NULL in
+/// its own column.
 fn plain(name: &str, physical: Physical, logical: Option<LogicalType>) -> Parquet<Type> {
     Type::primitive_type_builder(name, physical)
         .with_repetition(Repetition::OPTIONAL)

@@ -1,9 +1,10 @@
-//! What was written to a table while it was copied becomes part of its files, once the replay has ended: files
-//! that hold rows which went or changed are written anew, and rows that came are added. Readers of a whole
-//! backup know of nothing but rows.
+//! Merges staged CDC changes into the data files of a full backup after CDC ends. Files with
+//! deleted or updated rows are rewritten and inserted rows are appended, so a complete full backup
+//! contains only rows.
 //!
-//! Repeatable: new files have names of their own, and count from the moment on in which the table's list of
-//! files is noted, `job/merged/…`. Whoever was first is right, for all made the same of the same changes.
+//! The merge is idempotent. New files have unique names and take effect only when the table's file
+//! list is recorded in `job/merged/…`. The first writer wins, which is safe because all attempts
+//! produce the same rows.
 
 use std::sync::Arc;
 
@@ -27,26 +28,27 @@ use super::writer::{Storing, Work, encode_all};
 use crate::connector::{DefineWork, Error, Result};
 use crate::faults;
 
-/// Changes of a table that are held at once; more are merged in several goes.
+/// Memory limit for the changes of one table. Larger change sets are merged in several passes.
 const HELD_BYTES_MAX: usize = 48 << 20;
 const SHARES_MAX: u32 = 1 << 16;
 
-/// A table that is to be merged with its changes.
+/// Merges the staged changes of one table into its data files.
 struct Merging {
     books: Books,
     table: TableNo,
-    /// As people write it.
+    /// Qualified table name for messages.
     title: String,
     /// The table's folder.
     folder: String,
     work: Arc<Work>,
-    /// Places of the change key in a row; empty = it has none.
+    /// Indexes of the key columns, or empty for a keyless table.
     key: Vec<usize>,
-    /// Whose new files are: `m12-e1`.
+    /// Name prefix of new files, built from the task and epoch, such as `m12-e1`.
     owner: String,
 }
 
-/// Notes a table's counter as it is by now, and merges it with its changes, unless that was done or there are none.
+/// Records the table's current auto-increment value and merges its staged changes, unless there are
+/// none or they are already merged.
 pub async fn run(books: Books, engine: Engine, no: TableNo, work: &DefineWork) -> Result<()> {
     let missing = || Error::permanent(Code::Internal, format!("table {no} is not in the plan"));
     let table = work.tables.get(no.0 as usize).ok_or_else(missing)?;
@@ -82,7 +84,7 @@ impl Merging {
         let records = records.into_iter().flat_map(|(_, record)| record.objects);
         let mut objects: Vec<DataObject> = records.collect();
         if first.is_empty() && of == 1 {
-            // That it stays as it was copied is noted too: without a note nobody would know.
+            // Record the unchanged file list too, because a missing record is treated as damage.
             return self.books.note_merged(&self.folder, &objects).await;
         }
         objects = self.pass(objects, first, 0).await?;
@@ -93,7 +95,7 @@ impl Merging {
         self.books.note_merged(&self.folder, &objects).await
     }
 
-    /// The first share, of as many as it takes that each can be held.
+    /// Compacts the first key shard, doubling the shard count until a shard fits in memory.
     async fn first(&self) -> Result<Fold> {
         let mut fold = Fold::new(self.work.digest.clone(), self.key.clone(), Share::ALL);
         apply::each(&self.books, self.table, |net| {
@@ -117,7 +119,7 @@ impl Merging {
         Ok(fold)
     }
 
-    /// The table's files with the changes of one share.
+    /// Applies the changes of one key shard and returns the table's new file list.
     async fn pass(
         &self,
         objects: Vec<DataObject>,
@@ -146,7 +148,7 @@ impl Merging {
             match merged.1 {
                 Merged::AsItWas => stay.push(object),
                 Merged::Anew => {}
-                // It ends before its rows do only with an error.
+                // The encoder stops early only on an error, which is returned below.
                 Merged::Unheard => break,
             }
         }
@@ -170,7 +172,7 @@ impl Merging {
         }
     }
 
-    /// The copy isn't what the source's log goes on from.
+    /// Builds the error for changes that refer to rows missing from the copy.
     fn mismatch(&self, missing: u64) -> Error {
         let what = format!(
             "table {}: {missing} rows that were deleted or updated on the source are missing \
@@ -187,13 +189,13 @@ fn cut_short(error: tokio::task::JoinError) -> Error {
     Error::transient(Code::Internal, format!("the task that merges changes into the backup failed: {error}"))
 }
 
-/// What became of a file.
+/// The result of merging changes into one data file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Merged {
     AsItWas,
-    /// Its rows are with the encoder.
+    /// The surviving rows were sent to the encoder for a new file.
     Anew,
-    /// The encoder takes no more.
+    /// The encoder stopped accepting rows.
     Unheard,
 }
 
@@ -242,7 +244,8 @@ fn merge(
     })
 }
 
-/// Rows on their way to the encoder; false = it takes no more.
+/// Batches rows and sends them to the encoder. Its methods return `false` once the encoder has
+/// stopped.
 struct Rows<'a> {
     batch: RowBatch,
     sender: &'a mpsc::Sender<RowBatch>,

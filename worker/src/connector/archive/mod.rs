@@ -1,12 +1,10 @@
-//! Archives: backups as files in a folder or a bucket. `common::archive` says what they hold.
+//! The archive connector, which stores backups as Parquet files in a local directory or in object
+//! storage.
 //!
-//! `connector` is an archive as a job sees it. Rows: `typed` and `days` make values of cells, `layout` a table's
-//! columns of them, `encode` files, `decode` rows again. `books` says which files count while a job is at
-//! work, the manifest afterwards (`shelf`, `resolve`); `bucket` keeps them. What is written to the source
-//! meanwhile is kept by `apply` and put into the files by `merge`.
-//!
-//! An incremental backup goes on from another, its `parent`: `journal` keeps the source's transactions since, and
-//! `keepers` says for whom the source keeps its log.
+//! Files are immutable. While a backup is in progress, its job records determine which files belong
+//! to it; afterwards its manifest does. A full backup stages the changes made during the copy and
+//! merges them into its data files. An incremental backup stores the source transactions since its
+//! parent backup, and a restore merges them while reading.
 
 mod apply;
 mod asked;
@@ -50,5 +48,6 @@ mod writer;
 pub use self::bucket::Bucket;
 pub use self::connector::{Archive, name_for};
 
-/// Partitions that are written to an archive at a time. A store takes more; memory hardly does.
+/// Maximum number of partitions written to an archive concurrently. The limiting factor is memory,
+/// not the store.
 const WRITERS_MAX: u32 = 256;

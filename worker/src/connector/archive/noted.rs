@@ -1,4 +1,5 @@
-//! What a job has noted in the folder of a backup that isn't whole yet, for its readers and writers alike.
+//! Loads and caches the schema of a backup in progress for its readers and writers, and deletes the
+//! job records when the backup is complete.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -8,12 +9,13 @@ use super::bucket::Bucket;
 use super::kept::Schema;
 use crate::connector::Result;
 
-/// Backups that are remembered by this process: each partition opens its own.
+/// Maximum number of backups cached per process. Without the cache, every partition would reload
+/// the metadata.
 pub const REMEMBERED_MAX: usize = 8;
-/// Schemas of those that are being made, by their digests.
+/// Schemas of backups in progress, keyed by SHA-256 checksum.
 static SCHEMAS: Mutex<BTreeMap<String, Arc<Schema>>> = Mutex::new(BTreeMap::new());
 
-/// The schema of a backup that a job is making in this folder; None = none is at work there.
+/// Returns the schema of the backup in `folder`, or `None` if that backup is not in progress.
 pub async fn schema(folder: &Bucket) -> Result<Option<Arc<Schema>>> {
     match Books(folder.clone()).opened().await? {
         Some(opened) => schema_of(folder, opened).await.map(Some),
@@ -21,7 +23,7 @@ pub async fn schema(folder: &Bucket) -> Result<Option<Arc<Schema>>> {
     }
 }
 
-/// The schema that a job has noted in this folder.
+/// Loads the schema file that the start record `opened` refers to, using the cache.
 pub async fn schema_of(folder: &Bucket, opened: Opened) -> Result<Arc<Schema>> {
     let known = || SCHEMAS.lock().unwrap_or_else(PoisonError::into_inner);
     let found = known().get(&opened.schema.sha256).cloned();
@@ -38,7 +40,7 @@ pub async fn schema_of(folder: &Bucket, opened: Opened) -> Result<Arc<Schema>> {
     Ok(schema)
 }
 
-/// Removes a job's notes.
+/// Deletes all job records in `folder`.
 pub async fn forget(folder: &Bucket) -> Result<()> {
     folder.within(BOOKS).clear().await
 }

@@ -1,4 +1,5 @@
-//! The backup that an incremental one goes on from: whether it fits, and where in the source's log it ends.
+//! Validates the parent of an incremental backup and finds the change log position at which it
+//! ends.
 
 use common::archive::Manifest;
 use common::change::Secured;
@@ -13,7 +14,7 @@ use super::shelf;
 use crate::connector::{Error, Result};
 use crate::secret::Secrets;
 
-/// The archive of a job, whatever a plan has added to its URL.
+/// Opens a job's archive, ignoring the parts that the plan added to its URL.
 pub(super) fn open(endpoint: &Endpoint, secrets: &Secrets) -> Result<Bucket> {
     let place = Endpoint {
         url: archive::place(&endpoint.url).to_owned(),
@@ -22,8 +23,8 @@ pub(super) fn open(endpoint: &Endpoint, secrets: &Secrets) -> Result<Bucket> {
     Bucket::open(&place, secrets)
 }
 
-/// Refuses a database whose backups would lie among those of another: the latest, that of a moment and those which
-/// `prune` keeps would be now of the one, now of the other.
+/// Fails if the archive holds backups of a different database. Mixing databases would make the
+/// latest backup, point-in-time restores and `prune` ambiguous.
 pub async fn check_database(archive: &Bucket, source: &str) -> Result<()> {
     let (Some(own), Some(other)) = (archive::database(source), shelf::database(archive).await?)
     else {
@@ -41,7 +42,7 @@ pub async fn check_database(archive: &Bucket, source: &str) -> Result<()> {
     })
 }
 
-/// Where a backup ends in its source's log, and whose log that is.
+/// Returns the change log position at which `backup` ends, with the identity of its source server.
 pub async fn end_of(endpoint: &Endpoint, secrets: &Secrets, backup: &str) -> Result<Secured> {
     let manifest = shelf::manifest(&open(endpoint, secrets)?, backup).await?;
     secured(&manifest).ok_or_else(|| {
@@ -54,7 +55,8 @@ pub async fn end_of(endpoint: &Endpoint, secrets: &Secrets, backup: &str) -> Res
     })
 }
 
-/// None = nothing can go on from it.
+/// Returns the start position for an incremental backup based on `manifest`, or `None` if the
+/// manifest records none.
 pub fn secured(manifest: &Manifest) -> Option<Secured> {
     Some(Secured {
         position: manifest.to.clone()?,
@@ -62,7 +64,8 @@ pub fn secured(manifest: &Manifest) -> Option<Secured> {
     })
 }
 
-/// An incremental backup's manifest with the place where it begins, once that fits its parent's end.
+/// Sets an incremental backup's start position to its parent's end position and checks that the two
+/// backups match. Returns the manifest of a full backup unchanged.
 pub async fn fitted(folder: &Bucket, mut manifest: Manifest) -> Result<Manifest> {
     let Some(name) = &manifest.parent else {
         return Ok(manifest);
@@ -82,7 +85,8 @@ pub async fn fitted(folder: &Bucket, mut manifest: Manifest) -> Result<Manifest>
     }
 }
 
-/// Refuses tables that aren't those of the parent: what the log says of rows means others then.
+/// Fails if the table definitions differ from those in the parent backup, because the changes could
+/// not be applied to its rows.
 pub async fn check_tables(
     archive: &Bucket,
     (spec, parent): (&JobSpec, &str),
@@ -134,7 +138,8 @@ fn differences(before: &Schema, now: &Schema) -> Vec<String> {
     found
 }
 
-/// What of a table says which row is meant, and what its cells are.
+/// Describes a difference in columns, key or cell form between two versions of a table, if there is
+/// one.
 fn changed(before: &Table, now: &Table) -> Option<&'static str> {
     let alike = |(one, two): (&Column, &Column)| {
         one.name == two.name
@@ -149,7 +154,7 @@ fn changed(before: &Table, now: &Table) -> Option<&'static str> {
     if old.columns.len() != new.columns.len() || !pairs.all(alike) {
         return Some("different columns");
     }
-    // Without a primary key a unique one tells its rows apart.
+    // Without a primary key, a unique index identifies the rows.
     let unique = |table: &Table| -> Vec<Index> {
         let unique = table.schema.indexes.iter().filter(|index| index.unique);
         unique.cloned().collect()

@@ -1,7 +1,8 @@
-//! From an archive's URL to the client of its store. Nothing is reached here.
+//! Resolves an archive URL to a client for a local directory, S3, Google Cloud Storage or Azure,
+//! without contacting the store.
 //!
-//! Credentials are found where the store's own users keep them; a URL may name a key, whose secret is the
-//! endpoint's password.
+//! Credentials come from the provider's standard locations. Alternatively, the URL's user name
+//! gives an access key ID or account, and the endpoint's password gives the secret.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -22,21 +23,21 @@ use super::seal::Keys;
 use crate::connector::{Error, Result};
 use crate::secret::Secrets;
 
-/// Where an archive lies.
+/// The object store and path prefix of an archive.
 pub struct Place {
     pub store: Arc<dyn ObjectStore>,
-    /// Where it begins in the store.
+    /// Path of the archive within the store.
     pub prefix: Path,
-    /// For messages: holds no secret.
+    /// The URL without credentials, for use in messages.
     pub shown: String,
-    /// One on this machine's disks.
+    /// The directory, if the archive is on the local file system.
     pub folder: Option<PathBuf>,
-    /// Rows and schema are encrypted.
+    /// Keys for the data and schema files, if the archive is encrypted.
     pub keys: Option<Arc<Keys>>,
 }
 
 impl Place {
-    /// The folder that it is in.
+    /// Returns the location of the parent folder.
     pub fn around(&self) -> Place {
         let shown = self.shown.trim_end_matches('/');
         Place {
@@ -54,7 +55,7 @@ impl Place {
     }
 }
 
-/// The place that `endpoint` names.
+/// Parses the URL of `endpoint` and creates the client for its store.
 pub fn of(endpoint: &Endpoint, secrets: &Secrets) -> Result<Place> {
     let url =
         Url::parse(&endpoint.url).map_err(|error| usage(format!("cannot be parsed: {error}")))?;
@@ -72,7 +73,8 @@ pub fn of(endpoint: &Endpoint, secrets: &Secrets) -> Result<Place> {
     let bucket = url.host_str().filter(|host| !host.is_empty());
     let bucket = bucket.ok_or_else(|| usage("has no bucket name: use the form s3://BUCKET/FOLDER"))?;
     let secret = secrets.resolve(endpoint)?;
-    // reqwest has no provider of its own here, and panics without one. Another one's is as good.
+    // reqwest is built without a default crypto provider and panics if none is installed. An
+    // already installed provider is fine.
     let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
     let asked = Asked {
         bucket,
@@ -109,7 +111,7 @@ fn folder(url: &Url, keys: Option<Arc<Keys>>) -> Result<Place> {
     let folder = url.to_file_path().map_err(|()| wrong())?;
     let prefix = Path::from_absolute_path(&folder).map_err(|_| wrong())?;
     Ok(Place {
-        // What is reported as written survives a crash of the machine.
+        // Use fsync so that acknowledged writes survive a machine crash.
         store: Arc::new(LocalFileSystem::new().with_fsync(true)),
         prefix,
         shown: folder.display().to_string(),
@@ -158,7 +160,8 @@ fn azure(asked: &Asked<'_>) -> Result<Arc<dyn ObjectStore>> {
     Ok(Arc::new(store))
 }
 
-/// Where nobody has given credentials, the crate asks this machine's metadata address for a role.
+/// Fails if `AWS_EC2_METADATA_DISABLED` is true. Without explicit credentials, `object_store` would
+/// query the instance metadata service.
 fn may_ask_for_role(asked: &Asked<'_>, names: &str) -> Result<()> {
     let said = std::env::var("AWS_EC2_METADATA_DISABLED");
     if !said.is_ok_and(|said| said.eq_ignore_ascii_case("true")) {
@@ -189,7 +192,8 @@ fn google_has_credentials(builder: &GoogleCloudStorageBuilder) -> bool {
         || usual.is_some_and(|file| file.exists())
 }
 
-/// Whole ones: of half of them the crate makes nothing.
+/// Returns whether a complete set of Azure credentials is configured. `object_store` ignores
+/// incomplete sets.
 fn azure_has_credentials(builder: &MicrosoftAzureBuilder) -> bool {
     use AzureConfigKey as Key;
     let value = |key: &Key| builder.get_config_value(key);

@@ -1,14 +1,15 @@
-//! `~/.aws/credentials` and `~/.aws/config`: the settings of one profile.
+//! Reads a profile from `~/.aws/credentials` and `~/.aws/config`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use super::client::Variables;
 
-/// Keys and values of a profile; what is indented below a key is `key.inner`.
+/// The settings of an AWS profile. A nested setting has the key `outer.inner`.
 pub type Profile = BTreeMap<String, String>;
 
-/// The profile that is wanted, else the one of AWS_PROFILE, else `default`; only the last may be missing.
+/// Loads the profile named by `wanted` or else by `AWS_PROFILE`, which must exist. If neither is
+/// set, loads `default`, which may be absent.
 pub fn find(wanted: Option<&str>, variables: &Variables) -> Result<Profile, String> {
     let named = wanted.or_else(|| variables.get("AWS_PROFILE").map(String::as_str));
     let name = named.unwrap_or("default");
@@ -28,7 +29,7 @@ pub fn find(wanted: Option<&str>, variables: &Variables) -> Result<Profile, Stri
         place("AWS_CONFIG_FILE", "config"),
         place("AWS_SHARED_CREDENTIALS_FILE", "credentials"),
     ];
-    // The second file's word counts more.
+    // The credentials file overrides the config file.
     for path in files.iter().flatten() {
         let text = match std::fs::read_to_string(path) {
             Ok(text) => text,
@@ -47,7 +48,7 @@ pub fn find(wanted: Option<&str>, variables: &Variables) -> Result<Profile, Stri
     }
 }
 
-/// `[name]` or `[profile name]`; None = there is no such section.
+/// Parses the section `[name]` or `[profile name]`. Returns `None` if neither exists.
 fn section(text: &str, name: &str) -> Option<Profile> {
     let mut found = None;
     let (mut within, mut outer) = (false, String::new());

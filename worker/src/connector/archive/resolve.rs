@@ -1,5 +1,6 @@
-//! The end of a job at its backup: every partition's epochs are ended; then, if the job has ended well, the
-//! manifest makes one backup of what is committed, and if it was cancelled, all of it goes.
+//! Finalizes a backup when its job ends. First records an outcome for the open epochs of all
+//! partitions. Then publishes the manifest if the job succeeded, or deletes the backup if the job
+//! was cancelled.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,10 +20,12 @@ use super::shelf::{self, now};
 use crate::connector::{Error, ResolveWork, Result};
 use crate::faults;
 
-/// Runs a resolve task; repeatable.
+/// Runs the resolve task of a backup job and returns the numbers of committed and aborted
+/// partitions. Idempotent.
 pub async fn run(archive: &Bucket, folder: Bucket, work: &ResolveWork) -> Result<(u32, u32)> {
     let books = Books(folder.clone());
-    // Once there is a manifest the notes go, one by one: what is left of them says nothing any more.
+    // Once the manifest exists, the job records are being deleted, so the remaining ones are
+    // unreliable.
     let mut finished = if work.completes {
         shelf::finished(&folder).await?
     } else {
@@ -32,7 +35,8 @@ pub async fn run(archive: &Bucket, folder: Bucket, work: &ResolveWork) -> Result
     if finished.is_none() && books.opened().await?.is_some() {
         match close(&books, work).await {
             Ok(closed) => ended = closed,
-            // Another worker may have finished it, and removed the notes that were being read.
+            // Another worker may have completed the backup and deleted the job records
+            // concurrently.
             Err(error) if work.completes => {
                 finished = Some(shelf::finished(&folder).await?.ok_or(error)?);
             }
@@ -64,7 +68,7 @@ pub async fn run(archive: &Bucket, folder: Bucket, work: &ResolveWork) -> Result
     Ok(ended)
 }
 
-/// Ends the epochs of all partitions. Returns how many are committed, and how many are not.
+/// Ends the open epochs of all partitions. Returns the numbers of committed and aborted partitions.
 async fn close(books: &Books, work: &ResolveWork) -> Result<(u32, u32)> {
     let is_cancelled = work.drop_bookkeeping && !work.completes;
     let mut ended = (0, 0);
@@ -73,7 +77,7 @@ async fn close(books: &Books, work: &ResolveWork) -> Result<(u32, u32)> {
         match closing.await {
             Ok(Some(_)) => ended.0 += 1,
             Ok(None) => ended.1 += 1,
-            // All of it goes, and some of the notes may have gone already.
+            // A cancelled backup is deleted anyway, and some job records may already be gone.
             Err(error) if is_cancelled && error.failure.code == Code::ArchiveDamaged => {
                 ended.1 += 1;
             }
@@ -83,16 +87,18 @@ async fn close(books: &Books, work: &ResolveWork) -> Result<(u32, u32)> {
     Ok(ended)
 }
 
-/// Makes the backup whole. Returns the manifest that counts: another worker may have been first.
+/// Builds and publishes the manifest. Returns the stored manifest, which another worker may have
+/// published first.
 async fn finish(books: &Books, work: &ResolveWork) -> Result<Manifest> {
     match manifest(books, work).await {
         Ok(manifest) => shelf::publish(&books.0, &manifest).await,
-        // And may have removed the notes that were being read.
+        // Another worker may have published the manifest and deleted the job records concurrently.
         Err(error) => shelf::finished(&books.0).await?.ok_or(error),
     }
 }
 
-/// The schema as it is by now: what the source's log doesn't tell has moved since it was noted.
+/// Returns the initial schema, updated with the final auto-increment values and schema objects,
+/// which the change log does not carry.
 async fn schema(books: &Books, noted: &Stored) -> Result<Schema> {
     let text = books.0.read(noted).await?;
     let mut schema = Schema::parse(&noted.path, &text)?;
@@ -108,7 +114,8 @@ async fn schema(books: &Books, noted: &Stored) -> Result<Schema> {
     Ok(schema)
 }
 
-/// Without a note the backup would lack rows, and nobody would be told.
+/// Builds the error for a missing job record. Ignoring the record would silently omit rows from the
+/// backup.
 fn lost(books: &Books, note: &str) -> Error {
     let what = format!(
         "cannot complete the backup: job record {}/{note} is missing. Check the bucket for a \
@@ -118,17 +125,17 @@ fn lost(books: &Books, note: &str) -> Error {
     Error::permanent(Code::ArchiveDamaged, what)
 }
 
-/// The files of a table that was written to while it was copied.
+/// Returns the merged files of a table that changed during the copy. Fails if no merge is recorded.
 pub async fn merged(books: &Books, table: &str) -> Result<Vec<DataObject>> {
     let noted = books.merged(table).await?;
     noted.ok_or_else(|| lost(books, &format!("{BOOKS}/merged/{table}")))
 }
 
-/// What is committed, of every partition.
+/// Returns the commit records of all partitions. Fails if any is missing.
 async fn committed(books: &Books, partitions: u32) -> Result<Vec<(PartitionNo, Record)>> {
     let committed = books.committed().await?;
-    // They are numbered without a gap, and all of them are committed by now. Where the job doesn't say how many
-    // there are, files tell of the last ones.
+    // Partitions are numbered consecutively and are all committed by now. If the job gives no
+    // count, the data files show the highest number.
     let numbers: BTreeSet<u32> = committed.iter().map(|(no, _)| no.0).collect();
     let written = books.last_written().await?.map(|no| no.0);
     let last = numbers.last().copied().max(written);
@@ -139,7 +146,8 @@ async fn committed(books: &Books, partitions: u32) -> Result<Vec<(PartitionNo, R
     }
 }
 
-/// The rows of each table: its copy, merged with what was written meanwhile.
+/// Returns the data files of each table: the merged files if it changed during the copy, otherwise
+/// the copied files.
 async fn rows(
     books: &Books,
     schema: &Schema,
@@ -183,13 +191,14 @@ async fn contents(
     Ok((Kind::Incremental, objects, journaled.transactions))
 }
 
-/// Up to when it has everything, by the source's clock.
+/// Returns the time, by the source's clock, up to which the backup contains all transactions.
 fn until(kind: Kind, mark: &Mark) -> Option<Moment> {
     let clock = mark.clock?;
     Some(Moment(match kind {
-        // Nothing in it is later.
+        // No change in the backup is later than this.
         Kind::Full => clock.max(mark.committed_at),
-        // Some logs tell whole seconds, and of the last one more may have come.
+        // Some change logs have one-second timestamps, and more transactions may commit within the
+        // last second.
         Kind::Incremental => Millis((clock.0 / 1_000 * 1_000).saturating_sub(1)),
     }))
 }
@@ -199,7 +208,8 @@ async fn manifest(books: &Books, work: &ResolveWork) -> Result<Manifest> {
         return Err(lost(books, "job/open"));
     };
     let schema = schema(books, &opened.schema).await?;
-    // One that was cut off here may have left one, encrypted otherwise.
+    // Include the epoch: an interrupted attempt may have left a schema file with different
+    // ciphertext.
     let path = match work.epoch.0 {
         0 | 1 => SCHEMA.to_owned(),
         epoch => format!("schema-{epoch}.json"),
@@ -242,7 +252,7 @@ async fn manifest(books: &Books, work: &ResolveWork) -> Result<Manifest> {
     parent::fitted(&books.0, manifest).await
 }
 
-/// Removes the files of epochs that were lost.
+/// Deletes files that the manifest does not list, such as those of aborted epochs.
 async fn sweep(folder: &Bucket, manifest: &Manifest) -> Result<()> {
     let strays = shelf::strays(folder, manifest).await?.into_iter();
     folder
@@ -333,7 +343,8 @@ mod tests {
         }
     }
 
-    /// A job that is about to end, of a table whose only partition is committed and without rows.
+    /// Creates a backup that is ready to finalize, with one table and one empty committed
+    /// partition.
     async fn ready(folder: &Bucket) -> Books {
         let table = Table {
             folder: "t".to_owned(),
@@ -420,7 +431,8 @@ mod tests {
         run(&archive, folder, &work()).await.expect("the backup completes");
     }
 
-    /// Its worker died while it removed the notes: by those that are left the backup has no rows.
+    /// Simulates a worker that died while deleting the job records. The remaining records describe
+    /// an empty backup.
     #[tokio::test]
     async fn a_whole_backup_keeps_its_rows_whatever_is_left_of_the_notes() {
         let place = tempfile::tempdir().expect("a folder");
@@ -483,7 +495,7 @@ mod tests {
         };
         books.open(&opened).await.expect("noted");
 
-        // A zombie that has read such notes is told what counts.
+        // A stale worker that reads the leftover records receives the published manifest.
         let late = finish(&books, &work()).await.expect("the backup is complete");
         assert_eq!(late, whole);
         let ended = run(&archive, folder.clone(), &work()).await;

@@ -1,5 +1,5 @@
-//! A client for S3 and servers that speak like it, with credentials as its users have them: in the URL,
-//! in the environment, in a profile of `~/.aws`, else the role of this machine.
+//! Builds a client for S3 and S3-compatible servers. Credentials come from the URL, the
+//! environment, a profile in `~/.aws` or the instance role, in that order.
 
 use std::sync::Arc;
 
@@ -48,7 +48,8 @@ fn builder(asked: &Asked<'_>, variables: &Variables) -> Result<AmazonS3Builder> 
     if let Some(region) = region {
         builder = builder.with_region(region);
     }
-    // Other servers have no host for each bucket, and a dot in its name fits no certificate.
+    // Default to path style for custom endpoints, which lack per-bucket host names, and for bucket
+    // names with dots, which do not match the TLS certificate.
     let dotted = asked.bucket.contains('.');
     let by_path = options.path_style.unwrap_or(endpoint.is_some() || dotted);
     builder = builder.with_virtual_hosted_style_request(!by_path);
@@ -62,12 +63,12 @@ fn builder(asked: &Asked<'_>, variables: &Variables) -> Result<AmazonS3Builder> 
     }
     Ok(match credential(asked, variables, &profile)? {
         Some(found) => builder.with_credentials(Arc::new(StaticCredentialProvider::new(found))),
-        // The crate asks who gives out roles here.
+        // `object_store` obtains role credentials itself.
         None => builder,
     })
 }
 
-/// The first that is said; None = a role of this machine.
+/// Returns the static credentials with the highest precedence, or `None` to use role credentials.
 fn credential(
     asked: &Asked<'_>,
     variables: &Variables,
@@ -102,7 +103,7 @@ fn credential(
         "aws_session_token",
     );
     let in_profile = of(names.0, names.1, names.2, profile);
-    // Whoever names a profile in the URL means it.
+    // A profile named in the URL overrides the environment.
     let found = match asked.options.profile {
         Some(_) => in_profile,
         None => in_environment.or(in_profile),
@@ -140,8 +141,8 @@ fn credential(
     Ok(None)
 }
 
-/// Whether somebody is named who gives out a role. Whole: of half of it the crate makes nothing, and asks
-/// this machine's metadata address.
+/// Returns whether the environment fully configures web identity or container credentials.
+/// `object_store` ignores an incomplete configuration and queries the instance metadata service.
 fn names_role(variables: &Variables) -> bool {
     let given: [&[&str]; 3] = [
         &["AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN"],
@@ -166,7 +167,7 @@ mod tests {
     use super::super::client::Options;
     use super::*;
 
-    /// No role is ever asked for here.
+    /// Builds a test environment in which instance metadata lookups are disabled.
     fn variables(more: &[(&str, &str)]) -> Variables {
         let all = [("AWS_EC2_METADATA_DISABLED", "true")];
         let pairs = all.iter().chain(more);
@@ -222,7 +223,7 @@ mod tests {
         assert_eq!(key(None, None, &nowhere), Err(Code::AccessDenied));
         let python = [nowhere[0], ("AWS_EC2_METADATA_DISABLED", "True")];
         assert_eq!(key(None, None, &python), Err(Code::AccessDenied));
-        // Half a role is none; a whole one is asked for where the variables say, when it is needed.
+        // An incomplete role configuration is rejected. A complete one is resolved on first use.
         let token = ("AWS_WEB_IDENTITY_TOKEN_FILE", "/none");
         let half = [nowhere[0], token];
         assert_eq!(key(None, None, &half), Err(Code::AccessDenied));

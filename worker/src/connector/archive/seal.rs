@@ -1,35 +1,35 @@
-//! Objects that only the owner of a key can read: age files (age-encryption.org/v1), one for each object.
+//! Encrypts each data and schema file in the age format (age-encryption.org/v1).
 //!
-//! The key is named by reference in the archive's URL, `?age=env:NAME` or `?age=/run/secrets/backup.key`: identities
-//! as `age-keygen` writes them. Public keys alone won't do: a backup reads what it has written, to prove it and to merge
-//! changes into it.
+//! The archive URL refers to the key as `?age=env:NAME` or `?age=/run/secrets/backup.key`. The key
+//! must hold identities as written by `age-keygen`. Public keys are insufficient, because a backup
+//! job reads its own files to verify them and to merge changes.
 
 use common::code::Code;
 
 use crate::connector::{Error, Result};
 
-/// How the names of such objects end.
+/// File name suffix of encrypted objects.
 pub const SUFFIX: &str = ".age";
 
-/// See the module.
+/// The age identities that encrypt and decrypt an archive.
 pub struct Keys(inner::Keys);
 
 impl Keys {
-    /// Reads what a reference leads to.
+    /// Parses the contents of an age identity file.
     pub fn parse(text: &str) -> Result<Keys> {
         let code = if cfg!(feature = "encryption") {
             Code::ArchiveKey
         } else {
             Code::NotBuilt
         };
-        // Nothing of the text is repeated.
+        // Never include key material in the error.
         let refused = |why| Error::permanent(code, format!("the archive encryption key {why}"));
         let keys = inner::Keys::parse(text).map_err(refused);
         Ok(Keys(keys?))
     }
 
     pub fn seal(&self, data: &[u8]) -> Result<Vec<u8>> {
-        // Classic and post-quantum recipients don't go together, for one.
+        // Encryption fails, for example, if X25519 and post-quantum recipients are mixed.
         let failed = |why| {
             let what = format!("cannot encrypt with the archive encryption key: {why}");
             Error::permanent(Code::ArchiveKey, what)
@@ -37,7 +37,7 @@ impl Keys {
         self.0.seal(data).map_err(failed)
     }
 
-    /// `path` is for messages.
+    /// Decrypts `data`. `path` is used only in error messages.
     pub fn open(&self, path: &str, data: &[u8]) -> Result<Vec<u8>> {
         let failed = |why| {
             Error::permanent(
@@ -60,8 +60,9 @@ mod inner {
         identities: Vec<Box<dyn Identity + Send + Sync>>,
     }
 
-    /// A recipient can't be shared between threads; its text can. The classic ones are called deprecated for what
-    /// quantum computers may do; they are what most people have, and fit on a line.
+    /// Parses an age recipient. Recipients are stored as text because parsed ones cannot be shared
+    /// between threads. X25519 keys are deprecated as not quantum-resistant, but they are short and
+    /// the most widely used.
     #[allow(deprecated)]
     fn recipient(line: &str) -> Option<Box<dyn Recipient + Send>> {
         if let Ok(classic) = line.parse::<age::x25519::Recipient>() {
@@ -130,7 +131,7 @@ mod inner {
 
 #[cfg(not(feature = "encryption"))]
 mod inner {
-    /// This build has none.
+    /// An uninhabited placeholder for builds without the `encryption` feature.
     pub enum Keys {}
 
     impl Keys {
@@ -183,7 +184,7 @@ mod tests {
         }
     }
 
-    /// As `age-keygen` writes them, and most people have them.
+    /// Generates an X25519 identity, the default of `age-keygen`.
     #[allow(deprecated)]
     fn classic() -> age::x25519::Identity {
         age::x25519::Identity::generate()

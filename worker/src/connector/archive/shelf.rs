@@ -1,10 +1,10 @@
-//! The backups of an archive: which there are, which one a URL means, how one becomes whole, and how an
-//! unfinished one is given up.
+//! Lists, resolves, publishes, abandons and deletes the backups in an archive.
 //!
-//! Both create the same object where there is none, so that one of them wins and no clock decides: a job
-//! that was given up can't finish, and nothing of a whole backup is taken for a remnant.
+//! Publishing and abandoning a backup both conditionally create the manifest object, so exactly one
+//! succeeds, independent of clocks. An abandoned backup can never complete, and the files of a
+//! complete backup are never treated as leftovers.
 //!
-//! A *chain* is a full backup and the incremental ones that go on from it, one from the other.
+//! A *chain* is a full backup followed by incremental backups, each based on the previous one.
 
 pub mod choice;
 
@@ -25,15 +25,15 @@ use super::journal::CHANGES;
 use crate::connector::clock::now_ms;
 use crate::connector::{Error, Result};
 
-/// Manifests read at a time.
+/// Maximum number of manifests read concurrently.
 const READS: usize = 16;
 
-/// The time of this machine, for people.
+/// Returns this machine's wall-clock time, for informational timestamps.
 pub fn now() -> Moment {
     Moment(Millis(now_ms()))
 }
 
-/// A folder that is called as a backup is.
+/// A backup folder found in an archive, with its state.
 #[derive(Clone, Debug)]
 pub struct Shelved {
     pub name: String,
@@ -43,15 +43,15 @@ pub struct Shelved {
 #[derive(Clone, Debug)]
 pub enum State {
     Whole(Box<Summary>),
-    /// A job is writing it, or did until it was stopped.
+    /// The backup is in progress, or its job was interrupted.
     Unfinished(Remnant),
-    /// It never will be whole.
+    /// The backup was abandoned at the given time and can never complete.
     GivenUp(Moment, Remnant),
-    /// It has a manifest that can't be read, or not by this version.
+    /// The manifest is damaged or has a format that this version does not support.
     Unreadable(Failure),
 }
 
-/// A manifest without its objects.
+/// The metadata and totals of a manifest, without its file lists.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Summary {
     pub kind: Kind,
@@ -59,7 +59,7 @@ pub struct Summary {
     pub job: JobUid,
     pub began: Moment,
     pub ended: Moment,
-    /// See [`Manifest::until`].
+    /// The time up to which the backup contains all transactions; see [`Manifest::until`].
     pub until: Moment,
     pub source: Source,
     pub to: Option<Position>,
@@ -86,18 +86,18 @@ impl Summary {
     }
 }
 
-/// What lies in a folder without a manifest.
+/// Statistics on the files of an unfinished or abandoned backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Remnant {
     pub objects: usize,
     pub bytes: u64,
-    /// When the last of them was written, by the store's clock; None = there is none.
+    /// Time of the last write according to the store's clock, or `None` if there are no files.
     pub written: Option<Millis>,
-    /// The backup that it was to go on from.
+    /// Name of the parent backup, if the backup is incremental.
     pub parent: Option<String>,
 }
 
-/// A backup of a chain.
+/// One backup in a chain, with its folder and manifest.
 #[derive(Clone, Debug)]
 pub struct Link {
     pub folder: Bucket,
@@ -105,7 +105,7 @@ pub struct Link {
     pub manifest: Manifest,
 }
 
-/// Every backup, the oldest first.
+/// Lists all backups in the archive, oldest first.
 pub async fn backups(archive: &Bucket) -> Result<Vec<Shelved>> {
     let mut names = archive.folders().await?;
     names.retain(|name| is_backup_name(name));
@@ -121,7 +121,7 @@ async fn look(archive: &Bucket, name: String) -> Result<Shelved> {
     let state = match read_manifest(&folder).await? {
         None => {
             let mut rest = remnant(&folder).await?;
-            // Its job may be tidying up in this moment.
+            // Ignore errors: the job may be deleting its records concurrently.
             let opened = Books(folder).opened().await.ok().flatten();
             rest.parent = opened.and_then(|opened| opened.parent);
             State::Unfinished(rest)
@@ -147,7 +147,7 @@ async fn remnant(folder: &Bucket) -> Result<Remnant> {
     })
 }
 
-/// The manifest of one backup.
+/// Reads the manifest of backup `name`. Fails if the backup is missing or incomplete.
 pub async fn manifest(archive: &Bucket, name: &str) -> Result<Manifest> {
     let found = finished(&archive.within(name)).await?;
     found.ok_or_else(|| {
@@ -156,8 +156,8 @@ pub async fn manifest(archive: &Bucket, name: &str) -> Result<Manifest> {
     })
 }
 
-/// What a URL means as a source: the backup it leads to, else of the whole ones below it that which shows the source
-/// as it was last. Its folder, its name, its manifest.
+/// Returns the folder, name and manifest of the backup that the URL refers to. If the URL refers to
+/// a whole archive, selects the latest complete backup.
 pub async fn choose(archive: &Bucket) -> Result<(Bucket, String, Manifest)> {
     if let Some(name) = archive.name().filter(|name| is_backup_name(name)) {
         let missing = || {
@@ -174,18 +174,19 @@ pub async fn choose(archive: &Bucket) -> Result<(Bucket, String, Manifest)> {
     Ok((archive.within(&name), name, manifest))
 }
 
-/// Of whole backups the one that shows the source as it was last. Its name only tells when it began: a full one may
-/// have taken long, and hold what one that was begun after it doesn't.
+/// Returns the complete backup with the most recent data. Names give only the start time, and a
+/// slow full backup can hold newer data than a backup started later.
 pub fn latest<'a>(whole: impl Iterator<Item = (&'a str, &'a Summary)> + Clone) -> Option<&'a str> {
     let parents = whole.clone().filter_map(|(_, one)| one.parent.as_deref());
     let parents: BTreeSet<&str> = parents.collect();
-    // Whatever clocks say, what goes on from another is later.
+    // A backup is always newer than its parent, regardless of timestamps.
     let ends = whole.filter(|(name, _)| !parents.contains(name));
     let latest = ends.max_by_key(|(name, one)| (one.until, *name));
     latest.map(|(name, _)| name)
 }
 
-/// Whose backups these are, as the newest one says that can be read; None = it doesn't say.
+/// Returns the source database name from the newest readable manifest, or `None` if it records
+/// none.
 pub async fn database(archive: &Bucket) -> Result<Option<String>> {
     let mut names = archive.folders().await?;
     names.retain(|name| is_backup_name(name));
@@ -207,7 +208,7 @@ async fn read_manifest(folder: &Bucket) -> Result<ManifestFile<Bytes>> {
     }
 }
 
-/// The manifest of backup `name`; an unfinished or abandoned backup has none.
+/// Reads and parses the manifest of backup `name`. An unfinished or abandoned backup has none.
 async fn parsed(archive: &Bucket, name: String) -> Result<(String, ManifestFile<Manifest>)> {
     let manifest = match read_manifest(&archive.within(&name)).await? {
         Some(Ok(text)) if given_up(&text).is_some() => None,
@@ -216,7 +217,8 @@ async fn parsed(archive: &Bucket, name: String) -> Result<(String, ManifestFile<
     Ok((name, manifest))
 }
 
-/// The folder of one of an archive's backups; the URL may lead to another.
+/// Returns the folder of backup `name`. `archive` may be the archive root or the folder of any
+/// backup in it.
 pub fn folder_of(archive: &Bucket, name: &str) -> Bucket {
     match archive.name() {
         Some(own) if own == name => archive.clone(),
@@ -225,8 +227,8 @@ pub fn folder_of(archive: &Bucket, name: &str) -> Bucket {
     }
 }
 
-/// What it takes to restore a backup: the full one that it rests on first, itself last. `name` empty = what the
-/// URL means.
+/// Loads the backups needed to restore `name`, from the full backup to `name` itself. An empty name
+/// selects the backup as `choose` does.
 pub async fn chain(archive: &Bucket, name: &str) -> Result<Vec<Link>> {
     let (folder, name, manifest) = if name.is_empty() {
         choose(archive).await?
@@ -258,7 +260,7 @@ fn broken(child: &Link, why: &str) -> Error {
     Error::permanent(Code::ArchiveDamaged, what)
 }
 
-/// The backup that `child` goes on from.
+/// Loads the parent backup of `child` and checks that the two match.
 async fn link(child: &Link, parent: &str) -> Result<Link> {
     let folder = child.folder.beside(parent);
     let manifest = match finished(&folder).await {
@@ -280,7 +282,8 @@ async fn link(child: &Link, parent: &str) -> Result<Link> {
     }
 }
 
-/// The manifest in a backup's own folder; None = there is none. An error if it was given up.
+/// Reads the manifest in the folder `backup`. Returns `None` if there is none, and an error if the
+/// backup was abandoned.
 pub async fn finished(backup: &Bucket) -> Result<Option<Manifest>> {
     let name = backup.name().unwrap_or_default();
     let text = backup.get(MANIFEST).await?;
@@ -288,13 +291,13 @@ pub async fn finished(backup: &Bucket) -> Result<Option<Manifest>> {
         .transpose()
 }
 
-/// Files of rows in a whole backup's folder that aren't part of it: of attempts that were lost, or of a worker
-/// that woke after the job's end.
+/// Lists the data and change files in a backup's folder that its manifest omits. Failed attempts
+/// and workers that resume after the job has ended leave such files.
 pub async fn strays(backup: &Bucket, manifest: &Manifest) -> Result<Vec<Entry>> {
     Ok(strays_of(backup.list("").await?, manifest))
 }
 
-/// The same of a listing of the whole folder.
+/// Filters a listing of a backup's folder to the data and change files that `manifest` omits.
 pub fn strays_of(mut entries: Vec<Entry>, manifest: &Manifest) -> Vec<Entry> {
     let wanted: BTreeSet<&str> = { manifest.objects() }
         .map(|object| object.path.as_str())
@@ -308,15 +311,16 @@ pub fn strays_of(mut entries: Vec<Entry>, manifest: &Manifest) -> Vec<Entry> {
     entries
 }
 
-/// Makes a backup whole. Repeatable: also by another worker, whose manifest may tell other times. Returns
-/// the one that counts.
+/// Completes a backup by writing its manifest, and returns the stored manifest. Idempotent: if
+/// another worker of the job published first, its manifest is returned and may have different
+/// timestamps.
 pub async fn publish(backup: &Bucket, manifest: &Manifest) -> Result<Manifest> {
     let entries = backup.list("").await?;
     let there = |path: &str| {
         let at = entries.binary_search_by(|entry| entry.path.as_str().cmp(path));
         at.ok().map(|at| entries[at].bytes)
     };
-    // An object that somebody removed meanwhile would be missed when it is needed.
+    // Detect externally deleted files now instead of during a restore.
     if let Some(lost) = { manifest.objects() }.find(|one| there(&one.path) != Some(one.bytes)) {
         let what = format!("cannot complete the backup: file {}/{} was deleted or changed size after it was \
              written", backup.url(), lost.path);
@@ -338,7 +342,8 @@ pub async fn publish(backup: &Bucket, manifest: &Manifest) -> Result<Manifest> {
     }
 }
 
-/// Settles that an unfinished backup never will be whole; false = it is whole by now. Removes nothing.
+/// Marks an unfinished backup as abandoned, without deleting files. Returns `false` if the backup
+/// has completed in the meantime.
 pub async fn give_up(archive: &Bucket, name: &str, now: Millis) -> Result<bool> {
     let note = GivenUp {
         given_up: Moment(now),
@@ -355,7 +360,8 @@ pub async fn give_up(archive: &Bucket, name: &str, now: Millis) -> Result<bool> 
     }
 }
 
-/// Removes what lies in a folder that was given up; the note stays, for a job that still knows of it.
+/// Deletes the files of an abandoned backup. The abandonment marker stays so that its job cannot
+/// complete the backup later.
 pub async fn sweep(archive: &Bucket, name: &str) -> Result<()> {
     let folder = archive.within(name);
     let mut paths: Vec<String> = { folder.list("").await? }
@@ -366,8 +372,8 @@ pub async fn sweep(archive: &Bucket, name: &str) -> Result<()> {
     folder.remove(paths).await
 }
 
-/// Removes a backup. Its manifest goes first: what is left if that is cut off is a remnant, never a
-/// whole backup with holes.
+/// Deletes a backup, starting with the manifest, so that an interruption never leaves a seemingly
+/// complete backup with missing files.
 pub async fn delete(archive: &Bucket, name: &str) -> Result<()> {
     let folder = archive.within(name);
     folder.remove(vec![MANIFEST.to_owned()]).await?;

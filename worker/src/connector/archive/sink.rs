@@ -1,4 +1,4 @@
-//! Where decoded rows go, from the threads that may block to whoever reads. Doesn't know which files they are of.
+//! Passes decoded row batches from blocking threads to the async reader.
 
 use common::code::Code;
 use common::value::RowBatch;
@@ -6,7 +6,7 @@ use common::value::RowBatch;
 use crate::connector::spelling::Reshape;
 use crate::connector::{Error, Result, ahead};
 
-/// Does it off the async threads.
+/// Runs `work` on a blocking thread and returns its result.
 pub async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
@@ -14,7 +14,7 @@ pub async fn blocking<T: Send + 'static>(
     done.map_err(|error| Error::transient(Code::Internal, format!("the task that decodes backup files failed: {error}")))?
 }
 
-/// Where rows go. Not for async threads.
+/// The sending end for decoded batches. Sending blocks, so it must not be used on an async thread.
 pub struct Sink {
     sender: ahead::Sender,
     reshape: Option<Reshape>,
@@ -23,7 +23,7 @@ pub struct Sink {
 }
 
 impl Sink {
-    /// `reshape` is done to every batch.
+    /// Creates a sink that applies the given conversion, if any, to every batch.
     pub fn new(sender: ahead::Sender, reshape: Option<Reshape>) -> Sink {
         Sink {
             sender,
@@ -33,7 +33,7 @@ impl Sink {
         }
     }
 
-    /// Hands a batch on; false = no more is taken.
+    /// Sends a batch. Returns `false` if the receiver has closed or a conversion failed.
     pub fn take(&mut self, batch: RowBatch) -> bool {
         if batch.is_empty() {
             return self.is_open();
@@ -55,7 +55,7 @@ impl Sink {
         self.is_heard && self.refused.is_none()
     }
 
-    /// Whether to go on.
+    /// Returns a pending conversion error, or else whether the receiver is still open.
     pub fn checked(&mut self) -> Result<bool> {
         match self.refused.take() {
             Some(error) => Err(error),

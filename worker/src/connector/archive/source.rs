@@ -1,4 +1,5 @@
-//! Rows out of an archive, file by file. A file is fetched whole and checked before a row of it is handed on.
+//! Streams rows from a backup, one file at a time. Each file is downloaded in full and verified
+//! before any of its rows is returned.
 
 use std::sync::Arc;
 
@@ -16,36 +17,37 @@ use super::sink::{Sink, blocking};
 use crate::connector::spelling::Reshape;
 use crate::connector::{Error, Result, Room, SourceReader, ahead};
 
-/// Files of one table, and how they are read.
+/// The backup files to read for one table, with their layout and the requested columns.
 pub struct Files {
     pub layout: Arc<Layout>,
     pub wanted: Arc<Wanted>,
     pub objects: Vec<DataObject>,
-    /// What has changed since.
+    /// Changes from incremental backups to merge into the rows.
     pub later: Option<Later>,
 }
 
 impl Files {
-    /// In how many parts they can be read.
+    /// Returns the number of parts to read: data files plus slices of inserted rows.
     pub fn parts(&self) -> usize {
         let slices = self.later.as_ref().map_or(0, |later| later.slices.len());
         self.objects.len() + slices
     }
 
-    /// Whether each part can be read alone.
+    /// Returns whether the files and slices can be read independently.
     pub fn can_be_cut(&self) -> bool {
         self.later.as_ref().is_none_or(Later::can_be_cut)
     }
 }
 
-/// See [`SourceReader`]. The task dies with it.
+/// The [`SourceReader`] for a backup. Dropping it aborts its background task.
 pub struct Reader {
     batches: ahead::Receiver,
     task: Option<AbortOnDropHandle<Result<()>>>,
 }
 
 impl Reader {
-    /// Reads all files of each, one after another. `reshape` is done to every batch.
+    /// Starts a task that reads `files` in order and applies the given conversion, if any, to every
+    /// batch.
     pub fn start(
         backup: Bucket,
         files: Vec<Files>,
@@ -82,7 +84,8 @@ impl SourceReader for Reader {
 }
 
 async fn read(backup: Bucket, files: Vec<Files>, mut sink: Sink, room: Room) -> Result<()> {
-    // What changed in a table isn't gathered for parts of others, such as partitions of one root.
+    // Skip tables with nothing to read, such as sibling table partitions, to avoid loading their
+    // changes.
     for table in files.into_iter().filter(|table| table.parts() > 0) {
         let mut merging = match &table.later {
             Some(later) => Some(Merging::begin(later).await?),
@@ -90,7 +93,8 @@ async fn read(backup: Bucket, files: Vec<Files>, mut sink: Sink, room: Room) -> 
         };
         let is_emptied = merging.as_ref().is_some_and(Merging::is_emptied);
         for object in table.objects.iter().filter(|_| !is_emptied) {
-            // How long its rows are that were compressed well, only the file itself says.
+            // Reserve memory by the compressed size first. Only the file itself gives the
+            // uncompressed row size.
             let stored = object.stored.bytes / object.rows.max(1);
             room.make(usize::try_from(stored).unwrap_or(usize::MAX))
                 .await;

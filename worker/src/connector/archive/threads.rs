@@ -1,6 +1,6 @@
-//! The threads that encode, one for each processor. More would take memory alone, of which the system's
-//! allocator keeps a part for every thread that ever needed much: a worker that encoded on whatever thread
-//! was free took 315 MB for rows that it copies to a file in 96 (measured).
+//! A fixed pool of Parquet encoder threads, one per CPU. More threads would only add memory,
+//! because the system allocator retains memory per thread. Encoding on arbitrary blocking threads
+//! was measured at 315 MB, against 96 MB for copying the same rows to a database file.
 
 use std::num::NonZero;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -9,12 +9,12 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 type Work = Box<dyn FnOnce() + Send>;
 
-/// Does the work on one of them and waits for it; None = it broke down. Each caller has one piece of work
-/// at a time, so that few can wait.
+/// Runs `work` on the pool and blocks until it finishes. Returns `None` if it panicked. Each caller
+/// submits one task at a time, which bounds the queue.
 pub fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
     let (done, result) = sync_channel(1);
     let work = Box::new(move || {
-        // Whoever asked waits for it.
+        // The send cannot fail, because the caller is waiting for the result.
         let _ = done.send(work());
     });
     threads().send(work).ok()?;
@@ -45,7 +45,7 @@ fn work_on(waiting: &Mutex<Receiver<Work>>) {
             .unwrap_or_else(PoisonError::into_inner)
             .recv();
         let Ok(work) = next else { return };
-        // Whoever waits learns of a panic by the end of his channel.
+        // The caller detects a panic through its closed result channel.
         let _ = catch_unwind(AssertUnwindSafe(work));
     }
 }

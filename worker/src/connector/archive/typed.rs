@@ -1,7 +1,9 @@
-//! Canonical cells as values of Parquet's types. A cell is taken only if its value prints as just this cell
-//! again, so that what an archive gives back is what was put into it; for any other there is `_exact`.
+//! Converts between canonical cells and typed Parquet values. A cell is converted only if
+//! formatting the value reproduces it, so a restore returns what was backed up. Other cells go to
+//! the `_exact` column.
 //!
-//! What is done for each cell is inlined into the loops of `encode` and `decode`, where no value then goes by memory.
+//! Per-cell functions are inlined into the encoding and decoding loops so that values stay in
+//! registers.
 
 use std::io::Write as _;
 
@@ -15,10 +17,10 @@ use crate::connector::days::{day, paired, print_day, time};
 use crate::connector::spelling::Style;
 
 const DAY_US: i64 = 86_400_000_000;
-/// Digits of a decimal that every reader takes.
+/// Largest decimal precision that all Parquet readers support.
 const DECIMAL_MAX: u16 = 38;
 
-/// What a column is in Parquet.
+/// The representation of a column's values in Parquet.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Shape {
     Bool,
@@ -36,27 +38,29 @@ pub enum Shape {
     Json,
     Bytes,
     Date,
-    /// A text, as [`Shape::Uuid`].
+    /// A time of day, stored as a string for the same reason as [`Shape::Uuid`].
     Time {
         fraction: u8,
     },
-    /// Days and times of them, of an instant if `zoned`.
+    /// A date and time. If `zoned` is set, an instant in UTC.
     Moment {
         fraction: u8,
         zoned: bool,
     },
     Year,
-    /// A text: Spark refuses a whole file that has Parquet's own type. One that has is read all the same.
+    /// A UUID, stored as a string because Spark rejects files that use Parquet's UUID type. Such
+    /// files can still be decoded.
     Uuid,
-    /// As ones and zeros.
+    /// A bit string, stored as the characters `0` and `1`.
     Bits {
         width: usize,
     },
-    /// SQLite's texts without their storage class; values of other classes are exact ones.
+    /// A dynamically typed SQLite column. Text is stored without its storage class tag, and other
+    /// values go to `_exact`.
     Dynamic,
 }
 
-/// A value on its way to Parquet or from it.
+/// A value of a Parquet physical type.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Value<'a> {
     Bool(bool),
@@ -74,7 +78,7 @@ impl Shape {
         match &column.canonical {
             T::Bool => Shape::Bool,
             T::Int { bits, unsigned } => Shape::Int {
-                // Parquet has no 24.
+                // Parquet has no 24-bit integer type.
                 bits: bits.next_power_of_two().clamp(8, 64),
                 unsigned: *unsigned,
             },
@@ -88,7 +92,8 @@ impl Shape {
             T::Float64 => Shape::Float64,
             T::Bytes { .. } => Shape::Bytes,
             T::Date => Shape::Date,
-            // A time that may be longer than a day is one in no reader.
+            // Parquet readers cannot represent times beyond 24 hours, so such columns are plain
+            // text.
             T::Time { fraction } if !dialect.holds(Loss::NumberRange, column) => Shape::Time {
                 fraction: *fraction,
             },
@@ -117,7 +122,7 @@ impl Shape {
         }
     }
 
-    /// Whether its cells may hold any character.
+    /// Returns whether cells of this type can contain arbitrary characters.
     pub fn is_free(&self) -> bool {
         matches!(
             self,
@@ -125,7 +130,8 @@ impl Shape {
         )
     }
 
-    /// The value that prints as this canonical cell; None = there is none. `spare` is room for one.
+    /// Parses a canonical cell. Returns `None` if no value of this type reproduces the cell. The
+    /// result may borrow the scratch buffer `spare`.
     #[inline(always)]
     pub fn read<'a>(
         &self,
@@ -194,7 +200,7 @@ impl Shape {
         })
     }
 
-    /// Appends the canonical cell of a value.
+    /// Appends `value` to `out` as a canonical cell.
     #[inline(always)]
     pub fn print(&self, style: Style, value: Value<'_>, out: &mut Vec<u8>) -> Result<(), String> {
         match (self, value) {
@@ -222,7 +228,8 @@ impl Shape {
                 };
                 print_scaled(out, number, *scale, style.bare_decimals);
             }
-            // As a double: its own few digits may be beyond another engine's largest float.
+            // Format as a double: the shortest `f32` text can round above another engine's largest
+            // float.
             (Shape::Float32, Value::Float(float)) => print_float(out, f64::from(float)),
             (Shape::Float64, Value::Double(float)) => print_float(out, float),
             (
@@ -261,7 +268,7 @@ fn parse<T: std::str::FromStr>(cell: &[u8]) -> Option<T> {
     std::str::from_utf8(cell).ok()?.parse().ok()
 }
 
-/// Digits alone, at most 18 of them.
+/// Parses 1 to 18 decimal digits without a sign.
 fn digits(text: &[u8]) -> Option<i64> {
     if text.is_empty() || text.len() > 18 {
         return None;
@@ -277,7 +284,7 @@ fn digits(text: &[u8]) -> Option<i64> {
     Some(number)
 }
 
-/// A number of a type of so many bits; one without sign has its bits.
+/// Parses an integer that fits in `bits` bits. An unsigned value is returned as its bit pattern.
 #[inline(always)]
 fn int(cell: &[u8], bits: u8, unsigned: bool) -> Option<i64> {
     let (text, is_negative) = match cell {
@@ -303,7 +310,7 @@ fn int(cell: &[u8], bits: u8, unsigned: bool) -> Option<i64> {
     fits.then_some(number)
 }
 
-/// A whole number without a sign or zero that says nothing.
+/// Parses an integer, rejecting a plus sign, leading zeros and `-0`.
 fn whole(cell: &[u8]) -> Option<i128> {
     let unsigned = cell.strip_prefix(b"-").unwrap_or(cell);
     if unsigned.starts_with(b"0") && cell.len() > 1 {
@@ -324,7 +331,8 @@ fn whole(cell: &[u8]) -> Option<i128> {
     }
 }
 
-/// `12.50` as 1250 of two digits after the point. `bare`: it is written without zeros at the end.
+/// Parses a decimal into its unscaled integer: `12.50` with scale 2 gives 1250. If `bare` is set,
+/// the fraction must have no trailing zeros.
 fn scaled(cell: &[u8], scale: u16, bare: bool) -> Option<i128> {
     let unsigned = cell.strip_prefix(b"-").unwrap_or(cell);
     let scale = usize::from(scale);
@@ -344,7 +352,7 @@ fn scaled(cell: &[u8], scale: u16, bare: bool) -> Option<i128> {
     }
     let mut digits = { before.iter().chain(after) }.map(|byte| byte.wrapping_sub(b'0'));
     let number = if before.len() + after.len() <= 18 {
-        // As most are; wider numbers take longer.
+        // Fast path: most values fit in 64 bits.
         let add = |number: i64, digit: u8| (digit < 10).then_some(number * 10 + i64::from(digit));
         i128::from(digits.try_fold(0, add)?)
     } else {
@@ -358,7 +366,7 @@ fn scaled(cell: &[u8], scale: u16, bare: bool) -> Option<i128> {
     if unsigned.len() == cell.len() {
         Some(number)
     } else {
-        // There is no zero below zero.
+        // Negative zero would not round-trip.
         (number != 0).then_some(-number)
     }
 }
@@ -391,12 +399,12 @@ fn print_scaled(out: &mut Vec<u8>, number: i128, scale: u16, bare: bool) {
     }
 }
 
-/// Appends what is shown; a buffer takes all.
+/// Appends formatted text. Writing to a `Vec` cannot fail.
 fn append(out: &mut Vec<u8>, shown: std::fmt::Arguments<'_>) {
     let _ = out.write_fmt(shown);
 }
 
-/// As every engine reads it.
+/// Appends a float in a format that every engine can parse.
 fn print_float(out: &mut Vec<u8>, float: f64) {
     let text = match float {
         _ if float.is_nan() => "NaN",
@@ -414,7 +422,8 @@ fn print_padded(out: &mut Vec<u8>, number: u32, width: usize) {
     out.extend_from_slice(digits);
 }
 
-/// A time as it is printed: with as many digits of a second's part as the column has, or without zeros at the end.
+/// Parses a time into microseconds. Requires exactly `fraction` fractional digits or, if `bare` is
+/// set, no trailing zeros.
 fn printed_time(cell: &[u8], fraction: u8, bare: bool) -> Option<i64> {
     let (us, digits) = time(cell)?;
     let as_printed = if bare {
@@ -445,7 +454,7 @@ fn print_time(out: &mut Vec<u8>, us: i64, fraction: u8, bare: bool) {
     }
 }
 
-/// As databases print it: with hyphens and small letters.
+/// Parses a UUID in the lowercase, hyphenated format that databases output.
 fn uuid(cell: &[u8]) -> Option<[u8; 16]> {
     let is_usual = cell.len() == 36 && !cell.iter().any(u8::is_ascii_uppercase);
     let uuid = Uuid::try_parse_ascii(cell).ok().filter(|_| is_usual);

@@ -1,4 +1,4 @@
-//! What is taken as a value prints as the cell it was; all else is left to `_exact`.
+//! Tests that converted cells round-trip and that all other cells are rejected.
 
 use super::*;
 

@@ -1,8 +1,9 @@
-//! What the incremental backups of a chain come to for one table: which rows of the full one aren't as they were
-//! any more, and which rows are there besides at the chain's end.
+//! Computes the net effect of a chain's incremental backups on one table: the rows of the full
+//! backup that are deleted or updated, and the rows that are inserted.
 //!
-//! Rows are known by hashes of their keys, as digests are made: 128 bits. All of it lies in a file without a name
-//! (by SQLite, which keeps it in memory while it is small): more rows may have changed than fit there.
+//! Rows are identified by a 128-bit hash of the key, computed as for row digests. The changes may
+//! not fit in memory, so they are kept in a temporary SQLite database, which spills to disk as it
+//! grows.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -17,9 +18,12 @@ use super::gone::Gone;
 use super::layout::CHANGE_COLUMNS;
 use crate::connector::{Error, Result};
 
-/// `copies`: how many such rows are there besides; below 0, how many of the full backup's go, of a table without
-/// a key. `of`: it is that row of the full backup, with these cells. Whatever stands here, the full backup's row
-/// of that key isn't one any more, unless `heirs` says which it has become.
+/// Schema of the temporary database.
+///
+/// Table "now" holds the final state of each changed key. Its column "copies" is the number of rows
+/// to insert or, if negative, the number of duplicates to delete from a keyless table. Column "of"
+/// identifies the full backup row that a partial update applies to. An entry supersedes the full
+/// backup row with the same key, unless table "heirs" maps that row to its updated version.
 const TABLES: &str = "
     PRAGMA journal_mode = OFF;
     PRAGMA synchronous = OFF;
@@ -27,7 +31,7 @@ const TABLES: &str = "
     CREATE TABLE now (key BLOB PRIMARY KEY, copies INTEGER NOT NULL, of BLOB, row BLOB) WITHOUT ROWID;
     CREATE TABLE heirs (of BLOB PRIMARY KEY, key BLOB NOT NULL) WITHOUT ROWID;
     BEGIN;";
-/// Pages that are held once it is whole.
+/// SQL that commits and shrinks the page cache after all changes are loaded.
 const WHOLE: &str = "COMMIT; PRAGMA cache_size = -2048; PRAGMA shrink_memory";
 const PUT: &str = "INSERT INTO now VALUES (?1, ?2, ?3, ?4) ON CONFLICT (key) DO UPDATE \
                    SET copies = excluded.copies, of = excluded.of, row = excluded.row";
@@ -35,13 +39,13 @@ const COUNT: &str = "INSERT INTO now VALUES (?1, ?2, NULL, ?3) ON CONFLICT (key)
                      SET copies = copies + excluded.copies";
 const DISOWN: &str = "DELETE FROM heirs WHERE of = (SELECT of FROM now WHERE key = ?1)";
 
-/// A cell of a row; None = as it was in the full backup.
+/// The new value of a cell: `None` if unchanged since the full backup, `Some(None)` for NULL.
 pub type Known = Option<Option<Vec<u8>>>;
 
-/// What stands under a key, as `now` has it.
+/// The stored state of a key: row count, hash of the original key, and packed cells.
 type Standing = (i64, Option<[u8; 16]>, Option<Vec<u8>>);
 
-/// Why changes can't be taken in.
+/// A failure to load changes: an error in the temporary database, or an invalid change record.
 enum Trouble {
     Store(rusqlite::Error),
     Change(&'static str),
@@ -53,36 +57,38 @@ impl From<rusqlite::Error> for Trouble {
     }
 }
 
-/// How many there are of some rows, and from which key to go on; None = that was all.
+/// A page of inserted rows with their duplicate counts, and the key hash at which the next page
+/// starts, if any.
 pub type Page = (Vec<(i64, Vec<Known>)>, Option<u128>);
 
-/// What is gathered, change by change in their order.
+/// Builds an [`Upshot`] from change records supplied in apply order.
 pub struct Making {
     db: Connection,
     rows: Rows,
     names: Vec<String>,
     hashes: Hashes,
-    /// The full backup's rows are all gone.
+    /// Whether the table was truncated, which deletes all rows of the full backup.
     emptied: bool,
-    /// The key of the row that comes next, before it changed.
+    /// The old key from a `k` record, held for the `p` record that follows.
     before: Option<Vec<Option<Vec<u8>>>>,
     patched: bool,
     seen: Seen,
 }
 
-/// How a table's rows are told apart.
+/// The columns that identify a row of an archived table.
 #[derive(Clone)]
 pub struct Rows {
-    /// As errors call it.
+    /// Table name for error messages.
     table: String,
     digest: Vec<DigestColumn>,
-    /// Places of the columns that say which row is meant.
+    /// Indexes of the columns that identify a row.
     pub key: Vec<usize>,
-    /// They are all of the row, and there may be others like it.
+    /// Whether the table has no key, so that all non-generated columns identify a row and
+    /// duplicates are possible.
     pub keyless: bool,
 }
 
-/// See the module.
+/// The net effect of a chain's incremental backups on one table.
 pub struct Upshot {
     db: Mutex<Connection>,
     pub rows: Rows,
@@ -91,19 +97,20 @@ pub struct Upshot {
     seen: Seen,
 }
 
-/// What became of a row of the full backup.
+/// The effect of incremental backups on one row of the full backup.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Fate {
     Goes,
-    /// It has these cells now.
+    /// Keep the row, but replace these cells.
     Changes(Vec<Known>),
 }
 
-/// Hashes that may be there: most rows aren't, and needn't be looked for.
+/// A single-hash Bloom filter of changed keys, which avoids a database lookup for most unchanged
+/// rows.
 struct Seen(Vec<u64>);
 
 impl Seen {
-    /// One in eight bits is set, while that takes no more than a megabyte.
+    /// Creates a filter with about eight bits per change, up to 1 MiB.
     fn new(changes: u64) -> Seen {
         let words = (changes / 8).clamp(1, 1 << 17).next_power_of_two();
         Seen(vec![0; words as usize])
@@ -127,11 +134,11 @@ impl Seen {
 }
 
 impl Rows {
-    /// Of a table whose cells are kept in this form.
+    /// Determines the identifying columns of `table`, whose cells are stored in `form`.
     pub fn new(table: &TableSchema, form: CellForm) -> Rows {
         let digested = table.columns.iter();
         let digested = digested.map(|column| DigestColumn::new(&column.canonical, form));
-        // An archive keeps generated columns as any other, so one may be in a key.
+        // An archive stores generated columns like any other, so they can be part of the key.
         let mut kept = table.clone();
         for column in &mut kept.columns {
             column.generated = None;
@@ -141,7 +148,7 @@ impl Rows {
         let mut key: Vec<usize> = names.iter().filter_map(place).collect();
         let keyless = key.is_empty();
         if keyless {
-            // What is generated follows from the others.
+            // Generated columns are determined by the other columns.
             let made = |at: &usize| table.columns[*at].generated.is_some();
             key = (0..table.columns.len()).filter(|at| !made(at)).collect();
         }
@@ -192,7 +199,7 @@ fn packed(row: &[Known]) -> Vec<u8> {
     out
 }
 
-/// Reads what [`packed`] wrote.
+/// Decodes the output of [`packed`].
 fn unpacked(mut rest: &[u8]) -> Vec<Known> {
     let mut row = Vec::new();
     while let Some((kind, after)) = rest.split_first() {
@@ -220,7 +227,7 @@ fn blob(hash: u128) -> [u8; 16] {
 }
 
 impl Making {
-    /// `changes`: about how many there are.
+    /// Creates a builder sized for approximately `changes` change records.
     pub fn new(table: &TableSchema, form: CellForm, changes: u64) -> Result<Making> {
         let rows = Rows::new(table, form);
         let opened = Connection::open("").and_then(|db| {
@@ -241,7 +248,8 @@ impl Making {
         })
     }
 
-    /// Takes rows of a file of changes, of the first `until` transactions; false = that was the last of them.
+    /// Adds records from a change file, limited to the first `until` transactions. Returns `false`
+    /// once that limit is reached.
     pub fn take(&mut self, batch: &RowBatch, until: Option<u64>) -> Result<bool> {
         for row in rows(batch) {
             let no = row[0].and_then(|no| std::str::from_utf8(no).ok()?.parse::<u64>().ok());
@@ -306,7 +314,7 @@ impl Making {
         Ok(())
     }
 
-    /// Whatever stood under the key, this does now.
+    /// Replaces the state of `key`.
     fn put(
         &mut self,
         key: u128,
@@ -330,7 +338,8 @@ impl Making {
         Ok(())
     }
 
-    /// The row that had the key of `before` has these cells, but for those that are the `same`.
+    /// Updates the row with the key in `before` to `cells`, except for the unchanged columns listed
+    /// in `same`.
     fn patch(
         &mut self,
         before: &[Option<Vec<u8>>],
@@ -351,8 +360,8 @@ impl Making {
             None if self.emptied => return Ok(()),
             None => (0, Some(from), vec![None; cells.len()]),
             Some((copies, of, Some(row))) => (copies, of.map(u128::from_be_bytes), unpacked(&row)),
-            // What took it away came before. That is no damage: values that the log leaves out are read at the source
-            // later, where another row may have come under this key by then.
+            // An earlier change deleted the row. This is not corruption: values omitted from the
+            // change log are re-read from the source later, when another row may have this key.
             Some((_, _, None)) => return Ok(()),
         };
         let now = self.names.iter().zip(cells).zip(held);
@@ -395,8 +404,8 @@ impl Upshot {
         self.db.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What became of rows with these keys, by their places; of others nothing. `gone`: which went before, of a table
-    /// without a key.
+    /// Returns the index and action of each entry in `keys` whose row is deleted or updated. For a
+    /// keyless table, the counter tracks the duplicates already deleted.
     pub fn fates(&self, keys: &[u128], gone: &mut Gone) -> Result<Vec<(usize, Fate)>> {
         let found = self.try_fates(keys, gone);
         found.map_err(|error| self.rows.broken(error.into()))
@@ -435,7 +444,7 @@ impl Upshot {
         Ok(fates)
     }
 
-    /// Rows that are there besides, with the keys from `from` to `last`, some at a time.
+    /// Returns one page of the inserted rows whose key hashes are in `from..=last`.
     pub fn come(&self, from: u128, last: u128) -> Result<Page> {
         let found = self.try_come(from, last);
         found.map_err(|error| self.rows.broken(error.into()))
@@ -461,7 +470,7 @@ impl Upshot {
         Ok((found, None))
     }
 
-    /// Whether all rows went that had to, of a table without a key.
+    /// Checks that every delete in a keyless table matched a row of the full backup.
     pub fn check(&self, gone: &Gone) -> Result<()> {
         if !self.rows.keyless {
             return Ok(());

@@ -1,4 +1,4 @@
-//! What a chain's changes come to, key by key.
+//! Tests the net effect of a chain's changes on each key.
 
 use common::schema::{CanonicalType, Column};
 
@@ -38,7 +38,7 @@ fn table(key: &[&str]) -> TableSchema {
     }
 }
 
-/// Rows as words; `-` is NULL.
+/// Builds a batch from rows of space-separated cells, where `-` is NULL.
 fn batch(columns: usize, rows: &[&str]) -> RowBatch {
     let mut batch = RowBatch::new(columns);
     for word in rows.iter().flat_map(|row| row.split(' ')) {
@@ -50,14 +50,15 @@ fn batch(columns: usize, rows: &[&str]) -> RowBatch {
     batch
 }
 
-/// Number, kind and unchanged columns of each change, and its cells.
+/// Builds net changes from records that give the transaction number, operation, unchanged columns
+/// and cells.
 fn made(table: &TableSchema, changes: &[&str], until: Option<u64>) -> Upshot {
     let mut making = Making::new(table, CellForm::Canonical, 100).expect("opened");
     making.take(&batch(6, changes), until).expect("taken");
     making.finish().expect("whole")
 }
 
-/// What stands besides, in no order that matters.
+/// Returns the inserted rows as sorted strings.
 fn came(upshot: &Upshot) -> Vec<String> {
     let (found, rest) = upshot.come(0, u128::MAX).expect("readable");
     assert_eq!(rest, None);
@@ -92,7 +93,7 @@ fn changes_come_to_what_stands_at_the_end() {
     let changes = [
         "0 d - 1 - -",
         "0 i - 2 new x",
-        // The log leaves out large values that didn't change.
+        // The change log omits unchanged TOAST values.
         "1 k - 3 - -",
         r#"1 p ["body"] 30 - y"#,
         "2 i - 3 again z",
@@ -100,7 +101,7 @@ fn changes_come_to_what_stands_at_the_end() {
         r#"3 p ["id","body"] - - w"#,
         "3 k - 2 - -",
         r#"3 p ["id","body"] - - v"#,
-        // There is none.
+        // An update of a row that was already deleted.
         "3 k - 1 - -",
         r#"3 p ["body"] 7 - v"#,
         "4 i - 9 nine q",
@@ -120,7 +121,7 @@ fn changes_come_to_what_stands_at_the_end() {
     assert_eq!(fates, expected);
     let upshot = made(&table(&["id"]), &changes, None);
     assert_eq!(came(&upshot), ["2 new v", "3 again z"]);
-    // The row that moved goes at last.
+    // Finally, delete the row whose key changed.
     let mut changes = changes.to_vec();
     changes.push("6 d - 30 - -");
     let upshot = made(&table(&["id"]), &changes, None);

@@ -1,6 +1,6 @@
-//! One partition on its way into an archive: files under names of its epoch, which count for nothing until
-//! the books say that the epoch is committed. Encoding and storing happen beside the reading of what
-//! comes next.
+//! Writes one partition to a backup. File names include the epoch, and the files are ignored until
+//! the job records show that epoch as committed. Encoding and uploading run concurrently with
+//! reading the source.
 
 use std::sync::Arc;
 
@@ -24,19 +24,19 @@ use super::noted;
 use crate::connector::{Error, Recovered, Result, TargetWriter, ahead};
 use crate::faults;
 
-/// How far the partition is.
+/// The state of a partition writer in the two-phase commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// This writer has begun nothing.
+    /// The writer has not started.
     Idle,
     Loading,
     Prepared,
     Committed,
-    /// An error came; only `rollback` may follow.
+    /// An operation failed. Only `rollback` is allowed.
     Poisoned,
 }
 
-/// See [`TargetWriter`].
+/// The [`TargetWriter`] that writes one partition as Parquet files.
 pub struct Writer {
     books: Books,
     txn: TxnId,
@@ -45,29 +45,32 @@ pub struct Writer {
     /// The table's folder.
     table: String,
     stage: Stage,
-    /// It has ended the epochs before its own, so that it may end that.
+    /// Whether all earlier epochs have been ended, which is required before this epoch can be
+    /// aborted.
     begun: bool,
     batches: Option<ahead::Sender>,
     encoding: Option<AbortOnDropHandle<Result<Vec<DataObject>>>>,
     snapshot: Option<String>,
 }
 
-/// What the encoder works with.
+/// The file layout and digest columns needed to encode a table's rows.
 pub struct Work {
     pub layout: Arc<Layout>,
-    /// How rows are digested, as for the whole partition.
+    /// Digest settings per column, the same as for the partition digest.
     pub digest: Vec<DigestColumn>,
 }
 
 impl Work {
-    /// Of a table of `engine` that a job is copying.
+    /// Builds the encoding for the data files of `table`, using the schema of the backup in
+    /// progress.
     pub async fn of(books: &Books, table: &TablePlan, engine: Engine) -> Result<Work> {
         let schema = noted::schema(&books.0).await?;
         let objects = schema.as_ref().map_or(&[][..], |schema| &schema.objects);
         Work::new(table, engine, objects)
     }
 
-    /// `objects` are those of the database.
+    /// Builds the encoding for the data files of `table`. `objects` holds the schema objects of its
+    /// database.
     fn new(table: &TablePlan, engine: Engine, objects: &[SchemaObject]) -> Result<Work> {
         let rows = table.rows().copied_columns();
         let digested = |column: &Column| DigestColumn::new(&column.canonical, table.form);
@@ -79,7 +82,7 @@ impl Work {
 }
 
 impl Work {
-    /// Of the changes of a table.
+    /// Builds the encoding for the change files of `table`.
     pub async fn of_changes(books: &Books, table: &TablePlan, engine: Engine) -> Result<Work> {
         let schema = noted::schema(&books.0).await?;
         let objects = schema.as_ref().map_or(&[][..], |schema| &schema.objects);
@@ -94,7 +97,7 @@ impl Work {
         })
     }
 
-    /// Of the list of transactions.
+    /// Builds the encoding for the transaction list of an incremental backup.
     pub fn of_transactions() -> Result<Work> {
         let layout = Layout::of_transactions()?;
         Ok(Work {
@@ -104,14 +107,14 @@ impl Work {
     }
 }
 
-/// Columns of our own, whose cells are texts.
+/// Returns digest settings for `count` metadata columns, which are hashed as text.
 fn plain(count: usize) -> Vec<DigestColumn> {
     let text = CanonicalType::Text { max_chars: None };
     vec![DigestColumn::new(&text, CellForm::Canonical); count]
 }
 
 impl Writer {
-    /// Of a partition of a table of `engine`; touches nothing.
+    /// Creates a writer for one partition without accessing the store.
     pub fn new(books: Books, txn: TxnId, plan: TablePlan, engine: Engine) -> Writer {
         Writer {
             books,
@@ -147,7 +150,7 @@ impl Writer {
         self.encoding = Some(AbortOnDropHandle::new(encoding));
     }
 
-    /// What the encoder came to.
+    /// Closes the encoder's input, waits for it to finish and returns the files that it wrote.
     async fn encoded(&mut self) -> Result<Vec<DataObject>> {
         self.batches = None;
         match self.encoding.take() {
@@ -169,7 +172,7 @@ impl Writer {
             );
             return Err(Error::permanent(Code::ValueChanged, what));
         }
-        // The first one is what the others leave of the partition.
+        // The first file's digest is the partition digest minus the digests of the other files.
         if let Some((first, others)) = objects.split_first_mut() {
             let others = others
                 .iter()
@@ -218,7 +221,7 @@ impl TargetWriter for Writer {
         if sent {
             return Ok(());
         }
-        // It ends before its rows do only with an error.
+        // The encoder stops early only on an error.
         self.stage = Stage::Poisoned;
         let ended = self.encoded().await.map(drop);
         ended.and(Err(Error::transient(
@@ -254,7 +257,7 @@ impl TargetWriter for Writer {
 
     async fn rollback(&mut self) -> Result<()> {
         self.batches = None;
-        // What is being stored is stored, and removed with the rest.
+        // Wait for uploads in flight, so that their files are deleted with the others.
         if let Some(encoding) = self.encoding.take() {
             let _ = encoding.await;
         }
@@ -270,13 +273,13 @@ impl TargetWriter for Writer {
     }
 }
 
-/// Where files go.
+/// Stores encoded files under a common path prefix.
 pub struct Storing {
     books: Books,
-    /// How their paths begin.
+    /// Path prefix, to which the file number is appended.
     path: String,
-    /// The caller knows the digest of all rows, so that the first file's isn't needed: most partitions have no
-    /// other.
+    /// Whether the caller derives the first file's digest from the total. This avoids hashing rows
+    /// twice, because most partitions have only one file.
     knows_sum: bool,
     runtime: Handle,
 }
@@ -306,7 +309,7 @@ impl Storing {
     }
 }
 
-/// Encodes and stores the batches that `more` gives, until it says None.
+/// Encodes and stores batches until `more` returns `None`. Returns the files written.
 pub fn encode_all(
     work: &Work,
     storing: &Storing,

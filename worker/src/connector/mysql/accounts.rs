@@ -1,6 +1,9 @@
-//! Users that have rights of their own in this database, with their passwords' hashes, as statements for
-//! another server. Each can be run again; a user that is there keeps its password. Rights on the whole server,
-//! and those that come by a role, aren't carried.
+//! Generates the `CREATE USER` and `GRANT` statements that migrate accounts, including password
+//! hashes.
+//!
+//! Only accounts with direct privileges in the source database are included. Global privileges and
+//! privileges granted through roles are not migrated. The statements are idempotent, and an account
+//! that already exists keeps its password.
 
 use std::collections::BTreeSet;
 
@@ -12,10 +15,11 @@ use super::quote::{ident, text};
 use super::session::{Duty, Host, Session};
 use crate::connector::{Result, Role};
 
-/// See [`crate::connector::Connector::accounts`].
+/// Returns one schema object per account, with the statements that create the account and grant its
+/// privileges on the target.
 pub async fn read(host: &Host, plan: &Plan) -> Result<Vec<SchemaObject>> {
     let mut session = host.open(Role::Source, Duty::Read).await?;
-    // A hash of MySQL's may hold any byte; MariaDB has no such setting, nor such hashes.
+    // MySQL password hashes can contain any byte. MariaDB has neither such hashes nor this setting.
     let _ = session
         .run("SET SESSION print_identified_with_as_hex = 1")
         .await;
@@ -54,7 +58,7 @@ pub async fn read(host: &Host, plan: &Plan) -> Result<Vec<SchemaObject>> {
 
 async fn users(session: &mut Session, database: &str) -> Result<Vec<(String, String)>> {
     let database = text(database);
-    // In the first table a name is a pattern.
+    // In `mysql.db`, the database name is a LIKE pattern.
     let sql = format!(
         "SELECT user, host FROM mysql.db WHERE {database} LIKE db AND host <> '' UNION SELECT user, host FROM \
          mysql.tables_priv WHERE db = {database} UNION SELECT user, host FROM mysql.procs_priv WHERE db = \
@@ -64,15 +68,16 @@ async fn users(session: &mut Session, database: &str) -> Result<Vec<(String, Str
     let user = |row: Vec<Option<String>>| {
         let mut cells = row.into_iter().flatten();
         let user = cells.next()?;
-        // The servers' own, and nobody.
+        // Skip system accounts and the anonymous account.
         let is_own = user.is_empty() || user.starts_with("mysql.") || user == "mariadb.sys";
         Some((user, cells.next()?)).filter(|_| !is_own)
     };
     Ok(rows.into_iter().filter_map(user).collect())
 }
 
-/// A line of SHOW GRANTS about something in `database` that the target has too, about the database in use
-/// there. ``GRANT SELECT ON `shop`.* TO …`` becomes `GRANT SELECT ON * TO …`.
+/// Rewrites a line of `SHOW GRANTS` to refer to the current database: ``GRANT SELECT ON `shop`.* TO
+/// …`` becomes `GRANT SELECT ON * TO …`. Returns `None` if the grant is outside `database` or names
+/// an object that the target lacks.
 fn within(grant: &str, database: &str, there: &BTreeSet<&str>) -> Option<String> {
     let (rights, rest) = grant.split_once(" ON ")?;
     let kind = ["PROCEDURE ", "FUNCTION "].iter();

@@ -1,8 +1,9 @@
-//! Changes into this engine as a target, as sets: rows go by lists of keys, come by the load path
-//! of copying. The order of steps, fence and marks: `recovery::applier`.
+//! Applies batches of net changes to a MySQL target. Rows are deleted by key lists and inserted
+//! through the bulk load path. The shared `Applier` orders the steps and maintains the fence and
+//! checkpoints.
 //!
-//! foreign_key_checks is off, so rows may go and come in any order of tables and nothing cascades;
-//! unique_checks stays on.
+//! `foreign_key_checks` is off, so tables can be changed in any order and nothing cascades.
+//! `unique_checks` stays on.
 
 mod alter;
 mod exchange;
@@ -34,12 +35,12 @@ use crate::connector::recovery::{self};
 use crate::connector::search::Search;
 use crate::connector::{ApplyWork, Error, Exchange, Result, TargetApplier};
 
-/// Keys of one statement: beyond some number the servers' range optimizers give up and read the
-/// whole table.
+/// Maximum number of keys per statement. With too many keys, the range optimizer falls back to a
+/// full table scan.
 const KEYS_MAX: usize = 1_000;
-/// Bytes of one message.
+/// Approximate size limit of one request to the server, in bytes.
 const MESSAGE_BYTES: usize = 1 << 20;
-/// Rows that come by INSERT instead of LOAD DATA.
+/// Maximum number of rows in a batch that is written with `INSERT` instead of `LOAD DATA`.
 const FEW_ROWS: usize = 100;
 const FEW_BYTES: usize = 64 << 10;
 const SAVEPOINT: &str = "SAVEPOINT sterna_set; ";
@@ -53,10 +54,10 @@ pub fn open(host: &Host, work: ApplyWork) -> Result<Box<dyn TargetApplier>> {
     Ok(Box::new(Applier::new(sets, work)))
 }
 
-/// How one table gets its changes.
+/// The state needed to apply deletes, inserts and updates to one target table.
 struct Table {
     name: String,
-    /// As people write it.
+    /// The unquoted table name, for messages.
     title: String,
     load: Load,
     rows: Rows,
@@ -68,12 +69,12 @@ struct Sets {
     tables: BTreeMap<TableNo, Table>,
 }
 
-/// A row that isn't there, or is there already.
+/// Builds the error for a target row that is unexpectedly missing or already exists.
 fn mismatch(what: String) -> Error {
     Error::permanent(Code::ReplayMismatch, what)
 }
 
-/// Cells of the batch, row by row.
+/// Returns all cells of the batch in row-major order.
 fn each_row(batch: &RowBatch) -> Vec<Option<&[u8]>> {
     batch.cells().collect()
 }
@@ -139,7 +140,8 @@ impl Table {
         Ok(())
     }
 
-    /// Names the first key that doesn't hit one row, as the table was before the set.
+    /// Builds an error that names the first key that does not match exactly one row. Rolls back the
+    /// deletes of this batch before searching.
     async fn find_missing(&self, session: &mut Session, keys: &[&[Option<&[u8]>]]) -> Error {
         match self.look_for_missing(session, keys).await {
             Ok(what) => mismatch(what),
@@ -183,7 +185,8 @@ impl Table {
         Ok(count.and_then(|count| count.parse().ok()).unwrap_or(0))
     }
 
-    /// As many copies of each whole row as are given, in a table without a key.
+    /// Deletes rows from a table without a key by matching all columns. Removes one duplicate for
+    /// each occurrence of a row in `cells`.
     async fn delete_copies(
         &self,
         session: &mut Session,
@@ -241,7 +244,7 @@ impl Table {
             self.load.run(session, rows).await
         };
         loaded.map_err(|mut error| {
-            // A row of this key is there already.
+            // ER_DUP_ENTRY: a row with this key already exists.
             if changes.strict && super::error::is_duplicate_key(&error) {
                 let what = std::mem::take(&mut error.failure.what);
                 error.failure = Failure::new(Code::ReplayMismatch, what);
@@ -339,7 +342,7 @@ impl Engine for Sets {
 
     async fn settle(&mut self, session: &mut Session) -> Result<()> {
         let settings: &[&str] = if session.facts.mariadb {
-            // A long list of keys is a list of keys, not a table to be made of it.
+            // Prevent the optimizer from converting a long IN list into a derived table.
             &[
                 "SET SESSION in_predicate_conversion_threshold = 0",
                 "SET SESSION optimizer_max_sel_arg_weight = 0",
@@ -348,7 +351,7 @@ impl Engine for Sets {
             &["SET SESSION range_optimizer_max_mem_size = 0"]
         };
         for setting in settings {
-            // An older server has no such limit.
+            // Older servers do not have these variables.
             let _ = session.run(setting).await;
         }
         galera::settle(session).await?;
@@ -375,7 +378,7 @@ impl Engine for Sets {
         }
         let table = &self.tables[&no];
         if changes.truncate {
-            // TRUNCATE would commit.
+            // TRUNCATE would cause an implicit commit.
             let sql = format!("{begin}DELETE FROM {}", table.name);
             session.run_all(&sql, limits::TRANSFER_DEADLINE_MS).await?;
             begin.clear();

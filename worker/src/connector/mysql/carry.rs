@@ -1,6 +1,9 @@
-//! Makes a plan's objects at the target: each with its own settings; those that fail for want of
-//! another are tried again once that one is there. What is at the target under the name of one is
-//! left as it is if it is the same, replaced if the job recreates, and refused else.
+//! Creates views, triggers, routines, events and sequences on the target, each with its original
+//! session settings.
+//!
+//! An object that fails on a missing dependency is retried after the others. An existing object
+//! with the same name is replaced in recreate mode. In other modes it is kept if its definition is
+//! equal, and is an error otherwise.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +25,8 @@ use crate::connector::replaced::{self, Namesake, refuse_namesakes};
 use crate::connector::{DefineWork, Result};
 use crate::faults;
 
-/// Makes the objects of `stage` in `database`. One that is there is replaced under `recreate` only.
+/// Creates the objects of `stage` in `database`. Existing objects are replaced only in recreate
+/// mode.
 pub async fn run(
     at: &mut Target,
     database: &str,
@@ -36,7 +40,7 @@ pub async fn run(
     }
     let there = objects_of(&mut at.session, database, work).await?;
     at.session.run(&format!("USE {}", ident(database))).await?;
-    // Made anew, a sequence would give out again what the other tables have got from it.
+    // A recreated sequence would reissue values that tables outside the job already use.
     let is_kept = |one: &SchemaObject| {
         one.kind == "sequence" && find(one, &there).is_some_and(|found| is_same(found, one))
     };
@@ -73,7 +77,7 @@ pub async fn run(
     }
 }
 
-/// Whether the database in use has tables beside the job's.
+/// Returns whether the current database contains tables outside the job.
 async fn has_others(session: &mut Session, work: &DefineWork) -> Result<bool> {
     let sql = "SELECT table_name FROM information_schema.tables WHERE table_schema = DATABASE() AND table_type \
                NOT IN ('VIEW', 'SEQUENCE')";
@@ -83,7 +87,8 @@ async fn has_others(session: &mut Session, work: &DefineWork) -> Result<bool> {
     Ok(names.any(|name| !own.contains(name.as_str())))
 }
 
-/// Names every object of the target that a job's would take the place of, before anything is made.
+/// Fails with a list of the existing target objects that conflict with the job's objects. Runs
+/// before anything is created.
 pub async fn refuse_others(session: &mut Session, database: &str, work: &DefineWork) -> Result<()> {
     if work.spec.reload.is_some() {
         return Ok(());
@@ -95,7 +100,7 @@ pub async fn refuse_others(session: &mut Session, database: &str, work: &DefineW
     let there = objects_of(session, database, work).await?;
     let is_other =
         |object: &&SchemaObject| find(object, &there).is_some_and(|found| !is_same(found, object));
-    // A value is no definition, and the server sets none back.
+    // Sequence values cannot conflict: they are not definitions, and the server never lowers them.
     let is_made = |one: &&SchemaObject| !one.is_value() && !work.spec.leaves_alone(one);
     let made = work.objects.iter().filter(is_made);
     let others: Vec<&SchemaObject> = made.filter(is_other).collect();
@@ -106,13 +111,13 @@ pub async fn refuse_others(session: &mut Session, database: &str, work: &DefineW
     }
 }
 
-/// How an object of the plan stands at the target.
+/// The state of a planned object on the target.
 enum Stands {
     Absent,
-    /// All that is left is to set what isn't part of its definition.
+    /// The definition exists; only state such as a sequence value remains to be set.
     Made,
     Done,
-    /// Another one, which the job may replace.
+    /// An object with this name exists and is to be replaced.
     Replaced,
 }
 
@@ -123,15 +128,16 @@ fn stands(
     again: bool,
 ) -> Result<Stands> {
     let recreate = work.spec.target_mode == TargetMode::Recreate;
-    // Every sequence has a value, which is set again.
+    // A sequence value always exists and is always set again.
     match find(object, there).filter(|_| !object.is_value()) {
         None => Ok(Stands::Absent),
-        // The first copy has made it, whatever the source has by now.
+        // A reload keeps the object from the initial copy, even if the source has changed it.
         Some(_) if work.spec.reload.is_some() => Ok(Stands::Done),
         Some(_) if work.spec.leaves_alone(object) => Ok(Stands::Done),
         Some(_) if recreate => Ok(Stands::Replaced),
         Some(found) if is_same(found, object) => Ok(Stands::Made),
-        // By an earlier owner of the task; this server prints it in other words.
+        // An earlier attempt created the object, and this server formats its definition
+        // differently.
         Some(_) if again => Ok(Stands::Done),
         Some(_) => Err(replaced::refusal(&[object])),
     }
@@ -149,7 +155,7 @@ async fn objects_of(
     if session.row(&exists).await?.is_none() {
         return Ok(Vec::new());
     }
-    // A server names the database of what isn't in the one in use.
+    // The server qualifies names outside the current database.
     session.run(&format!("USE {}", ident(database))).await?;
     let database = called(session, database).await?;
     Ok(objects::of(session, &database, &work.spec, &[])
@@ -157,7 +163,8 @@ async fn objects_of(
         .objects)
 }
 
-/// Tables, views and sequences share their names.
+/// Finds target objects that have the name of a planned object but a different kind. Tables, views
+/// and sequences share one namespace.
 pub async fn namesakes<'a>(
     session: &mut Session,
     database: &str,
@@ -191,8 +198,8 @@ fn find<'a>(object: &SchemaObject, there: &'a [SchemaObject]) -> Option<&'a Sche
     there.iter().find(is_it)
 }
 
-/// Two definitions that mean the same, but for whose rights they run with: see
-/// [`with_known_definer`].
+/// Returns whether two definitions are equal apart from `DEFINER` and `SQL SECURITY`, which
+/// [`with_known_definer`] may rewrite.
 fn is_same(a: &SchemaObject, b: &SchemaObject) -> bool {
     let bare = |object: &SchemaObject| -> Vec<String> {
         let defining = object.statements.iter().take(made_by(object));
@@ -212,7 +219,8 @@ fn without_rights(sql: &str) -> String {
         .replacen(" SQL SECURITY INVOKER", "", 1)
 }
 
-/// How many of an object's statements define it: a sequence's value is set by another one.
+/// Returns how many leading statements define the object. The remaining statement of a sequence
+/// sets its value.
 fn made_by(object: &SchemaObject) -> usize {
     match object.kind.as_str() {
         "sequence" => 1,
@@ -220,7 +228,7 @@ fn made_by(object: &SchemaObject) -> usize {
     }
 }
 
-/// The settings of a session of ours, which an object's own have replaced.
+/// Restores Sterna's session settings after an object's statements have changed them.
 async fn restore(session: &mut Session) -> Result<()> {
     if !session.is_alive() {
         return Ok(());
@@ -244,7 +252,7 @@ async fn replace(
     make(at, database, object, 0).await
 }
 
-/// Runs an object's statements but for the first `done`.
+/// Runs the statements of an object, skipping the first `done`.
 async fn make(
     at: &mut Target,
     database: &str,
@@ -255,7 +263,7 @@ async fn make(
         let statement = own_name::filled(statement, database);
         let statement = with_known_definer(&mut at.session, &statement).await?;
         match (at.change(&statement).await, definer(&statement)) {
-            // Hosted servers give nobody the right to make objects in the name of others.
+            // Managed services do not grant the privilege to set another account as the definer.
             (Err(failed), Some((_, clause))) if failed.number == LACKS_RIGHT => {
                 at.change(&without_definer(&statement, clause)).await?;
             }
@@ -265,8 +273,9 @@ async fn make(
     Ok(())
 }
 
-/// The statement as it is if its definer exists here; else without it, and then with the rights of
-/// whoever uses the object: ours may be many more than the definer had.
+/// Returns the statement unchanged if its definer exists on the target. Otherwise removes `DEFINER`
+/// and uses `SQL SECURITY INVOKER`, because Sterna's account may have far more privileges than the
+/// original definer.
 async fn with_known_definer(
     session: &mut Session,
     statement: &str,
@@ -287,7 +296,7 @@ async fn with_known_definer(
     );
     let is_known = match session.cell(&sql).await {
         Ok(count) => count.as_deref() != Some("0"),
-        // Not ours to ask: an account of our own name is the one that certainly exists.
+        // Without access to `mysql.user`, only the current account is known to exist.
         Err(failed) if failed.number != 0 => {
             let me = session.cell("SELECT CURRENT_USER()").await?;
             me == Some(format!("{user}@{host}"))
@@ -314,7 +323,7 @@ fn without_definer(statement: &str, clause: std::ops::Range<usize>) -> String {
     if !routines.iter().any(|start| tail.starts_with(start)) {
         return format!("{head}{tail}");
     }
-    // A routine's clause stands after its parameters; the server writes each on a line of its own.
+    // The server prints each routine characteristic on its own line, after the parameters.
     if tail.contains("\n    SQL SECURITY INVOKER\n") {
         format!("{head}{tail}")
     } else {
@@ -322,7 +331,7 @@ fn without_definer(statement: &str, clause: std::ops::Range<usize>) -> String {
     }
 }
 
-/// Adds the clause after a package's name.
+/// Inserts `SQL SECURITY INVOKER` after the name of a package.
 fn package_with_invoker(package: &str) -> String {
     let open = package.find(['`', '"']).unwrap_or(package.len());
     let (_, length) = unquoted(&package.as_bytes()[open..]);
@@ -333,15 +342,16 @@ fn package_with_invoker(package: &str) -> String {
     format!("{name} SQL SECURITY INVOKER{rest}")
 }
 
-/// Adds the clause after a routine's parameter list (and a function's return type).
+/// Inserts `SQL SECURITY INVOKER` after a routine's parameter list and, for a function, its return
+/// type.
 fn with_invoker(routine: &str) -> String {
     let Some(close) = closing(routine) else {
         return routine.to_owned();
     };
     let (head, tail) = routine.split_at(close + 1);
-    // RETURNS, or RETURN of what was made in ORACLE's mode.
+    // Matches RETURNS, and RETURN for functions created in ORACLE mode.
     let returns = tail.trim_start().starts_with("RETURN");
-    // The return type ends its line.
+    // The return type extends to the end of the line.
     let end = if returns {
         tail.find('\n').unwrap_or(tail.len())
     } else {
@@ -354,7 +364,7 @@ fn with_invoker(routine: &str) -> String {
     )
 }
 
-/// Where the parameter list's closing parenthesis is.
+/// Returns the byte offset of the parenthesis that closes the parameter list.
 fn closing(routine: &str) -> Option<usize> {
     let syntax = Syntax {
         backslash_escapes: false,
@@ -404,7 +414,7 @@ mod tests {
             ),
             "CREATE PACKAGE BODY \"p\" SQL SECURITY INVOKER AS PROCEDURE q AS BEGIN NULL; END; END"
         );
-        // As it is kept of a session with ANSI_QUOTES.
+        // The form stored for a session with ANSI_QUOTES.
         assert_eq!(
             bare(
                 "CREATE DEFINER=\"a\"@\"b\" TRIGGER \"t\" BEFORE INSERT ON \"x\" FOR EACH ROW SET @a = 1"

@@ -1,5 +1,5 @@
-//! Columns as information_schema has them. MariaDB and MySQL write defaults
-//! differently; both come out the same.
+//! Reads column definitions from `information_schema` and normalizes the different default value
+//! formats of MySQL and MariaDB.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use super::session::{Session, TextRow};
 use super::types::{self, Kind, RawType};
 use crate::connector::Result;
 
-/// The columns of every table of a database.
+/// Returns the columns of every table in a database, keyed by table name.
 pub async fn columns(
     session: &mut Session,
     database: &str,
@@ -18,7 +18,7 @@ pub async fn columns(
     read_columns(session, &format!("table_schema = {}", text(database))).await
 }
 
-/// The columns of one table as the catalogue has them.
+/// Returns the columns of one table from `information_schema`.
 pub async fn columns_of(session: &mut Session, database: &str, table: &str) -> Result<Vec<Column>> {
     let which = format!(
         "table_schema = {} AND table_name = {}",
@@ -82,8 +82,8 @@ fn column(row: &TextRow, mariadb: bool) -> Column {
     }
 }
 
-/// COLUMN_DEFAULT: MariaDB writes an expression (`'a'`, `NULL`, `current_timestamp()`), MySQL the
-/// bare value, and marks expressions in EXTRA.
+/// Parses `COLUMN_DEFAULT`. MariaDB reports an SQL expression (`'a'`, `NULL`,
+/// `current_timestamp()`). MySQL reports the unquoted value and flags expressions in `EXTRA`.
 fn default_of(text: &str, extra: &str, mariadb: bool, raw: &RawType) -> Option<ColumnDefault> {
     let lower = text.to_ascii_lowercase();
     let is_bare = !mariadb && !extra.contains("default_generated");
@@ -123,7 +123,8 @@ fn default_of(text: &str, extra: &str, mariadb: bool, raw: &RawType) -> Option<C
     })
 }
 
-/// A default of a long text can only be an expression, be it a text like this: `_utf8mb4'x'`.
+/// Parses a default expression, treating a plain string such as `_utf8mb4'x'` as a literal. MySQL
+/// allows only expression defaults on `TEXT` columns.
 pub fn expression_of(text: &str) -> ColumnDefault {
     let quoted = text
         .strip_prefix("_utf8mb4")
@@ -135,7 +136,8 @@ pub fn expression_of(text: &str) -> ColumnDefault {
     }
 }
 
-/// MySQL shows the texts within expressions as `_utf8mb4\'x\'`.
+/// Removes the extra backslashes from an expression in MySQL's catalog, which shows strings as
+/// `_utf8mb4\'x\'`.
 fn unescaped(expression: &str) -> String {
     let mut plain = String::with_capacity(expression.len());
     let mut characters = expression.chars();

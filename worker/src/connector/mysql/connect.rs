@@ -25,14 +25,15 @@ use crate::secret::Password;
 
 /// ER_ACCESS_DENIED_ERROR, which an account with `REQUIRE SSL` also gets without TLS.
 const ACCESS_DENIED: u16 = 1045;
-/// ER_SECURE_TRANSPORT_REQUIRED
+/// ER_SECURE_TRANSPORT_REQUIRED: the server rejects unencrypted connections.
 const INSECURE_TRANSPORT: u16 = 3159;
-/// Responses of `caching_sha2_password`.
+/// The `caching_sha2_password` response that reports successful authentication from the cache.
 const FAST_AUTH_SUCCESS: &[u8] = &[1, 3];
 const PERFORM_FULL_AUTH: &[u8] = &[1, 4];
 /// An SSLRequest consists of the first bytes of a HandshakeResponse.
 const SSL_REQUEST_BYTES: usize = 32;
-/// A row may be as long as all its values together.
+/// The client's packet size limit. It is the protocol maximum, because one packet holds all values
+/// of a row.
 const MAX_ALLOWED_PACKET: u32 = 1 << 30;
 const RELAY_SOCKET: &str = "mysql.sock";
 
@@ -51,7 +52,7 @@ static NEGOTIATED: Mutex<BTreeMap<(String, Mode), bool>> = Mutex::new(BTreeMap::
 pub struct Link {
     pub host: String,
     pub port: u16,
-    /// Replaces host and port.
+    /// A Unix socket path, used instead of host and port.
     pub socket: Option<String>,
     pub user: String,
     pub database: String,
@@ -68,7 +69,7 @@ pub struct Established {
 }
 
 impl Link {
-    /// `user@host:port/database`, for messages.
+    /// Returns `user@host:port/database`, for messages.
     pub fn name(&self) -> String {
         let address = self
             .socket
@@ -301,7 +302,8 @@ impl Link {
                     let (plugin, mut nonce) = (switch.auth_plugin(), switch.plugin_data().to_vec());
                     match plugin {
                         AuthPlugin::MysqlNativePassword | AuthPlugin::CachingSha2Password => {}
-                        // Its 32 bytes are random, and the parser mistakes a trailing zero for a terminator.
+                        // The 32-byte nonce is random, and the parser mistakes a trailing zero for
+                        // a terminator.
                         AuthPlugin::Ed25519 => nonce.resize(32, 0),
                         _ => return Err(unsupported()),
                     }
@@ -319,7 +321,7 @@ impl Link {
     }
 }
 
-/// The server's next packet during authentication.
+/// Returns the server's next packet during authentication, or the error that it contains.
 async fn receive(wire: &mut Wire) -> Result<Vec<u8>> {
     let payload = packet(wire).await?;
     match payload.first() {

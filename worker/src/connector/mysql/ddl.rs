@@ -1,5 +1,5 @@
-//! Text of table definitions: CREATE and ALTER. Where a definition the server wrote is still about
-//! the table's columns (see `definition`), its own lines are used.
+//! Generates `CREATE TABLE` and `ALTER TABLE` statements. The source's native DDL is reused if it
+//! still matches the table's planned columns.
 
 use common::plan::{Plan, TablePlan};
 use common::schema::{Column, ColumnDefault, ForeignKey, Index, ObjectStage, TableSchema};
@@ -9,10 +9,12 @@ use super::own_name::filled;
 use super::quote::{database_of, ident, idents, quoted_text, table_name};
 use super::types::{Kind, kind};
 
-/// Without it a TIMESTAMP without a default changes itself with every UPDATE.
+/// The setting that prevents a `TIMESTAMP` column without a default from implicitly getting
+/// `ON UPDATE CURRENT_TIMESTAMP`.
 pub const EXPLICIT_DEFAULTS: &str = "SET SESSION explicit_defaults_for_timestamp = 1";
 
-/// Options of a table whose own engine isn't InnoDB: of its own ones, only partitions mean the same.
+/// Returns InnoDB table options for a table that uses another storage engine. Only the partitioning
+/// clause is kept from its original options `own`.
 pub fn innodb_options(own: &str, collation: &str, comment: &str) -> String {
     let charset = collation.split('_').next().unwrap_or_default();
     let mut options = "ENGINE=InnoDB".to_owned();
@@ -22,7 +24,7 @@ pub fn innodb_options(own: &str, collation: &str, comment: &str) -> String {
     if !comment.is_empty() {
         options.push_str(&format!(" COMMENT={}", quoted_text(comment)));
     }
-    // Ours ends before the partitions, which are on lines of their own.
+    // The partitioning clause follows the other options on separate lines.
     let partitions = own
         .lines()
         .skip_while(|line| !line.trim_start().starts_with("PARTITION BY"));
@@ -41,7 +43,7 @@ pub fn innodb_options(own: &str, collation: &str, comment: &str) -> String {
     options
 }
 
-/// All statements of a plan on an empty target, in order.
+/// Returns all DDL statements that the plan runs on an empty target, in execution order.
 pub fn all(database: &str, plan: &Plan) -> Vec<String> {
     let made_in = home(database, &plan.tables);
     let staged = |stage: ObjectStage| {
@@ -87,7 +89,8 @@ pub fn all(database: &str, plan: &Plan) -> Vec<String> {
     sql
 }
 
-/// The database a plan's objects are made in: where all its tables go, else the URL's.
+/// Returns the database in which the plan's non-table objects are created: the one that holds all
+/// its tables, or else `default`.
 pub fn home<'a>(default: &'a str, tables: &'a [TablePlan]) -> &'a str {
     let mut names = tables
         .iter()
@@ -100,13 +103,14 @@ pub fn home<'a>(default: &'a str, tables: &'a [TablePlan]) -> &'a str {
     }
 }
 
-/// A database for tables that don't go to the URL's.
+/// Returns the `CREATE DATABASE` statement for tables that are mapped outside the URL's database.
 pub fn create_database(name: &str) -> String {
     format!("CREATE DATABASE IF NOT EXISTS {}", ident(name))
 }
 
-/// What follows ALTER TABLE to add indexes, given as items, and to set the counter: everything in
-/// one pass over the table, but for what the server builds one at a time.
+/// Returns the bodies of the `ALTER TABLE` statements that add the index definitions `items` and
+/// set `AUTO_INCREMENT`. Indexes are built in one pass, except `FULLTEXT` indexes, which the server
+/// builds one at a time.
 pub fn index_changes(table: &TableSchema, items: Vec<String>) -> Vec<String> {
     let (alone, together): (Vec<String>, Vec<String>) = items
         .into_iter()
@@ -119,13 +123,13 @@ pub fn index_changes(table: &TableSchema, items: Vec<String>) -> Vec<String> {
     changes.extend(alone.iter().map(|item| format!("ADD {item}")));
     let auto = table.columns.iter().any(|column| column.auto_increment);
     if let Some(next) = table.auto_increment.filter(|next| auto && *next > 1) {
-        // A value below what the rows need is raised by the server.
+        // The server raises a value that is too low for the existing rows.
         changes.push(format!("AUTO_INCREMENT = {next}"));
     }
     changes
 }
 
-/// A table's foreign keys, each with a name.
+/// Returns a table's foreign keys with their names, generating names for unnamed keys.
 pub fn named_keys(table: &TableSchema) -> Vec<(String, &ForeignKey)> {
     let keys = table.foreign_keys.iter().enumerate();
     let named = keys.map(|(at, key)| match key.name.as_str() {
@@ -138,8 +142,8 @@ pub fn named_keys(table: &TableSchema) -> Vec<(String, &ForeignKey)> {
     named.collect()
 }
 
-/// Whether a definition the server wrote is still about the table's columns: a rule may have
-/// renamed, dropped, added or cast some since.
+/// Returns whether native DDL still matches the table's columns. A transformation rule may have
+/// renamed, dropped, added or cast columns.
 fn is_of(body: &str, table: &TableSchema) -> bool {
     let mut lines = lines(body)
         .into_iter()
@@ -154,7 +158,8 @@ fn is_of(body: &str, table: &TableSchema) -> bool {
     all && lines.next().is_none()
 }
 
-/// CREATE TABLE with the primary key only.
+/// Returns the `CREATE TABLE` statement without foreign keys and secondary indexes, except an index
+/// that `AUTO_INCREMENT` requires.
 pub fn create(database: &str, table: &TableSchema) -> String {
     let name = table_name(database, table);
     let options = match table.native_options.as_str() {
@@ -190,7 +195,7 @@ pub fn create(database: &str, table: &TableSchema) -> String {
     )
 }
 
-/// A column as it stands in CREATE TABLE, or after ADD.
+/// Returns a column definition for `CREATE TABLE` or `ADD COLUMN`.
 pub fn column(column: &Column) -> String {
     let mut sql = format!("{} {}", ident(&column.name), column.native_type);
     if let Some(charset) = &column.charset {
@@ -232,7 +237,8 @@ pub fn column(column: &Column) -> String {
     sql
 }
 
-/// The present time with as many digits as a column has; None = it is no DATETIME or TIMESTAMP.
+/// Returns `CURRENT_TIMESTAMP` with the column's precision, or `None` unless the type is `DATETIME`
+/// or `TIMESTAMP`.
 fn now(native_type: &str) -> Option<String> {
     let lower = native_type.to_ascii_lowercase();
     let word = lower.split(' ').next()?;
@@ -243,7 +249,7 @@ fn now(native_type: &str) -> Option<String> {
     ))
 }
 
-/// What follows DEFAULT.
+/// Returns the SQL that follows `DEFAULT` in a column definition.
 pub fn default(value: &ColumnDefault, native_type: &str) -> String {
     let plain = match value {
         ColumnDefault::CurrentTimestamp { on_update, .. } => {
@@ -257,12 +263,13 @@ pub fn default(value: &ColumnDefault, native_type: &str) -> String {
         ColumnDefault::Bytes(digits) if digits.is_empty() => "''".to_owned(),
         ColumnDefault::Bytes(digits) => format!("0x{digits}"),
         ColumnDefault::Literal(number) if kind(native_type) == Kind::Bit => number.clone(),
-        // Without an introducer: MariaDB 10.11 keeps `_utf8mb4'it's'` of one, and can't read it again.
+        // Omit the character set introducer. With one, MariaDB 10.11 stores `_utf8mb4'it's'` and
+        // cannot parse it again.
         ColumnDefault::Literal(literal) => quoted_text(literal),
     };
     let lower = native_type.to_ascii_lowercase();
     let name = lower.split('(').next().unwrap_or_default();
-    // MySQL takes a default of these as an expression only.
+    // MySQL accepts only expression defaults for these types.
     if ["text", "blob", "json"]
         .iter()
         .any(|long| name.contains(long))
@@ -273,7 +280,7 @@ pub fn default(value: &ColumnDefault, native_type: &str) -> String {
     }
 }
 
-/// An index as it stands in CREATE TABLE, or after ADD.
+/// Returns an index definition for `CREATE TABLE` or `ALTER TABLE … ADD`.
 pub fn index_item(index: &Index) -> String {
     if let Some(native) = &index.native {
         return native.clone();
@@ -295,7 +302,7 @@ pub fn index_item(index: &Index) -> String {
     )
 }
 
-/// A foreign key after ADD, under `name`.
+/// Returns the definition of a foreign key called `name`, for `ALTER TABLE … ADD`.
 pub fn foreign_key_item(database: &str, name: &str, key: &ForeignKey) -> String {
     let references = if key.references_columns.is_empty() {
         String::new()
@@ -313,7 +320,7 @@ pub fn foreign_key_item(database: &str, name: &str, key: &ForeignKey) -> String 
         ident(&key.references_table)
     );
     for (event, rule) in [("DELETE", &key.on_delete), ("UPDATE", &key.on_update)] {
-        // The default; written out, the server would show it.
+        // Omit the default action, which would otherwise appear in SHOW CREATE TABLE.
         if !rule.is_empty() && rule != "NO ACTION" {
             item.push_str(&format!(" ON {event} {rule}"));
         }

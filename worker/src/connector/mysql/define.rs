@@ -1,6 +1,9 @@
-//! Runs create, index, foreign-key and objects tasks. Each looks at what is there and does the rest, so a
-//! second run ends the same. The task's session is registered in the fence first, and sessions of
-//! older epochs are killed: a zombie's DROP can't come late.
+//! Runs the DDL tasks on a target: creating tables, indexes, foreign keys and other objects, and
+//! dropping tables.
+//!
+//! Each task inspects the catalog and does only the remaining work, so it is idempotent. A task
+//! first registers its session in the fence and kills sessions of older epochs, so a stale worker
+//! cannot run a late `DROP`.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +25,7 @@ use crate::connector::recovery::{self, turn};
 use crate::connector::{DefineWork, Error, Occupied, Result, Role};
 use crate::faults;
 
-/// See [`crate::connector::Writable::define`].
+/// Runs one DDL task on the target.
 pub async fn run(host: &Host, work: DefineWork) -> Result<()> {
     for table in &work.tables {
         inspect::refuse_unsupported(&table.target)?;
@@ -32,7 +35,7 @@ pub async fn run(host: &Host, work: DefineWork) -> Result<()> {
         current: work.current.clone(),
         again: false,
     };
-    // `inspect` has told those who may not set it.
+    // Schema inspection has already reported if the user cannot set this variable.
     let _ = at.session.run(ddl::EXPLICIT_DEFAULTS).await;
     let home = ddl::home(host.database.as_str(), &work.tables);
     match &work.kind {
@@ -56,7 +59,7 @@ pub async fn run(host: &Host, work: DefineWork) -> Result<()> {
             drop_dropped(&mut at, &host.database, &table.target, &work.tables).await?;
         }
         TaskKind::Objects => {
-            // A cutover that was given up has made them by another task.
+            // A task of an aborted cutover may have created the objects already.
             let may_be_ours = work.spec.follow == FollowMode::Live;
             at.again = register(&mut at, host, &work).await? || may_be_ours;
             carry::run(&mut at, home, &work, ObjectStage::AfterData).await?;
@@ -77,7 +80,7 @@ async fn create_all(at: &mut Target, host: &Host, work: &DefineWork, home: &str)
         Some(books) => books.knows(&mut at.session, &work.job).await?,
         None => false,
     };
-    // What is there of a job that has begun here may be its own.
+    // If the job has already started on this target, it may have created the existing objects.
     if !is_known {
         carry::refuse_others(&mut at.session, home, work).await?;
     }
@@ -88,7 +91,8 @@ async fn create_all(at: &mut Target, host: &Host, work: &DefineWork, home: &str)
     for name in databases(database, &work.tables) {
         at.change(&ddl::create_database(name)).await?;
     }
-    // A new copy lies in a database that goes, and takes its values from the sequences that stay.
+    // The staging database of a reload is dropped later, so its tables must use the sequences in
+    // the permanent database.
     let home = work.spec.reload.as_ref().map_or(home, |_| database);
     carry::run(at, home, work, ObjectStage::BeforeTables).await?;
     for table in &work.tables {
@@ -98,7 +102,7 @@ async fn create_all(at: &mut Target, host: &Host, work: &DefineWork, home: &str)
     Ok(())
 }
 
-/// Databases beside the URL's that tables go to.
+/// Returns the target databases of `tables` other than the URL's database.
 fn databases<'a>(default: &'a str, tables: &'a [TablePlan]) -> BTreeSet<&'a str> {
     let names = tables
         .iter()
@@ -106,7 +110,8 @@ fn databases<'a>(default: &'a str, tables: &'a [TablePlan]) -> BTreeSet<&'a str>
     names.filter(|name| *name != default).collect()
 }
 
-/// The table a task is about: `tables` holds the whole plan, or just this one.
+/// Returns the plan of the task's table. `work.tables` holds either all planned tables or only that
+/// one.
 fn planned(work: &DefineWork, table: u32) -> Result<&TablePlan> {
     let by_number = work.tables.get(table as usize);
     let alone = work.tables.first().filter(|_| work.tables.len() == 1);
@@ -115,8 +120,9 @@ fn planned(work: &DefineWork, table: u32) -> Result<&TablePlan> {
         .ok_or_else(|| Error::permanent(Code::Internal, format!("the plan has no table with number {table}")))
 }
 
-/// Writes the task's session into the fence. A create task makes fence and ledger if need be; any
-/// other finds them, and a row of its job, or its job is over.
+/// Registers the task's session in the fence. A create task creates the fence and ledger tables if
+/// needed. Other tasks fail if those tables or the job's rows are missing, which means that the job
+/// has ended.
 async fn register(at: &mut Target, host: &Host, work: &DefineWork) -> Result<bool> {
     let creates = matches!(work.kind, TaskKind::Create);
     let books = if creates {
@@ -129,7 +135,7 @@ async fn register(at: &mut Target, host: &Host, work: &DefineWork) -> Result<boo
     recovery::register(&mut at.session, &books, work).await
 }
 
-/// Whether a table is there and holds a row.
+/// Returns whether a table is absent, is empty or contains rows.
 pub async fn occupied(session: &mut Session, database: &str, table: &str) -> Result<Occupied> {
     let exists = format!(
         "SELECT 1 FROM information_schema.tables WHERE table_schema = {} AND table_name = {}",
@@ -146,7 +152,7 @@ pub async fn occupied(session: &mut Session, database: &str, table: &str) -> Res
     })
 }
 
-/// Makes a table, or finds it as it should be.
+/// Creates a table, or validates, truncates or recreates an existing one according to `mode`.
 pub async fn create(
     at: &mut Target,
     database: &str,
@@ -168,7 +174,8 @@ pub async fn create(
         return refuse_other_labels(&mut at.session, database, plan).await;
     }
     match mode {
-        // An empty one with these columns is what an earlier run of this task has made.
+        // An empty table with matching columns is accepted, because an earlier attempt may have
+        // created it.
         TargetMode::RequireEmpty if found == Occupied::HoldsRows => {
             let what = format!("target table {} is not empty", table.name);
             return Err(Error::permanent(Code::TargetNotEmpty, what));
@@ -182,7 +189,9 @@ pub async fn create(
     compare(&mut at.session, database, table).await
 }
 
-/// Rows that hold the numbers of labels mean what the target has made of these: MariaDB cuts blanks off binary ones too.
+/// Fails if the target changed the members of an `ENUM` or `SET` column on creation. Native rows
+/// carry member numbers, so their values would change. MariaDB strips trailing spaces even from
+/// binary members.
 async fn refuse_other_labels(
     session: &mut Session,
     database: &str,
@@ -208,7 +217,8 @@ async fn refuse_other_labels(
     Ok(())
 }
 
-/// What is a table at the source now may have been a view.
+/// Drops the table or view with the given name. A source table may have been a view during an
+/// earlier copy.
 async fn drop_whatever(at: &mut Target, database: &str, table: &str) -> Result<()> {
     let sql = format!(
         "SELECT IF(table_type = 'VIEW', 'VIEW', 'TABLE') FROM information_schema.tables WHERE table_schema = {} AND \
@@ -223,7 +233,7 @@ async fn drop_whatever(at: &mut Target, database: &str, table: &str) -> Result<(
     Ok(())
 }
 
-/// A table that is there must have the planned columns and a transactional engine.
+/// Fails unless an existing table uses InnoDB and has the planned columns.
 async fn compare(session: &mut Session, database: &str, table: &TableSchema) -> Result<()> {
     let sql = format!(
         "SELECT engine FROM information_schema.tables WHERE table_schema = {} AND table_name = {}",
@@ -260,7 +270,7 @@ async fn compare(session: &mut Session, database: &str, table: &TableSchema) -> 
             return differs(format!("column {} has a different character set than planned", column.name));
         }
     }
-    // One that fills itself is nobody's business here.
+    // Extra target columns are allowed if the server can fill them.
     let needed = |found: &&Column| {
         let fills_itself =
             found.default.is_some() || found.auto_increment || found.generated.is_some();
@@ -272,7 +282,7 @@ async fn compare(session: &mut Session, database: &str, table: &TableSchema) -> 
     }
 }
 
-/// Builds what is missing of a table's indexes, all in one pass over it, then its counter.
+/// Builds a table's missing indexes in one pass, then sets its `AUTO_INCREMENT` value.
 pub async fn index(at: &mut Target, database: &str, table: &TableSchema) -> Result<()> {
     let name = table_name(database, table);
     let there = index_names(&mut at.session, database, table).await?;
@@ -283,7 +293,7 @@ pub async fn index(at: &mut Target, database: &str, table: &TableSchema) -> Resu
     };
     let items = table.indexes.iter().filter(missing).map(ddl::index_item);
     let mut counted = table.clone();
-    // Rows that came one by one have moved the counter already.
+    // Inserted rows may already have advanced the counter far enough.
     if next_value(&mut at.session, database, table).await? >= counted.auto_increment {
         counted.auto_increment = None;
     }
@@ -296,7 +306,7 @@ pub async fn index(at: &mut Target, database: &str, table: &TableSchema) -> Resu
     Ok(())
 }
 
-/// Those that the table has.
+/// Returns the names of the table's existing indexes.
 pub async fn index_names(
     session: &mut Session,
     database: &str,
@@ -311,7 +321,7 @@ pub async fn index_names(
     first_cells(session, &sql).await
 }
 
-/// What the server would give next in a table that counts; it may keep 1 to itself.
+/// Returns the table's next `AUTO_INCREMENT` value. The server may report none when the value is 1.
 pub async fn next_value(
     session: &mut Session,
     database: &str,
@@ -327,7 +337,7 @@ pub async fn next_value(
     Ok(next.and_then(|next| next.parse().ok()))
 }
 
-/// A refused definition, with the table it is about.
+/// Prefixes the error of a failed DDL statement with the table name.
 pub fn about(failed: Failed, table: &TableSchema) -> Error {
     let mut error = failed.error;
     let what = &mut error.failure.what;
@@ -335,7 +345,7 @@ pub fn about(failed: Failed, table: &TableSchema) -> Error {
     error
 }
 
-/// Those of the foreign keys that the table has.
+/// Returns the names of the table's existing foreign keys.
 pub async fn key_names(
     session: &mut Session,
     database: &str,
@@ -350,8 +360,8 @@ pub async fn key_names(
     first_cells(session, &sql).await
 }
 
-/// Adds what is missing of a table's foreign keys. The session has foreign_key_checks off: the
-/// rows are the source's, and a parent may be left out of the job.
+/// Adds a table's missing foreign keys. `foreign_key_checks` is off, because the rows come from the
+/// source and a parent table may be excluded from the job.
 pub async fn foreign_keys(at: &mut Target, database: &str, table: &TableSchema) -> Result<()> {
     let items = missing_keys(&mut at.session, database, table).await?;
     if items.is_empty() {
@@ -364,8 +374,9 @@ pub async fn foreign_keys(at: &mut Target, database: &str, table: &TableSchema) 
     faults::point(Fault::ForeignKeysMidway).await
 }
 
-/// The same for a new copy. What it refers to may wait for its own, as when a key has got a wider type: such a key is
-/// made when the job ends.
+/// Adds missing foreign keys to a staging table, skipping those that are incompatible with the
+/// referenced table. That table may await its own reload, for example after a key was widened.
+/// Skipped keys are created when the job completes.
 async fn fitting_keys(at: &mut Target, database: &str, table: &TableSchema) -> Result<()> {
     let name = table_name(database, table);
     for item in missing_keys(&mut at.session, database, table).await? {
@@ -379,7 +390,7 @@ async fn fitting_keys(at: &mut Target, database: &str, table: &TableSchema) -> R
     faults::point(Fault::ForeignKeysMidway).await
 }
 
-/// The parts of an ALTER TABLE that add them.
+/// Returns the `ALTER TABLE` clauses that add a table's missing foreign keys.
 async fn missing_keys(
     session: &mut Session,
     database: &str,
@@ -394,8 +405,9 @@ async fn missing_keys(
     Ok(added.collect())
 }
 
-/// Drops a table that the source has dropped, and with it what refers to it in the job's other tables: the source
-/// has no such key any more. Keys of others are in the way, where the server looks after them.
+/// Drops a target table that was dropped on the source, after removing the foreign keys that
+/// reference it from the job's other tables. Foreign keys from tables outside the job make the drop
+/// fail if the server enforces them.
 async fn drop_dropped(
     at: &mut Target,
     database: &str,

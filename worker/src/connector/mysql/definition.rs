@@ -1,8 +1,8 @@
-//! Reads SHOW CREATE TABLE.
+//! Parses the output of `SHOW CREATE TABLE`.
 //!
-//! Between two MySQL servers the server's own lines are kept: nothing a column can have is lost
-//! that way, known to us or not. Secondary indexes and foreign keys are taken out of them, they
-//! come after the data.
+//! Between MySQL servers, the native DDL is reused so that even column attributes unknown to Sterna
+//! are preserved. Secondary indexes and foreign keys are separated out, because they are created
+//! after the data is loaded.
 
 use common::condition;
 use common::schema::{
@@ -13,8 +13,8 @@ use common::sql::lexer::TokenKind;
 
 use super::quote::{hex, ident, unquoted};
 
-/// Reads SHOW CREATE TABLE into `table`: primary key, indexes, options, and the body of a CREATE
-/// TABLE with the primary key only.
+/// Parses `SHOW CREATE TABLE` into `table`: the primary key, indexes, checks, options, and native
+/// DDL without secondary indexes and foreign keys.
 pub fn read_create(create: &str, table: &mut TableSchema) {
     let mut kept: Vec<String> = Vec::new();
     let mut lines = lines(create).into_iter().skip(1);
@@ -42,7 +42,8 @@ pub fn read_create(create: &str, table: &mut TableSchema) {
     if let Some(auto) = auto.filter(|auto| table.primary_key.first() != Some(&auto.name)) {
         let wanted = format!("({}", ident(&auto.name));
         let key = index_lines.iter().find(|line| line.contains(&wanted));
-        // MyISAM can do without: it may count within the columns before.
+        // MyISAM needs no index that starts with the column: it can count per value of the
+        // preceding key columns.
         kept.push(match key {
             Some(key) => key.clone(),
             None => format!("KEY ({})", ident(&auto.name)),
@@ -52,7 +53,7 @@ pub fn read_create(create: &str, table: &mut TableSchema) {
     find_bytes(&kept, table);
     let body = format!("(\n  {}\n)", kept.join(",\n  "));
     table.checks = condition::checks(&body, Engine::Mysql);
-    // A column of JSON says the same by its type.
+    // The JSON type already implies a `json_valid` check.
     let is_json = |check: &CheckConstraint| {
         let mut columns = table.columns.iter();
         columns.any(|column| {
@@ -64,16 +65,18 @@ pub fn read_create(create: &str, table: &mut TableSchema) {
     table.native_ddl = Some(body);
     let (options, next) = without_auto_increment(&options.join("\n"));
     table.native_options = options;
-    // Of a table that nobody has opened lately, MySQL's catalogue has the last value, not the next.
+    // For a table that was not opened recently, MySQL's catalog shows the last value instead of the
+    // next.
     table.auto_increment = table.auto_increment.max(next);
 }
 
-/// The lines of a definition; a name or a text may hold line breaks of its own.
+/// Splits a definition into lines, ignoring line breaks inside quoted identifiers and strings.
 pub fn lines(definition: &str) -> Vec<&str> {
     Engine::Mysql.syntax().split(definition, "\n")
 }
 
-/// MariaDB's JSON is a LONGTEXT with a check, of which only this definition tells.
+/// Marks MariaDB's JSON columns. They are `LONGTEXT` columns with a `json_valid` check that only
+/// the table definition shows.
 fn find_json(items: &[String], table: &mut TableSchema) {
     for column in &mut table.columns {
         let name = ident(&column.name);
@@ -86,7 +89,8 @@ fn find_json(items: &[String], table: &mut TableSchema) {
     }
 }
 
-/// Defaults of bytes, of which the catalogue has a text that isn't theirs.
+/// Reads the defaults of binary columns from the definition, because `information_schema` does not
+/// report their exact bytes.
 fn find_bytes(items: &[String], table: &mut TableSchema) {
     let is_bytes = |column: &&mut Column| {
         matches!(column.canonical, CanonicalType::Bytes { .. }) && column.default.is_some()
@@ -102,7 +106,8 @@ fn find_bytes(items: &[String], table: &mut TableSchema) {
     }
 }
 
-/// Of `'…'`, `0xff` or `(0xff)`; None = of anything else.
+/// Returns the hexadecimal digits of a literal written as `'…'`, `0xff` or `(0xff)`, or `None` for
+/// any other expression.
 fn digits_of(value: &str) -> Option<String> {
     let value = value.trim_start_matches('(').trim_start_matches("_binary");
     let value = value.trim_start();
@@ -137,9 +142,11 @@ fn is_foreign_key(item: &str) -> bool {
         })
 }
 
-/// The foreign keys in SHOW CREATE TABLE, ordered by name; those that are not copied become notes.
+/// Returns the foreign keys in `SHOW CREATE TABLE`, ordered by name, and adds a note for each key
+/// that is not copied.
 ///
-/// `information_schema` is no alternative: MariaDB hides constraints from accounts with only `SELECT`.
+/// `information_schema` cannot be used, because MariaDB hides constraints from accounts with only
+/// `SELECT`.
 pub fn foreign_keys(
     create: &str,
     database: &str,
@@ -197,19 +204,21 @@ fn foreign_key(item: &str) -> Option<ForeignKey> {
     })
 }
 
-/// The first quoted name of `item` and what follows it.
+/// Returns the first backtick-quoted identifier in `item` and the text after it.
 fn quoted(item: &str) -> Option<(String, &str)> {
     let mut tokens = Engine::Mysql.syntax().tokens(item);
     let name = tokens.find(|token| token.kind == TokenKind::QuotedIdentifier && token.is_closed)?;
     Some((name.value(), &item[name.end()..]))
 }
 
-/// The columns in `(…)`; empty if any part is an expression.
+/// Parses a parenthesized list of key columns. Returns an empty list if any key part is an
+/// expression.
 fn parts(list: &str) -> Vec<IndexColumn> {
     read_parts(list).map(|(parts, _)| parts).unwrap_or_default()
 }
 
-/// The columns in `(…)` and what follows the closing parenthesis; None if a part is an expression.
+/// Parses a parenthesized list of key columns and also returns the text after it. Returns `None` if
+/// any key part is an expression.
 fn read_parts(list: &str) -> Option<(Vec<IndexColumn>, &str)> {
     let mut rest = list.trim_start().strip_prefix('(')?;
     let mut parts = Vec::new();
@@ -238,7 +247,8 @@ fn read_parts(list: &str) -> Option<(Vec<IndexColumn>, &str)> {
     }
 }
 
-/// Reads a `KEY` line; what the columns don't say is kept as it is.
+/// Parses a `KEY` line. The native text is kept if the column list alone does not describe the
+/// index.
 fn index(line: &str) -> Option<Index> {
     let (name, rest) = quoted(line)?;
     let plain = line.starts_with("KEY ") || line.starts_with("UNIQUE KEY ");
@@ -258,7 +268,7 @@ fn index(line: &str) -> Option<Index> {
     })
 }
 
-/// The options, and the next value apart from them.
+/// Splits table options into the remaining options and the `AUTO_INCREMENT` value.
 fn without_auto_increment(options: &str) -> (String, Option<u64>) {
     let key = "AUTO_INCREMENT=";
     let end = options.find(" COMMENT=").unwrap_or(options.len());
@@ -272,14 +282,15 @@ fn without_auto_increment(options: &str) -> (String, Option<u64>) {
     (rest, next)
 }
 
-/// A table's options without the place of its file, which another machine hasn't got; None = they name none.
+/// Removes `TABLESPACE` and `DATA DIRECTORY`, which may not exist on the target, from table
+/// options. Returns `None` if neither is present.
 pub fn without_place(options: &str) -> Option<String> {
     let mut kept = options.to_owned();
     if let Some(after) = options.strip_prefix("/*!50100 TABLESPACE ") {
         let (_, after) = after.split_once("*/")?;
         after.trim_start().clone_into(&mut kept);
     }
-    // It stands behind the comment, which may say anything.
+    // DATA DIRECTORY follows the table comment, which can contain the same words.
     let folder = " DATA DIRECTORY=";
     let clause = Engine::Mysql
         .syntax()

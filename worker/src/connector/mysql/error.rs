@@ -1,53 +1,57 @@
-//! What a server's error code means: its class and Sterna's code. The server's own words are kept;
-//! they name users, hosts and values, never a password.
+//! Maps server and driver errors to a retry class and a Sterna error code. The server's message is
+//! preserved; it can name users, hosts and values, but never a password.
 
 use common::code::{Code, ErrorClass, Failure, ServerCode};
 use mysql_async::{DriverError, Error as Driver, IoError};
 
 use crate::connector::{Error, Role, tls};
 
-/// XA: no such transaction, or (MariaDB) its owner is still connected.
+/// XAER_NOTA: the XA transaction does not exist or, on MariaDB, its session is still connected.
 pub const XAER_NOTA: u16 = 1397;
-/// XA: the transaction was rolled back already, or was empty.
+/// XA_RBROLLBACK: the XA transaction was already rolled back or was empty.
 pub const XA_RBROLLBACK: u16 = 1402;
-/// Of a statement whose words the server doesn't know.
+/// ER_PARSE_ERROR: the server cannot parse the statement.
 pub const SYNTAX_ERROR: u16 = 1064;
 pub const LOCK_WAIT_TIMEOUT: u16 = 1205;
 pub const DUPLICATE_KEY: u16 = 1062;
-/// A value was cut or isn't one of an ENUM's members.
+/// Server error: a value was truncated or is not a member of its `ENUM`.
 pub const DATA_TRUNCATED: u16 = 1265;
-/// A statement that can't be prepared, or not be run in bulk.
+/// Server error: the statement cannot be prepared or executed in bulk.
 pub const NOT_FOR_PREPARED: u16 = 1295;
 pub const NO_SUCH_THREAD: u16 = 1094;
 pub const NO_SUCH_VARIABLE: u16 = 1193;
-/// Among others: a list of sessions or transactions, see `Session::rows_within`.
+/// Server error: a character set conversion failed. It also occurs when listing sessions or
+/// transactions; see `Session::rows_within`.
 pub const CANNOT_CONVERT_STRING: u16 = 3854;
-/// The user lacks a right on the table as a whole.
+/// Server error: the user lacks a table-level privilege.
 pub const TABLE_DENIED: u16 = 1142;
 pub const COLUMN_DENIED: u16 = 1143;
-/// Two labels of an ENUM or SET are one to its collation.
+/// Server error: two members of an `ENUM` or `SET` are equal under the column's collation.
 pub const EQUAL_LABELS: u16 = 1291;
 pub const NO_SUCH_TABLE: u16 = 1146;
-/// A foreign key finds no index, column or unique key to refer to, or a column of another type. MariaDB's RENAME
-/// has the first number for all of it.
+/// Server errors for a foreign key whose referenced index, column or unique key is missing or has
+/// an incompatible type. MariaDB's `RENAME` reports all of these as 1025.
 pub const NOTHING_TO_REFER_TO: [u16; 5] = [1025, 1822, 3734, 3780, 6125];
-/// The same in the words of MariaDB's ALTER TABLE, when it makes the table anew and when it doesn't.
+/// MariaDB's errors for an invalid foreign key in `ALTER TABLE`, with and without a table rebuild.
 pub const KEY_MISFORMED: [u16; 2] = [1005, 1825];
-/// KILL of another user's session.
+/// Server error: the user may not kill another user's session.
 pub const NOT_OWNER: u16 = 1095;
-/// Of an account without a password, for whoever doesn't come by the server's socket.
+/// Server error: access denied for an account that uses Unix socket authentication instead of a
+/// password.
 const NEEDS_SOCKET: u16 = 1698;
-/// A right on the whole server, as to make an object that runs as somebody else.
+/// Server error: a global privilege is missing, such as the one needed to set another account as
+/// definer.
 pub const LACKS_RIGHT: u16 = 1227;
 
-/// CREATE TRIGGER or FUNCTION, where the binary log asks for more.
+/// Server error: creating a trigger or function requires `SUPER` because binary logging is enabled.
 pub const MAY_NOT_LOG: u16 = 1419;
 
-/// Something a definition names isn't there: database, column of a view, table, routine, view's
-/// table, trigger's table, sequence.
+/// Server errors for a definition that refers to a missing database, column, table, routine,
+/// definer or sequence.
 pub const MISSING: [u16; 8] = [1049, 1054, 1109, 1146, 1305, 1356, 1449, 4091];
 
-/// A failed statement: the server's code (0 = it never answered) beside what is reported.
+/// A classified statement error with the server's error number. The number is 0 if the error did
+/// not come from the server.
 #[derive(Clone, Debug)]
 pub struct Failed {
     pub number: u16,
@@ -61,7 +65,7 @@ impl From<Failed> for Error {
 }
 
 impl Failed {
-    /// The answer did not come in time; what became of the statement is unknown.
+    /// Builds a transient timeout error. The outcome of the statement is unknown.
     pub fn late(endpoint: &str, what: &str) -> Failed {
         Failed {
             number: 0,
@@ -73,7 +77,7 @@ impl Failed {
     }
 }
 
-/// Classifies a driver's error about `endpoint` in its `role`.
+/// Classifies a driver error from `endpoint`, which has the given role in the job.
 pub fn classify(error: &Driver, endpoint: &str, role: Role) -> Failed {
     let (number, class, code, words) = match error {
         Driver::Server(server) => {
@@ -97,7 +101,7 @@ pub fn classify(error: &Driver, endpoint: &str, role: Role) -> Failed {
             let (class, code) = of_driver(driver, role);
             (0, class, code, driver.to_string())
         }
-        // Their texts may quote what they were given, and that may hold the password.
+        // These messages may quote the connection settings, including the password.
         Driver::Other(_) | Driver::Url(_) => (
             0,
             ErrorClass::Permanent,
@@ -136,7 +140,7 @@ fn of_driver(driver: &DriverError, role: Role) -> (ErrorClass, Code) {
     }
 }
 
-/// The code of a failure that is nobody's in particular.
+/// Returns the generic error code for a failure on the source or target.
 pub fn failed(role: Role) -> Code {
     match role {
         Role::Source => Code::SourceFailed,
@@ -146,8 +150,8 @@ pub fn failed(role: Role) -> Code {
 
 fn of_number(number: u16, message: &str, role: Role) -> (ErrorClass, Code) {
     use ErrorClass::{Permanent, Transient};
-    // What a target refuses for a moment, as while it is backed up, fails over or is cleared up, is
-    // tried again: patience ends, not the first refusal.
+    // A target can be full or read-only temporarily, during a backup, failover or cleanup. Such
+    // errors are retried up to the retry limit.
     if role == Role::Target && says_full(message) {
         return (Transient, Code::TargetFull);
     }
@@ -155,7 +159,8 @@ fn of_number(number: u16, message: &str, role: Role) -> (ErrorClass, Code) {
         1045 | 1698 | 1820 | 1862 | 3118 | 3955 | 4151 => (Permanent, Code::AccessDenied),
         1044 | 1142 | 1143 | 1227 | 1370 | 1401 | 1419 | 3988 => (Permanent, Code::Privileges),
         1049 => (Permanent, Code::NoSuchDatabase),
-        // Too many connections, shutdown, network, killed, idle too long, not in its cluster yet.
+        // Too many connections, shutdown, network error, killed session, idle timeout, or a cluster
+        // node that is not ready.
         1040
         | 1042
         | 1043
@@ -173,33 +178,34 @@ fn of_number(number: u16, message: &str, role: Role) -> (ErrorClass, Code) {
         | 3168
         | 3169
         | 4031 => (Transient, Code::Unreachable),
-        // Lock waits, deadlocks, interrupted, killed query, statement time, too many transactions,
-        // memory, a row that changed meanwhile, a branch or a commit the server rolled back.
+        // Lock wait timeout, deadlock, interrupted query, statement timeout, too many transactions,
+        // out of memory, concurrent row change, or a rollback by the server.
         1205 | 1213 | 1317 | 1637 | 1969 | 3024 | 3058 | 3572 | 1206 | 1689 | 1037 | 1038
         | 1041 | 1020 | XA_RBROLLBACK | 1613 | 1614 | 1180 | 3101 => (Transient, failed(role)),
-        // LOCAL INFILE was forbidden meanwhile: a new session loads by INSERT.
+        // LOCAL INFILE was disabled during the load. A new session falls back to INSERT.
         1148 | 3948 | 4166 if role == Role::Target => (Transient, failed(role)),
-        // Other options than read_only prevent statements too.
+        // Options other than read_only also cause error 1290.
         1290 if !message.contains("read-only") && !message.contains("read_only") => {
             (Permanent, failed(role))
         }
         1290 | 1792 | 1836 | 1874 if role == Role::Target => (Transient, Code::TargetReadOnly),
         1021 | 1114 | 3675 if role == Role::Target => (Transient, Code::TargetFull),
         1021 => (Transient, failed(role)),
-        // A value that does not fit: where it is only a warning, the writer makes it this error.
+        // A value does not fit its column. The writer uses the same code when the server only
+        // warns.
         1048 | 1264 | 1265 | 1292 | 1300 | 1366 | 1406 | 1411 | 1416 | 1690 | 3140 | 6136
         | 6138
             if role == Role::Target =>
         {
             (Permanent, Code::ValueChanged)
         }
-        // A definition changed under a running statement, or while it was shown: as when another job ends.
+        // Concurrent DDL changed a table definition, for example during another job's cleanup.
         1412 | 1684 => (Transient, failed(role)),
         _ => (Permanent, failed(role)),
     }
 }
 
-/// ENOSPC inside another error's text: of the storage engine, of a write, of a commit.
+/// Returns whether a storage engine, write or commit error message reports a full disk (`ENOSPC`).
 fn says_full(message: &str) -> bool {
     let full = ["No space left", "error 28 ", "errno: 28 ", "Errcode: 28 "];
     full.iter().any(|words| message.contains(words))

@@ -1,15 +1,14 @@
-//! What the server itself says of being written to: equal marks mean that nobody sees other rows of
-//! an InnoDB table than before. They say nothing of tables of other engines, nor of views and triggers.
+//! Detects writes to the source with a server-wide marker. Equal markers prove that no InnoDB rows
+//! changed in between. Other storage engines, views and triggers are not covered.
 //!
-//! Whoever changes a row or a table takes a number when it begins to, in the binary log or not, whatever
-//! the way. So where no transaction is open and the next number is as before, nothing was written. What
-//! the server does by itself for minutes after many rows were written (purge, checkpoints) takes none.
+//! The marker is InnoDB's next transaction ID, provided that no write transaction is open. Every
+//! change allocates an ID, whether or not it is written to the binlog; background purge and
+//! checkpoints do not. If a write transaction is open or the user lacks `PROCESS`, the marker is
+//! the redo log LSN, which background activity also advances.
 //!
-//! Where one is open, or the user may not ask (PROCESS), the end of InnoDB's own log is told. It moves
-//! with every change too, and with all of the other.
-//!
-//! After a crash both may go back, to be used again: the server's start tells that. Rollbacks,
-//! temporary tables and statistics move both, which only costs a second reading.
+//! Both values can be reused after a crash, so the marker includes the server's start time.
+//! Rollbacks, temporary tables and statistics also advance them, which only causes an unnecessary
+//! second read.
 
 use std::time::Duration;
 
@@ -20,10 +19,11 @@ use super::error::Failed;
 use super::session::Session;
 use crate::connector::Result;
 
-/// MySQL renews what it says of its log this often (20 ms, measured), and a little more.
+/// Time to wait for MySQL to refresh its redo log status: the measured 20 ms plus a margin.
 const RENEWED: Duration = Duration::from_millis(30);
 
-/// Transaction numbers have 48 bits. MySQL shows a larger one for a transaction that has not written.
+/// The first value beyond InnoDB's 48-bit transaction IDs. MySQL shows such IDs for transactions
+/// that have not written.
 const FIRST_READER_NUMBER: u64 = 1 << 48;
 
 pub async fn mark(session: &mut Session) -> Result<Option<SourceMark>> {
@@ -40,16 +40,17 @@ pub async fn mark(session: &mut Session) -> Result<Option<SourceMark>> {
     Ok(Some(SourceMark(format!("{stands} since {started}"))))
 }
 
-/// The number that the next transaction gets; None = one that has a number is open, or prepared. The
-/// list comes after the number: whoever is over by then and had a lower one is seen by every reader.
+/// Extracts the next transaction ID from `SHOW ENGINE INNODB STATUS`, or returns `None` if a write
+/// transaction may be open or prepared. The server prints the transaction list after the counter,
+/// so every unlisted transaction with a lower ID has already ended.
 fn next_number(status: &str) -> Option<&str> {
     let (_, rest) = status.split_once("\nTRANSACTIONS\n------------\nTrx id counter ")?;
     let (next, list) = rest.split_once('\n')?;
-    // Of a long list the server leaves out the middle.
+    // The server truncates a long transaction list.
     let is_whole = !list.contains("truncated...") && list.contains("\nFILE I/O\n");
     let is_open = |line: &str| {
         let of = line.strip_prefix("---TRANSACTION ");
-        // MariaDB has one without a number in parentheses.
+        // MariaDB shows a transaction without an ID as an address in parentheses.
         let only_reads = |of: &str| {
             let number = of
                 .split(',')
@@ -63,7 +64,7 @@ fn next_number(status: &str) -> Option<&str> {
     (is_number && is_whole && !list.lines().any(is_open)).then_some(next)
 }
 
-/// The end of InnoDB's own log. Older servers don't say it.
+/// Returns InnoDB's current redo log LSN, or `None` on older servers that do not report it.
 async fn log(session: &mut Session) -> Result<Option<String>> {
     if !session.facts.mariadb {
         sleep(RENEWED).await;
@@ -74,8 +75,8 @@ async fn log(session: &mut Session) -> Result<Option<String>> {
     Ok(row.and_then(|row| row.into_iter().nth(1).flatten()))
 }
 
-/// When the server was started; None = it only reads what another one writes (Aurora). In one
-/// statement, whose parts all mean the same second.
+/// Returns the server's start time, or `None` if it reads storage that another server writes, as an
+/// Aurora reader does. A single statement reads clock and uptime, so the result is stable.
 async fn started(session: &mut Session) -> Result<Option<String>> {
     let status = if session.facts.mariadb {
         "information_schema"
@@ -90,7 +91,7 @@ async fn started(session: &mut Session) -> Result<Option<String>> {
     Ok(row.and_then(|row| row.into_iter().next().flatten()))
 }
 
-/// What a server refuses to tell is unknown; a connection that broke is an error.
+/// Converts a server error into `None`, but propagates connection errors.
 fn answered<T>(asked: std::result::Result<Option<T>, Failed>) -> Result<Option<T>> {
     match asked {
         Err(failed) if failed.number != 0 => Ok(None),

@@ -1,5 +1,8 @@
-//! Where fence, ledger and marks are: in a database named `sterna` where the rights allow, else as
-//! `sterna_fence`, `sterna_ledger` and `sterna_follow` beside the data. What is in them: `recovery::books`.
+//! Finds, creates and drops Sterna's metadata tables on the target: the fence, the ledger and the
+//! CDC checkpoints.
+//!
+//! They are in a database named `sterna` if privileges allow. Otherwise they are `sterna_fence`,
+//! `sterna_ledger` and `sterna_follow` in the target database. `Books` manages their content.
 
 use common::code::Code;
 
@@ -9,16 +12,16 @@ use super::session::Session;
 use crate::connector::Current;
 use crate::connector::recovery::books::Books;
 
-/// Our tables that may be beside the data.
+/// Names of the tables that Sterna may create in a user database.
 pub const BESIDE: [&str; 4] = [
     "sterna_fence",
     "sterna_ledger",
     "sterna_follow",
     "sterna_gate",
 ];
-/// Our database on a target.
+/// Name of Sterna's metadata database on a target.
 const DATABASE: &str = "sterna";
-/// The ledger's column that the first version hadn't.
+/// Definition of the ledger's `snapshot` column, which the first Sterna version did not create.
 const SNAPSHOT: &str = "snapshot LONGTEXT CHARACTER SET utf8mb4 NULL";
 const DUPLICATE_COLUMN: u16 = 1060;
 
@@ -40,9 +43,9 @@ fn beside(database: &str) -> Books {
     }
 }
 
-/// Finds the tables; None = there are none (that this user may see).
+/// Locates the metadata tables. Returns `None` if they do not exist or the user cannot see them.
 pub async fn find(session: &mut Session, database: &str) -> Result<Option<Books>, Failed> {
-    // One database at a time: asked about two, the server looks through all that it has.
+    // Query one database at a time. With two in one condition, the server scans all databases.
     for (place, names, books) in [
         (DATABASE, "'fence', 'ledger'", apart()),
         (
@@ -62,7 +65,7 @@ pub async fn find(session: &mut Session, database: &str) -> Result<Option<Books>
     Ok(None)
 }
 
-/// Finds or creates the tables.
+/// Locates the metadata tables, creating or upgrading them if necessary.
 pub async fn ensure(
     session: &mut Session,
     database: &str,
@@ -112,7 +115,8 @@ async fn create(books: Books, session: &mut Session, current: &Current) -> Resul
     Ok(books)
 }
 
-/// Makes what bookkeeping of an older version lacks.
+/// Adds the checkpoint table and the ledger's `snapshot` column if an older version did not create
+/// them.
 async fn complete(books: &Books, session: &mut Session, current: &Current) -> Result<(), Failed> {
     if !has_follow(session, books).await? {
         check(current).await?;
@@ -130,7 +134,7 @@ async fn complete(books: &Books, session: &mut Session, current: &Current) -> Re
         check(current).await?;
         let add = format!("ALTER TABLE {} ADD COLUMN {SNAPSHOT}", books.ledger);
         match session.run(&add).await {
-            // Another job's create task was faster.
+            // Another job may have added the column concurrently.
             Err(failed) if failed.number != DUPLICATE_COLUMN => return Err(failed),
             _ => {}
         }
@@ -151,9 +155,9 @@ async fn has_follow(session: &mut Session, books: &Books) -> Result<bool, Failed
     Ok(session.row(&sql).await?.is_some())
 }
 
-/// Drops the tables (and our database) if no other job uses them.
+/// Drops the metadata tables and the `sterna` database unless another job uses them.
 pub async fn drop(session: &mut Session, books: &Books) -> Result<(), Failed> {
-    // Whoever waits for the lock holds up all that come after it: the jobs at work would stand still.
+    // Check before locking, because a pending table lock would stall running jobs.
     if !is_empty(session, &books.fence).await.unwrap_or(false) {
         return Ok(());
     }
@@ -163,7 +167,7 @@ pub async fn drop(session: &mut Session, books: &Books) -> Result<(), Failed> {
     }
     let locks: Vec<String> = tables.iter().map(|name| format!("{name} WRITE")).collect();
     let lock = format!("LOCK TABLES {}", locks.join(", "));
-    // Another job has begun just now and holds these tables: then it isn't ours to drop them.
+    // If the lock fails, another job has just started using the tables.
     if session.run(&lock).await.is_err() {
         return Ok(());
     }
@@ -177,14 +181,15 @@ pub async fn drop(session: &mut Session, books: &Books) -> Result<(), Failed> {
         text(DATABASE)
     );
     if session.cell(&count).await?.as_deref() == Some("0") {
-        // Without the right to drop it, an empty database stays: nobody is hurt.
+        // Without the DROP privilege, a harmless empty database remains.
         let drop = format!("DROP DATABASE IF EXISTS {}", ident(DATABASE));
         let _ = session.run(&drop).await;
     }
     Ok(())
 }
 
-/// Drops tables that this session has locked, if no row is in any of them.
+/// Drops the tables if all are empty, and returns whether it did. The session must hold write locks
+/// on them.
 pub async fn drop_if_empty(session: &mut Session, tables: &[&String]) -> Result<bool, Failed> {
     for table in tables {
         if !is_empty(session, table).await? {

@@ -1,7 +1,8 @@
-//! The rows of a range folded by the server itself: `SUM` of both halves of 128 bits of each row's
-//! hash, MD5 in MariaDB, SHA-256 in MySQL, whose newer versions have no MD5. The text that is hashed
-//! gives each cell's length before its bytes, and another letter for NULL, so that two rows have one
-//! text only if they are equal.
+//! Computes order-independent checksums of key ranges on the server.
+//!
+//! Each row is hashed with MD5 on MariaDB and SHA-256 on MySQL, whose newer versions lack MD5. The
+//! two halves of the first 128 bits are summed separately. Values are length-prefixed and NULL has
+//! its own marker, so different rows never have the same hash input.
 
 use common::digest::Digest;
 use common::limits;
@@ -12,7 +13,8 @@ use super::session::{Duty, Host};
 use super::types;
 use crate::connector::{ReadRequest, Result, Role};
 
-/// See [`crate::connector::Connector::fold`].
+/// Returns the row count and checksum of the requested ranges, or `None` if the server cannot hash
+/// every row.
 pub async fn run(host: &Host, request: &ReadRequest) -> Result<Option<Digest>> {
     if request.table.copied_columns().next().is_none() {
         return Ok(None);
@@ -32,7 +34,8 @@ pub async fn run(host: &Host, request: &ReadRequest) -> Result<Option<Digest>> {
     Ok(Some(digest))
 }
 
-/// None: some row was too long for the server to put together, or something isn't a number.
+/// Parses the result of a checksum query. Returns `None` if a row was too long for the server to
+/// concatenate or a value is not numeric.
 fn read(row: &[Option<String>]) -> Option<Digest> {
     let [rows, unhashed, high, low] = row else {
         return None;

@@ -1,5 +1,6 @@
-//! Following this engine as a source: its binary log, read as a replica does. Nothing of ours is
-//! kept at the server.
+//! Change data capture (CDC) from a MySQL or MariaDB source: opens change streams and queries
+//! binlog positions and current source state. Sterna reads the binlog as a replica and stores
+//! nothing on the source for this purpose.
 
 use std::sync::Arc;
 
@@ -91,7 +92,8 @@ pub async fn changes(host: &Host, request: StreamRequest) -> Result<Box<dyn Chan
     Ok(Box::new(stream))
 }
 
-/// A snapshot is known by the place in the log that it was taken at.
+/// Returns whether a transaction is visible in a snapshot, which is identified by its binlog
+/// position.
 pub fn is_in(origin: &Origin, snapshot: &str) -> Result<bool> {
     let first = snapshot.split(' ').next().unwrap_or_default();
     let Some(point) = Point::parse(first) else {
@@ -109,8 +111,8 @@ pub async fn refresh(host: &Host, objects: &mut [SchemaObject]) -> Result<()> {
     super::objects::refresh(&mut session, &host.database, objects).await
 }
 
-/// A server lists no table that the user has no right to, but it says of one with such a right that it isn't there:
-/// rights outlive their table.
+/// Confirms that an unlisted table was dropped and is not merely hidden by missing privileges.
+/// Grants outlive their table, so selecting from a dropped table reports that it does not exist.
 pub async fn confirm_gone(host: &Host, table: &TableRef) -> Result<()> {
     let mut session = host.open(Role::Source, Duty::Read).await?;
     let database = table.schema.as_deref().unwrap_or(&host.database);
@@ -121,7 +123,7 @@ pub async fn confirm_gone(host: &Host, table: &TableRef) -> Result<()> {
         text(&table.name)
     );
     if session.row(&other).await?.is_some() {
-        // A view, or a sequence.
+        // A view or sequence has replaced the table.
         return Ok(());
     }
     let name = format!("{}.{}", ident(database), ident(&table.name));

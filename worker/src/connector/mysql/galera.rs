@@ -1,26 +1,25 @@
-//! Members of a Galera cluster (MariaDB's and Percona's), which to applications are one server: a proxy
-//! may lead each of our sessions to another one.
+//! Support for Galera clusters (MariaDB and Percona), in which a proxy may route each session to a
+//! different node.
 //!
-//! - They take no XA transactions. A partition's is held open until the decision, as where PostgreSQL
-//!   prepares none.
-//! - What another member has committed may not be here yet, be it a row, a fence or the ledger: each
-//!   session waits for it before it reads.
-//! - A transaction goes to the others when it commits, and may be no longer than `wsrep_max_ws_size`. Ours
-//!   go there in parts (measured: 5 MB past a limit of 1 MB).
-//! - A lock keeps off sessions of this member alone. Of rows that two have written the first to commit
-//!   wins, so the fence holds; the gate of a cutover, which writers only read, doesn't (measured).
+//! - XA is not supported. A partition's transaction stays open until the commit decision.
+//! - Commits from other nodes, including fence and ledger updates, arrive asynchronously. Every
+//!   session waits for them before reading.
+//! - Write sets are limited to `wsrep_max_ws_size`. Sterna uses streaming replication (tested with
+//!   5 MB under a 1 MB limit).
+//! - Locks are local to a node. The fence works because the first of two conflicting writes wins.
+//!   The cutover write block, whose row writers only read, was observed not to work across nodes.
 
 use super::error::Failed;
 use super::session::Session;
 use super::variables::global;
 
-/// Bytes of a long transaction that go to the others at a time.
+/// Maximum fragment size for streaming replication of a large transaction, in bytes.
 const PART: u32 = 64 << 20;
 
-/// A part of `wsrep_mode`.
+/// The `wsrep_mode` flag that requires every table to have a primary key.
 const KEYS: &str = "REQUIRED_PRIMARY_KEY";
 
-/// Once in a session that loads.
+/// Enables streaming replication for a load session on a Galera node. Call once per session.
 pub async fn settle(session: &mut Session) -> Result<(), Failed> {
     if !session.facts.galera {
         return Ok(());
@@ -30,7 +29,8 @@ pub async fn settle(session: &mut Session) -> Result<(), Failed> {
          @@GLOBAL.wsrep_max_ws_size DIV 2)"
     );
     match session.run(&parts).await {
-        // Galera 3 sends all of it at once, and commits in the middle of a LOAD DATA (`wsrep_load_data_splitting`).
+        // Galera 3 has no streaming replication, and commits in the middle of LOAD DATA
+        // (`wsrep_load_data_splitting`).
         Err(failed) if failed.number != 0 => {
             session.facts.local_infile = false;
             Ok(())
@@ -39,7 +39,7 @@ pub async fn settle(session: &mut Session) -> Result<(), Failed> {
     }
 }
 
-/// How many members the cluster has now; 1 = nobody writes elsewhere.
+/// Returns the current number of Galera nodes, or 1 for a standalone server.
 pub async fn members(session: &mut Session) -> Result<u32, Failed> {
     if !session.facts.galera {
         return Ok(1);
@@ -51,15 +51,15 @@ pub async fn members(session: &mut Session) -> Result<u32, Failed> {
     Ok(size.and_then(|size| size.parse().ok()).unwrap_or(2))
 }
 
-/// A setting by which the cluster refuses what a job does, and the statement that changes it.
+/// A Galera setting that rejects operations that a job needs, and the statement that changes it.
 pub struct Strict {
     pub found: String,
     pub fix: String,
-    /// It is about tables without a primary key alone.
+    /// Whether the restriction affects only tables without a primary key.
     pub keys: bool,
 }
 
-/// None = nothing is in a job's way.
+/// Returns the Galera setting that would block a job, if any.
 pub async fn strict(session: &mut Session) -> Result<Option<Strict>, Failed> {
     if !session.facts.galera {
         return Ok(None);
@@ -69,7 +69,7 @@ pub async fn strict(session: &mut Session) -> Result<Option<Strict>, Failed> {
         return Ok(Some(Strict {
             found: format!("pxc_strict_mode is {mode}"),
             fix: "SET GLOBAL pxc_strict_mode = PERMISSIVE".to_owned(),
-            // It allows locks, for clusters of which one member is written to.
+            // MASTER mode, meant for single-writer clusters, allows explicit locks.
             keys: mode == "MASTER",
         }));
     }

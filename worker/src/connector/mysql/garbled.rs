@@ -1,8 +1,11 @@
-//! What the catalogue shows wrongly of a column. It speaks utf8mb3, so an emoji in a label or a default is a `?` there
-//! and in SHOW CREATE TABLE; of an expression MySQL shows each byte as a character (measured on MariaDB 10.11, MySQL 9.7).
+//! Recovers `ENUM` and `SET` labels, defaults and expressions that the catalog displays with
+//! corrupted characters.
 //!
-//! ENUM and SET travel, and are compared, by number: a wrong label would change rows where no proof sees it. Only columns
-//! that look garbled cost a question.
+//! The catalog uses utf8mb3, so an emoji appears as `?` there and in `SHOW CREATE TABLE`. MySQL
+//! also shows each byte of an expression as a character (observed on MariaDB 10.11 and MySQL 9.7).
+//!
+//! `ENUM` and `SET` values are copied and compared by number, so verification would not detect a
+//! wrong label. Only columns that look corrupted cause extra queries.
 
 use std::ops::Range;
 
@@ -14,7 +17,8 @@ use super::quote::{ident, quoted_text, unhex, unquoted};
 use super::session::Session;
 use super::{columns, types};
 
-/// Mends the columns of `table`, which is a name as SQL, and returns its SHOW CREATE TABLE mended alike.
+/// Corrects corrupted characters in `columns` and returns the equally corrected `SHOW CREATE TABLE`
+/// text. `table` is a quoted SQL name.
 pub async fn mend(
     session: &mut Session,
     table: &str,
@@ -26,7 +30,7 @@ pub async fn mend(
         let start = |column: &Column| format!("  {} {}", ident(&column.name), column.native_type);
         let shown = start(column);
         mend_labels(session, table, column).await?;
-        // There is none if the table was altered meanwhile.
+        // No line matches if the table was altered concurrently.
         if let Some(line) = lines.iter_mut().find(|line| line.starts_with(&shown)) {
             let mut clauses = line.split_off(shown.len());
             mend_generated(column, &clauses);
@@ -46,13 +50,14 @@ fn is_doubtful(column: &Column) -> bool {
     column.native_type.contains('?') || said.contains('?') || !said.is_ascii()
 }
 
-/// Whether its character set may have what the catalogue's lacks.
+/// Returns whether the column's character set may contain characters that utf8mb3 lacks.
 fn is_wider(column: &Column) -> bool {
     let charset = column.charset.as_deref();
     !matches!(charset, Some("latin1" | "utf8" | "utf8mb3"))
 }
 
-/// Gives an ENUM or SET of `table` the labels that it has. Those that are no texts are written in digits.
+/// Restores the actual labels of an `ENUM` or `SET` column. Labels that are not valid text become
+/// hexadecimal literals.
 pub async fn mend_labels(
     session: &mut Session,
     table: &str,
@@ -66,7 +71,7 @@ pub async fn mend_labels(
         return Ok(());
     }
     let mut found = Box::pin(labels(session, table, column, values, &doubtful)).await?;
-    // From the end, so that the places of the others stay.
+    // Replace from the end so that earlier offsets remain valid.
     found.sort_by_key(|label| std::cmp::Reverse(label.place));
     let literals = literals(&column.native_type);
     for label in found {
@@ -86,16 +91,16 @@ pub async fn mend_labels(
 }
 
 struct Label {
-    /// In its list, from 0.
+    /// The zero-based index in the column's list of labels.
     place: usize,
-    /// None = Unicode doesn't have it.
+    /// The label's text, or `None` if it cannot be converted to Unicode.
     text: Option<String>,
-    /// Its bytes, in hexadecimal.
+    /// The label's bytes in hexadecimal.
     digits: String,
 }
 
 impl Label {
-    /// Whether the catalogue could have `shown` for it.
+    /// Returns whether the catalog could display this label as `shown`.
     fn may_look(&self, shown: &str) -> bool {
         let sure = |text: &str| text.replace(|c: char| c == '?' || !c.is_ascii(), "");
         self.text
@@ -104,7 +109,8 @@ impl Label {
     }
 }
 
-/// The labels at `places` of those that are `shown`, by the cheapest way that this server and user have.
+/// Fetches the actual labels at the indexes `places`, using the cheapest method that the server and
+/// the user's privileges allow.
 async fn labels(
     session: &mut Session,
     table: &str,
@@ -130,7 +136,7 @@ async fn labels(
     }
 }
 
-/// The number of the label at `p.place`.
+/// Returns the SQL expression for the numeric value of the label at index `p.place`.
 fn number(column: &Column) -> &'static str {
     match column.canonical {
         CanonicalType::Set { .. } => "1 << p.place",
@@ -138,7 +144,8 @@ fn number(column: &Column) -> &'static str {
     }
 }
 
-/// A recursive query's columns have the types of its first part, so numbers become labels in it. Not in MySQL 8.0.
+/// Fetches labels with a recursive CTE, which converts numbers to the `ENUM` or `SET` type of its
+/// anchor query. This does not work in MySQL 8.0.
 async fn labels_by_query(
     session: &mut Session,
     table: &str,
@@ -154,7 +161,8 @@ async fn labels_by_query(
     read_labels(session, column, &rows).await
 }
 
-/// The same in a temporary table, which takes a right of its own.
+/// Fetches labels by inserting their numbers into a temporary table. Requires
+/// `CREATE TEMPORARY TABLES`.
 async fn labels_by_table(
     session: &mut Session,
     table: &str,
@@ -178,7 +186,7 @@ async fn labels_by_table(
     found
 }
 
-/// Reads the whole table, whose rows tell of the labels that they use.
+/// Fetches the labels that existing rows use, with a full table scan.
 async fn labels_in_use(
     session: &mut Session,
     table: &str,
@@ -208,7 +216,7 @@ fn as_rows(places: &[usize]) -> String {
     format!("({})", rows.join(" UNION ALL "))
 }
 
-/// `rows` is a query with the columns `place` and `label`.
+/// Reads labels from the query `rows`, which must return the columns `place` and `label`.
 async fn read_labels(
     session: &mut Session,
     column: &Column,
@@ -232,13 +240,13 @@ async fn read_labels(
     Ok(labels.collect())
 }
 
-/// Where the texts of a type stand, with their quotes.
+/// Returns the byte ranges of the string literals in a type definition, including their quotes.
 fn literals(native_type: &str) -> Vec<Range<usize>> {
     let labels = Engine::Mysql.syntax().strings(native_type);
     labels.map(|label| label.start..label.end()).collect()
 }
 
-/// SHOW CREATE TABLE has expressions as they are.
+/// Takes a generated column's expression from `SHOW CREATE TABLE`, which displays it correctly.
 fn mend_generated(column: &mut Column, clauses: &str) {
     let shown = after(clauses, "AS").and_then(|at| inner(&clauses[at]));
     if let (Some(generated), Some(shown)) = (&mut column.generated, shown) {
@@ -266,10 +274,11 @@ async fn mend_default(
         column.default = session.cell(&sql).await?.map(ColumnDefault::Literal);
     } else if is_text && shown.starts_with('\'') {
         let mut value = String::from_utf8_lossy(&unquoted(shown.as_bytes()).0).into_owned();
-        // The default of a TEXT is kept as an expression.
+        // The default of a TEXT column is stored as an expression and needs no repair.
         let is_whole = matches!(column.canonical, CanonicalType::Text { max_chars: None });
         if is_mariadb && !is_whole && value.contains('?') && is_wider(column) {
-            // Of the table itself, a column that takes no NULL has no default in a row that isn't there.
+            // Use a derived table. On the base table, DEFAULT() of a NOT NULL column yields no
+            // value for an unmatched outer join row.
             let sql = format!(
                 "SELECT CONVERT(DEFAULT(t.{0}) USING utf8mb4) FROM (SELECT 1) one LEFT JOIN (SELECT {0} FROM {table} \
                  LIMIT 0) t ON TRUE",
@@ -290,7 +299,7 @@ fn inner(term: &str) -> Option<&str> {
     term.strip_prefix('(')?.strip_suffix(')')
 }
 
-/// Where the term stands that follows a keyword among a column's clauses.
+/// Returns the byte range of the term that follows `keyword` in a column definition.
 fn after(clauses: &str, keyword: &str) -> Option<Range<usize>> {
     let terms = Engine::Mysql.syntax().split_top_level(clauses, &[' ', ',']);
     let is_before = |term: &Range<usize>| clauses[term.clone()] != *keyword;

@@ -1,10 +1,12 @@
-//! Stopping this database's writers. The guards of a table are three triggers for each row; the gate is
-//! a row of a table beside the data, which they lock in share mode: whoever has written keeps it until
-//! its transaction ends, so an update of that row waits for every writer and nobody can write after it,
-//! however old its snapshot is. With a plain SELECT nearly every stop had late writes (measured).
+//! Cutover support: installs, activates and removes the write block.
 //!
-//! No trigger runs for rows that a foreign key changes: the tables above are guarded too. On MariaDB a
-//! prepared XA transaction has let go of the lock and can still be committed: those are waited for.
+//! Each table gets three row-level triggers that read the job's control row in `sterna_gate` with a
+//! shared lock. A writer holds that lock until its transaction ends, so updating the row waits for
+//! all writers, and later writes fail regardless of snapshot age. With a non-locking `SELECT`,
+//! nearly every measured cutover had late writes.
+//!
+//! Foreign key cascades fire no triggers, so parent tables are blocked too. On MariaDB, a prepared
+//! XA transaction releases the lock but can still commit, so Sterna waits for those separately.
 
 mod findings;
 mod numbers;
@@ -35,28 +37,29 @@ use crate::connector::guard::{GUARDS, Gate, Gates};
 use crate::connector::{Error, GuardWork, Guardable, Others, Place, Result, Role, WatchWork};
 use crate::faults;
 
-/// The table of gates, one row a job.
+/// Name of the write block's control table, which has one row per job.
 const GATES: &str = "sterna_gate";
-/// Sessions that make or remove guards at the same time.
+/// Number of sessions that create or drop write-blocking triggers in parallel.
 const SESSIONS: usize = 4;
-/// Between two attempts at a table's lock, for which new readers wait while we do.
+/// Delay between attempts to get a table's metadata lock. New queries on the table queue behind
+/// each attempt.
 const LOCK_PAUSE: Duration = Duration::from_millis(400);
-/// Between two attempts at the gate's.
+/// Delay between attempts to lock the write block's control row.
 const GATE_PAUSE: Duration = Duration::from_millis(50);
-/// How long prepared transactions may take to be ended.
+/// Maximum time to wait for prepared XA transactions to commit or roll back.
 const PREPARED_WAIT: Duration = Duration::from_secs(3);
 
 const DEADLOCK: u16 = 1213;
-/// How a gate stands, as guards read it.
+/// The control row state in which the write-blocking triggers allow writes.
 const OPEN: u8 = 0;
 const CLOSED: u8 = 1;
 
 const TRIGGER_EXISTS: u16 = 1359;
 const NO_SUCH_TRIGGER: u16 = 1360;
-/// What a trigger is made for: its event.
+/// The DML events that each need a write-blocking trigger.
 const EVENTS: [&str; 3] = ["INSERT", "UPDATE", "DELETE"];
 
-/// Database and table.
+/// A (database, table) pair.
 type Name = (String, String);
 
 async fn open(host: &Host, work: &GuardWork) -> Result<Session> {
@@ -65,14 +68,14 @@ async fn open(host: &Host, work: &GuardWork) -> Result<Session> {
         End::Source | End::Both => Role::Source,
     };
     let mut session = host.open(role, Duty::Define).await?;
-    // Whole seconds are the shortest that there are.
+    // One second is the shortest timeout available.
     session
         .run("SET SESSION lock_wait_timeout = 1, innodb_lock_wait_timeout = 1")
         .await?;
     Ok(session)
 }
 
-/// The table of gates, as SQL.
+/// Returns the quoted, qualified name of the write block's control table.
 fn gates(host: &Host) -> String {
     format!("{}.{}", ident(&host.database), ident(GATES))
 }
@@ -81,17 +84,19 @@ fn waited(failed: &Failed) -> bool {
     [LOCK_WAIT_TIMEOUT, DEADLOCK].contains(&failed.number)
 }
 
-/// A guard that stands.
+/// An installed write-blocking trigger.
 struct Guard {
-    /// As SQL.
+    /// The quoted, qualified trigger name.
     name: String,
     table: Name,
     event: String,
 }
 
-/// Every guard of this job's gate here. On one server both ends may have some: a guard names its gate.
-/// MariaDB reads the triggers of every table there is unless this very column says where: `tables` = only in
-/// their databases.
+/// Lists the job's write-blocking triggers for this endpoint. Source and target may share a server,
+/// so triggers are matched by the control table that they read.
+///
+/// If `tables` is given, only their databases are searched. Without a filter on
+/// `event_object_schema`, MariaDB reads the triggers of every table.
 async fn guards(
     session: &mut Session,
     host: &Host,
@@ -130,7 +135,7 @@ async fn guards(
     Ok(rows.into_iter().filter_map(guard).collect())
 }
 
-/// The statements that make the guards which are missing.
+/// Returns the `CREATE TRIGGER` statements for the missing write-blocking triggers.
 fn missing(host: &Host, work: &GuardWork, tables: &Guarded, there: &[Guard]) -> Vec<String> {
     let number = |guard: &Guard| -> Option<usize> {
         let digits = guard.name.trim_end_matches('`').rsplit('_').next()?;
@@ -154,7 +159,8 @@ fn missing(host: &Host, work: &GuardWork, tables: &Guarded, there: &[Guard]) -> 
     make
 }
 
-/// Runs statements that lock a table each, in as many rounds as it takes.
+/// Runs statements that each lock one table, retrying those that hit a lock timeout. Fails if none
+/// succeeds within the time limit.
 async fn patiently(host: &Host, work: &GuardWork, doing: &str, all: Vec<String>) -> Result<()> {
     let patience = Duration::from_millis(limits::GUARDS_PATIENCE_MS);
     let mut deadline = Instant::now() + patience;
@@ -181,7 +187,7 @@ async fn patiently(host: &Host, work: &GuardWork, doing: &str, all: Vec<String>)
     Ok(())
 }
 
-/// Returns the statements whose tables others had.
+/// Runs each statement once and returns those that failed on a lock conflict.
 async fn attempt(host: &Host, work: &GuardWork, some: &[String]) -> Result<Vec<String>> {
     let mut session = open(host, work).await?;
     let mut again = Vec::new();
@@ -189,7 +195,7 @@ async fn attempt(host: &Host, work: &GuardWork, some: &[String]) -> Result<Vec<S
         work.current.still_ours().await?;
         match session.run_within(sql, limits::TRANSFER_DEADLINE_MS).await {
             Err(failed) if waited(&failed) => again.push(sql.clone()),
-            // The table was dropped, or another worker was faster.
+            // The table was dropped, or another worker has already run the statement.
             Err(failed)
                 if [NO_SUCH_TABLE, TRIGGER_EXISTS, NO_SUCH_TRIGGER].contains(&failed.number) => {}
             Err(failed) => return Err(findings::with_right(failed)),
@@ -199,7 +205,8 @@ async fn attempt(host: &Host, work: &GuardWork, some: &[String]) -> Result<Vec<S
     Ok(again)
 }
 
-/// Makes the gate where there is none; whether it stands as it is to, by an earlier turn perhaps.
+/// Creates the control table and the job's row if missing. Returns whether the row has the state
+/// `closed` and a fencing token no newer than the caller's.
 async fn stand(session: &mut Session, host: &Host, work: &GuardWork, closed: u8) -> Result<bool> {
     let gates = gates(host);
     work.current.still_ours().await?;
@@ -231,7 +238,8 @@ async fn stand(session: &mut Session, host: &Host, work: &GuardWork, closed: u8)
 async fn arm(host: &Host, work: &GuardWork, closed: bool) -> Result<()> {
     let mut session = open(host, work).await?;
     let state = if closed { CLOSED } else { OPEN };
-    // Moving it waits for writers, and new ones for that: not where it is as it shall be.
+    // Skip the update if the state is already correct. It would wait for current writers and stall
+    // new ones.
     if !stand(&mut session, host, work, state).await? {
         move_to(&mut session, host, work, state).await?;
     }
@@ -251,15 +259,16 @@ async fn arm(host: &Host, work: &GuardWork, closed: bool) -> Result<()> {
         }
     }
     if closed {
-        // Where guards stood, whoever had written before they were closed has ended by now; where they
-        // are new, making them waited for everybody.
+        // Ordinary writers have ended: updating the control row or creating the triggers waited for
+        // them.
         prepared_have_ended(&mut session, work).await
     } else {
         Ok(())
     }
 }
 
-/// Moves the gate; waits for everybody who has written since the last time.
+/// Sets the state of the control row, waiting for open write transactions to end. Fails if the row
+/// has a newer fencing token.
 async fn move_to(session: &mut Session, host: &Host, work: &GuardWork, closed: u8) -> Result<()> {
     let deadline = Instant::now() + Duration::from_millis(limits::GATE_WAIT_MS);
     let (gates, job, turn) = (gates(host), &work.job, work.turn);
@@ -309,7 +318,7 @@ async fn close(host: &Host, work: &GuardWork) -> Result<()> {
     prepared_have_ended(&mut session, work).await
 }
 
-/// Has the guards refuse.
+/// Makes the installed triggers reject writes, and flushes that state to disk.
 async fn shut(session: &mut Session, host: &Host, work: &GuardWork) -> Result<()> {
     if !stands(session, host, work).await? {
         return Err(work.unguarded());
@@ -319,7 +328,8 @@ async fn shut(session: &mut Session, host: &Host, work: &GuardWork) -> Result<()
     flush(session).await
 }
 
-/// A gate that was moved stands so after a crash of the machine too.
+/// Flushes the redo log unless commits already do, so that the write block state survives a host
+/// crash.
 async fn flush(session: &mut Session) -> Result<()> {
     let flushed = "SELECT @@GLOBAL.innodb_flush_log_at_trx_commit";
     if session.cell(flushed).await?.as_deref() == Some("1") {
@@ -328,17 +338,17 @@ async fn flush(session: &mut Session) -> Result<()> {
     flush_all(session).await
 }
 
-/// Has everything that InnoDB did last through a crash, as far as the user may ask for that: `findings` says what a
-/// crash may undo.
+/// Flushes InnoDB's redo log if the user has the privilege. The cutover checks warn about state
+/// that a crash could otherwise lose.
 async fn flush_all(session: &mut Session) -> Result<()> {
     match session.run("FLUSH NO_WRITE_TO_BINLOG ENGINE LOGS").await {
-        // The crash may have been just now.
+        // A connection error may mean that the server has just crashed.
         Err(failed) if failed.error.class == ErrorClass::Transient => Err(failed.into()),
         _ => Ok(()),
     }
 }
 
-/// Whether the job has a gate here.
+/// Returns whether the job has a write block control row in this database.
 async fn stands(session: &mut Session, host: &Host, work: &GuardWork) -> Result<bool> {
     let sql = format!("SELECT 1 FROM {} WHERE job = '{}'", gates(host), work.job);
     match session.row(&sql).await {
@@ -347,8 +357,8 @@ async fn stands(session: &mut Session, host: &Host, work: &GuardWork) -> Result<
     }
 }
 
-/// Those that were prepared when the gate had closed: on MariaDB they don't hold it, and nowhere what others do
-/// to stop writers.
+/// Waits for the XA transactions that were already prepared when writes were blocked. They can
+/// still commit, except with trigger-based blocking on MySQL, where they hold the control row lock.
 async fn prepared_have_ended(session: &mut Session, work: &GuardWork) -> Result<()> {
     if !session.facts.mariadb && work.stop.is_triggers() {
         return Ok(());
@@ -381,7 +391,7 @@ async fn reopen(session: &mut Session, host: &Host, work: &GuardWork) -> Result<
 async fn disarm(host: &Host, work: &GuardWork) -> Result<()> {
     let mut session = open(host, work).await?;
     reopen(&mut session, host, work).await?;
-    // A guard without its gate would refuse every row: the guards go first.
+    // Drop the triggers first. Without the control table, they would fail every write.
     let there = guards(&mut session, host, work, None).await?;
     let drops = there.iter();
     let drops = drops.map(|guard| format!("DROP TRIGGER IF EXISTS {}", guard.name));
@@ -392,7 +402,8 @@ async fn disarm(host: &Host, work: &GuardWork) -> Result<()> {
         let forget = format!("DELETE FROM {gates} WHERE job = '{}'", work.job);
         session.run(&forget).await?;
     }
-    // One that is empty is dropped whoever emptied it: a worker may have died before it could.
+    // Drop an empty control table even if another worker emptied it, since that worker may have
+    // crashed.
     let left = format!("SELECT COUNT(*) FROM {gates}");
     let left = match session.cell(&left).await {
         Err(failed) if failed.number == NO_SUCH_TABLE => None,
@@ -401,7 +412,7 @@ async fn disarm(host: &Host, work: &GuardWork) -> Result<()> {
     if left.as_deref() != Some("0") {
         return Ok(());
     }
-    // Another job's guards may be about to come.
+    // Lock the table, because another job may be installing its write block.
     session.run(&format!("LOCK TABLES {gates} WRITE")).await?;
     let dropped = fence::drop_if_empty(&mut session, &[&gates]).await;
     session.run("UNLOCK TABLES").await?;
@@ -409,8 +420,8 @@ async fn disarm(host: &Host, work: &GuardWork) -> Result<()> {
     Ok(())
 }
 
-/// The statements that remove the guards of a table which is about to go to another database, where
-/// triggers can't follow.
+/// Returns the statements that drop a table's write-blocking triggers. A table with triggers cannot
+/// be renamed into another database.
 pub async fn unguarding(session: &mut Session, database: &str, table: &str) -> Result<Vec<String>> {
     let sql = format!(
         "SELECT trigger_name FROM information_schema.triggers WHERE event_object_schema = {} AND \
@@ -428,7 +439,8 @@ pub async fn unguarding(session: &mut Session, database: &str, table: &str) -> R
     Ok(names.map(drop).collect())
 }
 
-/// Selects from the gate table directly: `information_schema` hides tables without saying so.
+/// Lists the write blocks of all jobs in this database. Reads the control table directly, because
+/// `information_schema` silently hides tables.
 async fn list_gates(host: &Host, role: Role) -> Result<Gates> {
     let mut session = host.open(role, Duty::Read).await?;
     let sql = format!("SELECT job, closed = {OPEN} FROM {}", gates(host));
@@ -452,7 +464,7 @@ async fn list_gates(host: &Host, role: Role) -> Result<Gates> {
         let mut triggers = session
             .rows_within(&sql, limits::CATALOG_DEADLINE_MS)
             .await?;
-        // Both ends of a job may be on this server.
+        // The job's source and target may both be on this server.
         triggers.retain(|trigger| cell(trigger, 2).contains(&gates(host)));
         let tables = triggers.iter().map(|trigger| TableRef {
             schema: Some(cell(trigger, 0)),

@@ -1,4 +1,4 @@
-//! How busy a server is, by its status variables.
+//! Measures server load, replica lag and the activity of other clients for throttling.
 
 use async_trait::async_trait;
 use common::code::Code;
@@ -12,7 +12,7 @@ use crate::connector::gauge::{Gauge, LOCK_WAIT, is_query, level};
 use crate::connector::identity::lock_name;
 use crate::connector::{Error, Result, Role, own};
 
-/// The column of a replica's lag, as older and newer servers call it.
+/// The new and old names of the replica lag column.
 const SECONDS_BEHIND: [&str; 2] = ["Seconds_Behind_Source", "Seconds_Behind_Master"];
 
 pub struct Watcher {
@@ -21,18 +21,19 @@ pub struct Watcher {
     counted: Counted,
 }
 
-/// Statements up to now.
+/// Running totals of executed statements, split between Sterna and other clients.
 #[derive(Default)]
 struct Counted {
     all: u64,
     ours: u64,
-    /// May be a few below 0 for a moment: ours are known before the server counts them.
+    /// Statements by other clients. It can briefly be negative, because Sterna counts its own
+    /// statements before the server does.
     others: i64,
 }
 
 impl Counted {
     fn add(&mut self, all: u64, ours: u64) -> u64 {
-        // Where the server began to count anew (FLUSH GLOBAL STATUS), the time since the last look tells nothing.
+        // Ignore an interval in which the server's counter was reset (FLUSH GLOBAL STATUS).
         if self.all > 0 && all >= self.all {
             self.others += (all - self.all) as i64 - (ours - self.ours) as i64;
         }
@@ -159,7 +160,7 @@ mod tests {
     fn others_are_seen_also_after_the_server_began_to_count_anew() {
         let mut counted = Counted::default();
         assert_eq!(counted.add(5_000, 900), 0);
-        // One of ours is under way.
+        // One of Sterna's statements is still in flight.
         assert_eq!(counted.add(5_099, 1_000), 0);
         assert_eq!(counted.add(5_400, 1_100), 200);
         assert_eq!(counted.add(20, 1_200), 200);

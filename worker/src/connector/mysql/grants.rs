@@ -1,7 +1,8 @@
-//! An account's privileges, and queries that need one.
+//! Parses an account's privileges and handles queries that require a privilege.
 //!
-//! `information_schema` silently omits what an account may not see. Where no statement fails without
-//! the privilege, `SHOW GRANTS` is the only way to tell an empty list from a hidden one.
+//! `information_schema` silently omits objects that an account may not see. If no statement fails
+//! without the privilege, `SHOW GRANTS` is the only way to distinguish an empty list from a hidden
+//! one.
 
 use common::code::Code;
 
@@ -31,7 +32,8 @@ pub async fn probed<T>(
     }
 }
 
-/// `subject` is hidden without `privilege`, which is written as in `PROCESS ON *.*`.
+/// Builds the result for a `subject` that is hidden without `privilege`, which is written as in
+/// `PROCESS ON *.*`.
 pub async fn needs(session: &mut Session, subject: &str, privilege: &str) -> Result<Unknown> {
     let grantee = grantee(session).await?;
     Ok(Unknown::new(
@@ -51,7 +53,8 @@ pub struct Grants {
 
 struct Grant {
     privileges: Vec<String>,
-    /// `*.*`, or a quoted database with `.*` or a quoted table; in lower case.
+    /// The lower-case object of the grant: `*.*`, or a quoted database followed by `.*` or a quoted
+    /// table.
     scope: String,
 }
 
@@ -77,7 +80,7 @@ fn scopes<'a>(grants: &'a [Grant], privilege: &'a str) -> impl Iterator<Item = &
 }
 
 impl Grants {
-    /// The privileges of the session, including those of its active roles.
+    /// Reads the privileges of the session, including those of its active roles.
     pub async fn current(session: &mut Session) -> Result<Grants> {
         let rows = session.rows("SHOW GRANTS").await?;
         let lines = Vec::from_iter(rows.into_iter().flatten().flatten());
@@ -100,7 +103,7 @@ impl Grants {
         }
     }
 
-    /// Whether the privilege is held on every database.
+    /// Returns whether the privilege is held on every database.
     pub fn on_server(&self, privilege: &str) -> bool {
         // Managed services revoke privileges on the system databases, which hold no user objects.
         let is_system = |scope: &str| ["`mysql`.*", "`sys`.*"].contains(&scope);
@@ -108,7 +111,7 @@ impl Grants {
             && scopes(&self.revoked, privilege).all(is_system)
     }
 
-    /// Whether the privilege is held on all of `database`.
+    /// Returns whether the privilege is held on all of `database`.
     pub fn on_database(&self, privilege: &str, database: &str) -> bool {
         let whole = format!("{}.*", ident(database)).to_lowercase();
         // MySQL lists a role's wildcard grant as the user's own, but does not apply it (9.7).
@@ -122,15 +125,15 @@ impl Grants {
             && !scopes(&self.revoked, privilege).any(|scope| scope == whole)
     }
 
-    /// Whether the privilege is held on one table or view.
+    /// Returns whether the privilege is held on one table or view.
     pub fn on_table(&self, privilege: &str, database: &str, table: &str) -> bool {
         let name = format!("{}.{}", ident(database), ident(table)).to_lowercase();
         self.on_database(privilege, database)
             || scopes(&self.granted, privilege).any(|scope| scope == name)
     }
 
-    /// Whether the privilege might be held anywhere in `database`, also through a role. Only for early
-    /// checks of statements that fail by themselves without it.
+    /// Returns whether the privilege might be held anywhere in `database`, possibly through a role.
+    /// Use only for early checks of statements that would fail anyway without it.
     pub fn might_allow(&self, privilege: &str, database: &str) -> bool {
         let prefix = format!("{}.", ident(database)).to_lowercase();
         self.has_roles
@@ -138,17 +141,17 @@ impl Grants {
             || scopes(&self.granted, privilege).any(|scope| scope.starts_with(&prefix))
     }
 
-    /// As [`Grants::might_allow`], for a global privilege.
+    /// Returns whether a global privilege might be held, possibly through a role.
     pub fn might_allow_globally(&self, privilege: &str) -> bool {
         self.has_roles || self.on_server(privilege)
     }
 }
 
-/// As LIKE does it: grants may be of all databases with such a name.
+/// Matches `name` against a `LIKE` pattern, as used for database names in grants.
 fn fits(pattern: &str, name: &str) -> bool {
     let (mut signs, mut letters) = (pattern.chars(), name.chars());
     match (signs.next(), letters.next()) {
-        // What follows stands for itself; MariaDB shows two of them.
+        // A backslash escapes the next character. MariaDB displays it doubled.
         (Some('\\'), letter) => {
             let mut signs = signs.as_str().trim_start_matches('\\').chars();
             letter.is_some() && signs.next() == letter && fits(signs.as_str(), letters.as_str())
@@ -181,7 +184,7 @@ mod tests {
             ("GRANT ALL PRIVILEGES ON `%shop_`.* TO `u`@`%`", false),
             ("GRANT ALL PRIVILEGES ON `m_\\_shop`.* TO `u`@`%`", true),
             ("GRANT ALL PRIVILEGES ON `m\\__shop`.* TO `u`@`%`", false),
-            // As a fresh MariaDB has it for everybody.
+            // A default grant in a new MariaDB installation.
             ("GRANT TRIGGER ON `test\\\\_%`.* TO PUBLIC", false),
             ("GRANT TRIGGER ON `my_shop`.`one` TO `u`@`%`", false),
             ("REVOKE SELECT, TRIGGER ON `my_shop`.* FROM `u`@`%`", false),

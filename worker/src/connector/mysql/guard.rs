@@ -1,31 +1,32 @@
-//! Values a server would change without a warning: cells in canonical form are looked at before
-//! they are sent. Native cells are the server's own texts and need no look.
+//! Rejects values that the server would change without a warning. Canonical values are checked
+//! before they are sent. Native values come from the same engine and need no check.
 
 use common::schema::{CanonicalType, Column};
 
 use super::types::{Kind, kind};
 
-/// What a column takes as it is.
+/// The check that a value must pass to be stored unchanged in a column.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Guard {
-    /// The server warns of everything it changes.
+    /// No check is needed, because the server warns about every change.
     None,
-    /// `1.5` is rounded.
+    /// Requires an integer, because the server silently rounds `1.5`.
     Integer,
-    /// CHAR loses blanks at the end.
+    /// Rejects trailing spaces, which `CHAR` removes.
     Char,
-    /// Members are found by the collation, numbers are taken for positions.
+    /// Requires an exact label, because the server matches labels by collation and treats numbers
+    /// as indexes.
     Enum(Vec<String>),
     Set(Vec<String>),
-    /// Two digits become four.
+    /// Requires four digits, because the server expands two-digit years.
     Year,
     Date,
-    /// Digits of a second beyond these are rounded.
+    /// Allows at most this many fractional second digits, because the server rounds the rest.
     Time(usize),
     DateTime(usize),
 }
 
-/// The guard of a column of this server.
+/// Returns the value check for a target column.
 pub fn of(column: &Column) -> Guard {
     let lower = column.native_type.trim().to_ascii_lowercase();
     let fraction = || {
@@ -50,7 +51,8 @@ pub fn of(column: &Column) -> Guard {
 }
 
 impl Guard {
-    /// Why the server would change `cell`; None = it doesn't, or warns.
+    /// Returns the reason why the server would silently change `cell`, or `None` if the value is
+    /// safe or would cause a warning.
     pub fn objection(&self, cell: &[u8]) -> Option<&'static str> {
         let (fits, why) = match self {
             Guard::None => return None,
@@ -98,7 +100,8 @@ fn is_date(cell: &[u8]) -> bool {
     cell.len() == 10 && parts.len() == 3 && parts[0].len() == 4 && parts.iter().all(|p| digits(p))
 }
 
-/// `[-]H…:MM:SS[.f]` with at most `fraction` digits that count.
+/// Returns whether the cell has the form `[-]H…:MM:SS[.f]` with at most `fraction` significant
+/// fractional digits.
 fn is_time(cell: &[u8], fraction: usize) -> bool {
     let cell = cell.strip_prefix(b"-").unwrap_or(cell);
     let (clock, rest) = match cell.iter().position(|b| *b == b'.') {

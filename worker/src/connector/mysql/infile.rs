@@ -1,8 +1,8 @@
-//! A row batch as the file of a LOAD DATA LOCAL: escaped lazily, piece by piece, so that a cell of
-//! 64 MiB is never copied whole.
+//! Encodes a row batch as input for `LOAD DATA LOCAL`. Chunks are escaped lazily, so even a 64 MiB
+//! value is never copied whole.
 //!
-//! Cells end with TAB, rows with LF; NUL, TAB, LF and backslash inside a cell are escaped, which
-//! together with `CHARACTER SET binary` carries every byte (measured). NULL is `\N`.
+//! Fields end with TAB and rows with LF. NUL, TAB, LF and backslash are escaped, which together
+//! with `CHARACTER SET binary` preserves every byte. NULL is `\N`.
 
 use std::sync::Arc;
 
@@ -13,14 +13,14 @@ use mysql_async::InfileData;
 
 use crate::connector::scan;
 
-/// Size of one piece: also the driver's packet, which it copies twice.
+/// Size of one chunk. Each chunk becomes one packet, which the driver copies twice.
 const SLICE_BYTES: usize = 256 << 10;
 
-/// What follows the table's name in every LOAD DATA of ours.
+/// The format clauses that follow the table name in every `LOAD DATA` statement.
 pub const FORMAT: &str = "CHARACTER SET binary FIELDS TERMINATED BY '\\t' ENCLOSED BY '' \
                           ESCAPED BY '\\\\' LINES TERMINATED BY '\\n' STARTING BY ''";
 
-/// The batch as a stream of pieces.
+/// Returns the batch as a stream of encoded chunks.
 pub fn stream(batch: Arc<RowBatch>) -> InfileData {
     futures::stream::iter(Slices::new(batch).map(Ok)).boxed()
 }
@@ -29,9 +29,9 @@ struct Slices {
     batch: Arc<RowBatch>,
     /// The cell being written.
     cursor: CellCursor,
-    /// Its column.
+    /// The column index of the current cell.
     column: usize,
-    /// Bytes of it that are written.
+    /// The number of bytes of the current cell that are already written.
     within: usize,
 }
 
@@ -81,7 +81,8 @@ impl Iterator for Slices {
     }
 }
 
-/// Appends `cell`, escaped, until it ends or `out` holds `until` bytes; returns the bytes taken.
+/// Appends escaped bytes of `cell` until it ends or `out` holds `until` bytes. Returns the number
+/// of input bytes consumed.
 fn escape(cell: &[u8], until: usize, out: &mut Vec<u8>) -> usize {
     let mut taken = 0;
     while taken < cell.len() && out.len() < until {

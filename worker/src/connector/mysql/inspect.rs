@@ -1,8 +1,8 @@
-//! Reads a server's catalogue into [`TableSchema`]s, and what else a plan needs to know of it.
+//! Reads table definitions and the server properties needed for planning.
 //!
-//! A column of a type that isn't known gets the canonical type `Any`, which MySQL has no other
-//! use for: the catalogue lists tables a job may well exclude, so only a chosen one is refused
-//! (by [`refuse_unsupported`], when it is sampled).
+//! A column of unknown type gets the canonical type `Any`, which MySQL does not otherwise use. The
+//! job may exclude its table, so [`refuse_unsupported`] rejects it only when a selected table is
+//! sampled.
 
 use common::code::{Code, ErrorClass};
 use common::job::{self, JobSpec};
@@ -17,10 +17,12 @@ use super::session::{Duty, Host, Session};
 use super::{ddl, definition, evidence, garbled, objects, own_name, xa};
 use crate::connector::{Error, Inspection, Result, Role};
 
-/// Transactions that load at the same time. A server takes more; disks rarely do.
+/// Maximum number of concurrent load transactions. Servers accept more, but storage rarely keeps
+/// up.
 const WRITERS_MAX: u32 = 64;
 
-/// See [`crate::connector::Connector::inspect`].
+/// Reads server properties and the catalog: full definitions on a source, and table names on a
+/// target.
 pub async fn inspect(host: &Host, role: Role, spec: &JobSpec) -> Result<Inspection> {
     let purpose = match role {
         Role::Source => Duty::Read,
@@ -69,13 +71,15 @@ pub async fn inspect(host: &Host, role: Role, spec: &JobSpec) -> Result<Inspecti
     })
 }
 
-/// What the server calls the database in use: one that folds names may say it otherwise than the URL.
+/// Returns the server's name for the current database. On a case-insensitive server, it may differ
+/// in case from the URL.
 pub async fn called(session: &mut Session, typed: &str) -> Result<String> {
     let called = session.cell("SELECT DATABASE()").await?;
     Ok(called.unwrap_or_else(|| typed.to_owned()))
 }
 
-/// A target must be writable and let us finish what we prepare.
+/// Fails unless the target is writable and allows `XA RECOVER`. Adds notes about risky or slow
+/// settings.
 async fn check_target(session: &mut Session, host: &Host, notes: &mut Vec<String>) -> Result<()> {
     let asked = "SELECT @@read_only, @@innodb_read_only, @@innodb_flush_log_at_trx_commit, \
                  @@local_infile";
@@ -111,7 +115,7 @@ async fn check_target(session: &mut Session, host: &Host, notes: &mut Vec<String
     Ok(())
 }
 
-/// Whether the user may write to a server that is read-only to others.
+/// Returns whether the user has a privilege that bypasses `read_only`.
 pub async fn may_write_read_only(session: &mut Session) -> Result<bool> {
     let grants = session.rows("SHOW GRANTS").await?;
     let grants = grants.into_iter().flatten().flatten();
@@ -159,8 +163,8 @@ fn empty_table(name: &str) -> TableSchema {
     }
 }
 
-/// Every table of the database. Of one that the user sees some columns of only, the server tells no definition: that
-/// is an error if the job of `spec` chooses it.
+/// Reads the definitions of all tables in the database. The server withholds the definition of a
+/// table with only column-level privileges, which is an error if `spec` selects that table.
 pub async fn tables(
     session: &mut Session,
     database: &str,
@@ -192,7 +196,7 @@ pub async fn tables(
             ));
         }
         let create = match create_table(session, database, &mut table).await {
-            // It was dropped meanwhile.
+            // The table was dropped concurrently.
             Err(failed) if failed.number == NO_SUCH_TABLE => continue,
             Err(failed) if is_unreadable(&failed, spec) => {
                 refuse_if_chosen(failed, &name, spec)?;
@@ -230,7 +234,8 @@ pub async fn tables(
     Ok(tables)
 }
 
-/// Whether only a job that chooses the table fails by this. Where no job is known, it may be one of its tables.
+/// Returns whether a `SHOW CREATE TABLE` error matters only if the job selects the table. Without a
+/// job specification, only privilege errors qualify.
 fn is_unreadable(failed: &Failed, spec: Option<&JobSpec>) -> bool {
     let lasts = failed.number != 0 && failed.error.class == ErrorClass::Permanent;
     [TABLE_DENIED, COLUMN_DENIED].contains(&failed.number) || (lasts && spec.is_some())
@@ -246,7 +251,8 @@ fn refuse_if_chosen(failed: Failed, table: &str, spec: Option<&JobSpec>) -> Resu
     Err(error)
 }
 
-/// SHOW CREATE TABLE. What is garbled in it is mended there and in the table's columns.
+/// Returns the output of `SHOW CREATE TABLE`, repairing corrupted characters there and in the
+/// table's columns.
 async fn create_table(
     session: &mut Session,
     database: &str,
@@ -264,7 +270,8 @@ async fn create_table(
     .await
 }
 
-/// The columns that the server has in `table`, with their true types.
+/// Returns the columns that `table` currently has on the server, with exact `ENUM` and `SET`
+/// labels.
 pub async fn columns_there(
     session: &mut Session,
     database: &str,
@@ -278,7 +285,7 @@ pub async fn columns_there(
     Ok(there)
 }
 
-/// A chosen table must be one that can be moved exactly.
+/// Fails if a copied column of the table has an unsupported type.
 pub fn refuse_unsupported(table: &TableSchema) -> Result<()> {
     let unknown = |column: &&Column| column.canonical == CanonicalType::Any;
     match table.copied_columns().find(unknown) {

@@ -1,11 +1,13 @@
-//! How rows get into a table: in [`bulk`] where the server can, else by LOAD DATA LOCAL from memory, or by INSERT of
-//! many rows where rows are long (there it needs two thirds of the server's CPU, measured) or the server has
-//! local_infile off. Each way the server must have taken every row and changed none: what it changes silently is
-//! looked for before ([`Guard`]), what it warns of stops the load after.
+//! Bulk loading into a MySQL or MariaDB target.
 //!
-//! One warning is expected: an ENUM value that is no member (number 0, which mending a table in
-//! lax mode leaves behind) is stored as it is and warned of. They are counted, and any warning more
-//! or less than that is an error.
+//! Rows are sent with MariaDB's bulk protocol if possible, and otherwise with `LOAD DATA LOCAL`
+//! from memory. Multi-row `INSERT` is used if `local_infile` is off or rows are long, where it
+//! needs two thirds of the server CPU time.
+//!
+//! The server must store every row unchanged. [`Guard`] rejects values that would change silently,
+//! and a warning fails the load. The only expected warning is for an invalid `ENUM` value (index 0,
+//! left by non-strict mode), which is preserved. The warning count must equal the number of those
+//! values.
 
 mod bulk;
 mod literal;
@@ -28,39 +30,40 @@ use super::session::{Done, SQL_MODE, SQL_MODE_LAX, Session};
 use super::types::{self, Kind, Store};
 use crate::connector::{Error, Result};
 
-/// Bytes of one INSERT, if no single row is longer.
+/// Target size of one `INSERT` statement in bytes. A single long row can exceed it.
 const INSERT_BYTES: usize = 1 << 20;
-/// A batch whose rows are this long on average goes by INSERT.
+/// Average row size at which `INSERT` is used instead of `LOAD DATA`.
 const INSERT_ROW_BYTES: usize = 2 << 10;
-/// A longer batch doesn't: its statement would be in memory beside it.
+/// Maximum size of a batch for which `INSERT` is preferred, because the statement is a second copy
+/// in memory.
 const INSERT_BATCH_BYTES_MAX: usize = 2 * limits::BATCH_BYTES;
-/// Characters of a value that an error shows.
+/// Maximum number of characters of a value shown in an error message.
 const SHOWN_CHARS: usize = 60;
-/// The server counts no more warnings than this.
+/// The highest warning count that the server can report.
 const WARNINGS_MAX: u64 = u16::MAX as u64;
 
-/// A column that is loaded.
+/// A target column with the rules for checking and sending its values.
 pub struct Field {
     name: String,
     kind: Kind,
     store: Store,
     sent: Sent,
     guard: Guard,
-    /// An ENUM loaded by its numbers.
+    /// Whether the column is an `ENUM` that is loaded by index instead of by label.
     numbered_enum: bool,
     in_key: bool,
 }
 
-/// The statements for one table.
+/// The statements and column rules for loading one table.
 pub struct Load {
     table: String,
     infile: String,
     insert: String,
-    /// Gives a row for each trigger of the table.
+    /// A query that returns one row for each trigger on the table.
     triggers: String,
     fields: Vec<Field>,
-    /// The server computes columns, and says so where it rounds: its values are the source's all the
-    /// same, and those that travel are of their columns' own types.
+    /// Whether rows are native and the table has generated columns. Rounding notes are then
+    /// harmless: they come from generated values, which equal those on the source.
     computes: bool,
 }
 
@@ -81,7 +84,8 @@ fn field(column: &Column, table: &TableSchema, form: CellForm) -> Field {
     }
 }
 
-/// Strict mode refuses an ENUM's number 0; without it, it is stored with a warning.
+/// Switches the session to non-strict SQL mode or back. `ENUM` index 0 can be stored only in
+/// non-strict mode, with a warning.
 pub async fn set_lax(session: &mut Session, lax: bool) -> Result<()> {
     let mode = if lax { SQL_MODE_LAX } else { SQL_MODE };
     let set = format!("SET SESSION sql_mode = '{mode}'");
@@ -94,8 +98,8 @@ impl Load {
         let columns: Vec<&Column> = table.copied_columns().collect();
         let target = table_name(database, table);
         let fields: Vec<Field> = columns.iter().map(|c| field(c, table, form)).collect();
-        // A SET clause makes MariaDB forget that the auto-increment column was given, and a 0 in it
-        // becomes the next number (10.11, measured): then it must stand in the SET clause too.
+        // With a SET clause, MariaDB 10.11 replaces an explicit 0 in an AUTO_INCREMENT column with
+        // the next value, unless that column is also assigned in the SET clause.
         let any_set = fields.iter().any(|field| field.store != Store::Direct);
         let (mut into, mut sets) = (Vec::new(), Vec::new());
         for (at, (column, field)) in columns.iter().zip(&fields).enumerate() {
@@ -135,7 +139,7 @@ impl Load {
         }
     }
 
-    /// Once in a session that loads.
+    /// Suppresses rounding notes from generated columns. Call once per load session.
     pub async fn settle(&self, session: &mut Session) -> Result<()> {
         if self.computes {
             session.run("SET SESSION sql_notes = 0").await?;
@@ -143,7 +147,7 @@ impl Load {
         Ok(())
     }
 
-    /// Loads the batch, all of it or an error.
+    /// Loads the batch, and fails unless every row is stored unchanged.
     pub async fn run(&self, session: &mut Session, batch: RowBatch) -> Result<()> {
         if batch.columns() != self.fields.len() {
             let what = format!(
@@ -176,7 +180,7 @@ impl Load {
         ran
     }
 
-    /// As [`Load::run`], for few rows: one statement, where one can say it.
+    /// Loads a small batch with `INSERT` if possible, and otherwise falls back to [`Load::run`].
     pub async fn run_few(&self, session: &mut Session, batch: RowBatch) -> Result<()> {
         if self.strangers(&batch, 0, batch.rows()) > 0 || batch.columns() != self.fields.len() {
             return self.run(session, batch).await;
@@ -185,7 +189,7 @@ impl Load {
         self.run_insert(session, &batch).await
     }
 
-    /// `column = value` of an UPDATE, for the copied column `at`.
+    /// Returns the `column = value` assignment of an `UPDATE` for the copied column at index `at`.
     pub fn assignment(&self, at: usize, cell: Option<&[u8]>) -> Result<String> {
         let Some(field) = self.fields.get(at) else {
             let what = format!("table {} has no copied column with index {at}", self.table);
@@ -200,7 +204,7 @@ impl Load {
         Ok(sql)
     }
 
-    /// Finds the first cell that the server would change without a word.
+    /// Fails on the first value that the server would change without a warning.
     fn look(&self, batch: &RowBatch) -> Result<()> {
         if self.fields.iter().all(|field| field.guard == Guard::None) {
             return Ok(());
@@ -219,7 +223,7 @@ impl Load {
         Ok(())
     }
 
-    /// ENUM values among the cells (by copied column) that are no members.
+    /// Counts invalid `ENUM` values (index 0) among (column index, value) pairs.
     pub fn strangers_of(&self, cells: &[(u32, Option<Vec<u8>>)]) -> u64 {
         let is_one = |(at, cell): &&(u32, Option<Vec<u8>>)| {
             let field = self.fields.get(*at as usize);
@@ -228,7 +232,7 @@ impl Load {
         cells.iter().filter(is_one).count() as u64
     }
 
-    /// ENUM values of `rows` rows from `first` on that are no members.
+    /// Counts invalid `ENUM` values (index 0) in `rows` rows, starting at row `first`.
     fn strangers(&self, batch: &RowBatch, first: usize, rows: usize) -> u64 {
         if !self.fields.iter().any(|field| field.numbered_enum) {
             return 0;
@@ -287,8 +291,8 @@ impl Load {
         error
     }
 
-    /// All rows, no warning but the expected ones; anything else names what the server would have
-    /// changed. `sent` is the first row of the statement and how many there were.
+    /// Verifies that a statement stored all its rows with only the expected warnings. The error
+    /// identifies any changed value. `sent` is the statement's first row index and row count.
     async fn check(
         &self,
         session: &mut Session,
@@ -332,7 +336,7 @@ impl Load {
         Err(self.changed(&said, done, batch, sent))
     }
 
-    /// The error of values that the server changed or rows that it skipped.
+    /// Builds the error for values that the server changed or rows that it skipped.
     fn changed(
         &self,
         said: &[(u16, String)],
@@ -365,7 +369,8 @@ impl Load {
         Error::refused(failure)
     }
 
-    /// A refused statement, with the row's value where the server says which it is.
+    /// Adds the table and, if the server identifies it, the offending value to the error of a
+    /// rejected statement.
     fn refused(&self, failed: Failed, batch: &RowBatch, first: usize) -> Error {
         let mut error = failed.error;
         if error.class == ErrorClass::Permanent {
@@ -375,7 +380,7 @@ impl Load {
         error
     }
 
-    /// The server's words, preceded by the value they are about.
+    /// Prefixes a server message with the value and row that it refers to.
     fn named(&self, message: &str, batch: &RowBatch, first: usize) -> String {
         let (column, row) = located(message);
         let Some(row) = row.and_then(|row| row.checked_sub(1)) else {
@@ -390,7 +395,8 @@ impl Load {
         self.fields.iter().position(|field| field.name == column)
     }
 
-    /// `t.c = 'value' (id = '1')`.
+    /// Describes a value and its row for an error message, as in
+    /// `table t: c = "value" (row id = "1")`.
     fn place(&self, batch: &RowBatch, row: usize, column: Option<usize>) -> String {
         let width = self.fields.len();
         let cells: Vec<Option<&[u8]>> = batch.cells().skip(row * width).take(width).collect();
@@ -411,7 +417,8 @@ impl Load {
     }
 }
 
-/// A value as an error shows it.
+/// Formats a value for an error message, truncating long values and showing binary data in
+/// hexadecimal.
 pub fn shown(cell: Option<&[u8]>) -> String {
     let Some(cell) = cell else {
         return "NULL".to_owned();
@@ -427,8 +434,8 @@ pub fn shown(cell: Option<&[u8]>) -> String {
     }
 }
 
-/// The column and the row (from 1 on) that a server's message names: `… for column 'c' at row 3`,
-/// ``… for column `db`.`t`.`c` at row 3``.
+/// Extracts the column name and one-based row number from a server message such as
+/// `… for column 'c' at row 3` or ``… for column `db`.`t`.`c` at row 3``.
 fn located(message: &str) -> (Option<&str>, Option<usize>) {
     let Some((before, after)) = message.rsplit_once(" at row ") else {
         return (None, None);
@@ -443,7 +450,8 @@ fn located(message: &str) -> (Option<&str>, Option<usize>) {
     (column, row)
 }
 
-/// Whether INSERT is the faster way, and even a single row of the batch fits into a packet.
+/// Returns whether `INSERT` is faster than `LOAD DATA` for this batch and every row is certain to
+/// fit in a packet.
 fn is_for_insert(batch: &RowBatch, packet: usize) -> bool {
     let average = batch.bytes() / batch.rows().max(1);
     average >= INSERT_ROW_BYTES

@@ -1,19 +1,8 @@
-//! MySQL and MariaDB: one dialect; where they differ, the server is asked.
+//! The MySQL and MariaDB connector.
 //!
-//! | file | what |
-//! |---|---|
-//! | `session`, `tls` | connections, pinned settings, deadlines; when they are encrypted |
-//! | `types`, `quote` | types, selecting and storing cells; names and values as SQL |
-//! | `inspect`, `columns`, `objects`, `sample` | catalogue, views and the like, key bounds |
-//! | `reader`, `rows`, `pinned` | rows out; taken where they lie; a snapshot with a known place in the log |
-//! | `writer`, `load`, `guard`, `infile` | rows in |
-//! | `fence`, `xa` | where the bookkeeping is; prepared transactions and sessions |
-//! | `definition`, `ddl`, `define`, `carry` | text of definitions; tasks that run them |
-//! | `evidence` | what the server says of being written to |
-//! | `galera`, `service` | what is different at a member of a Galera cluster, and at a server that Amazon runs |
-//! | `error`, `waits`, `gauge` | what a server's code means; who is waited for; how busy it is |
-//! | `gate` | stopping writers; AUTO_INCREMENT and sequences |
-//! | `accounts` | users and their rights |
+//! It implements the connector traits for schema inspection, reading, bulk loading, change data
+//! capture (CDC) and cutover. Both flavors share one implementation, which detects their
+//! differences at run time.
 
 mod accounts;
 mod apply;
@@ -92,7 +81,7 @@ use super::{
 };
 use crate::secret::Secrets;
 
-/// A MySQL or MariaDB database.
+/// A connector for one MySQL or MariaDB database.
 #[derive(Clone)]
 pub struct Mysql {
     host: Host,
@@ -106,7 +95,8 @@ impl Mysql {
     }
 }
 
-/// The log has the time of its last statement with each transaction. MySQL adds that of the commit.
+/// The warning for point-in-time restores of MariaDB backups. MariaDB logs only the time of a
+/// transaction's last statement, whereas MySQL also logs the commit time.
 const MOMENTS: &str = "MariaDB's binlog records when a transaction's last statement started, not when it \
      committed: transactions still running at the requested time may be included; use \
      --to-position for an exact result";
@@ -289,7 +279,7 @@ impl Writable for Mysql {
 
     async fn resolve(&self, work: ResolveWork) -> Result<(u32, u32)> {
         let mut session = self.host.open(Role::Target, Duty::Load).await?;
-        // It may be about to make what is looked for next.
+        // First kill any create task, which may be about to create the metadata tables.
         recovery::turn::evict(&mut session, &work.job).await?;
         let books = fence::find(&mut session, &self.host.database).await?;
         recovery::resolve::run(session, books, work).await

@@ -1,8 +1,9 @@
-//! What a database holds beside its tables: sequences, libraries, routines, views, triggers and events, as the
-//! statements that make them again, each with the settings it was made under.
+//! Reads sequences, libraries, routines, views, triggers and events as the statements that recreate
+//! them, including their original session settings.
 //!
-//! What refers to a table the job leaves out or gives another shape is left out and named. Whether
-//! a definer exists at the target is asked there (`carry`).
+//! An object that depends on an excluded or restructured table is omitted with a note, as are
+//! histograms and JSON duality views. Definers are checked later, when the objects are created on
+//! the target.
 
 mod newer;
 mod shown;
@@ -23,17 +24,19 @@ use super::session::{SQL_MODE, Session, TextRow};
 use crate::connector::Result;
 use crate::connector::guard::GUARDS;
 
-/// What was found.
+/// The schema objects read from a database, and notes about those that cannot be migrated
+/// unchanged.
 #[derive(Default)]
 pub struct Collection {
     pub objects: Vec<SchemaObject>,
     pub notes: Vec<String>,
     definers: BTreeSet<String>,
-    /// The source's database, where the target's has another name.
+    /// The name of the source database, if the target database has a different name.
     renamed: Option<String>,
 }
 
-/// Every object of `database`, in an order that works but for views of views.
+/// Reads all non-table objects of `database` in creation order. Dependencies between views are not
+/// ordered.
 pub async fn of(
     session: &mut Session,
     database: &str,
@@ -41,7 +44,7 @@ pub async fn of(
     tables: &[TableSchema],
 ) -> Result<Collection> {
     let mut found = Collection::default();
-    // Other engines get none of them.
+    // These objects are not migrated to other engines.
     let carried = { spec.target.engine() }.is_none_or(|engine| engine == Engine::Mysql);
     let there = archive::database(&spec.target.url).filter(|there| carried && there != database);
     found.renamed = there.map(|_| database.to_owned());
@@ -65,7 +68,7 @@ pub async fn of(
     Ok(found)
 }
 
-/// Tables that won't be at the target as they are here.
+/// Returns the tables that the job excludes or renames, or whose columns it renames or drops.
 fn reshaped(spec: &JobSpec, tables: &[TableSchema]) -> BTreeSet<String> {
     let names: Vec<String> = tables.iter().map(TableSchema::full_name).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
@@ -84,10 +87,10 @@ fn reshaped(spec: &JobSpec, tables: &[TableSchema]) -> BTreeSet<String> {
     gone.map(|name| (*name).to_owned()).collect()
 }
 
-/// Their number for a view that names what isn't there, or isn't its user's to see.
+/// ER_VIEW_INVALID: a view references an object that is missing or inaccessible.
 const VIEW_INVALID: &str = "1356";
 
-/// Rows of an information_schema query.
+/// Runs a catalog query and returns its rows, with NULL as the empty string.
 async fn listed(session: &mut Session, sql: String) -> Result<Vec<Vec<String>>> {
     let rows = session.rows(&sql).await?;
     let cells = |row: TextRow| row.into_iter().map(Option::unwrap_or_default).collect();
@@ -130,10 +133,10 @@ async fn sequences(session: &mut Session, database: &str, found: &mut Collection
     Ok(())
 }
 
-/// The kind of an object that is the value of a sequence.
+/// The object kind that represents a sequence's current value.
 pub const VALUE: &str = "sequence value";
 
-/// What sets a sequence of the target to where that of the source is now.
+/// Returns the statement that sets a target sequence to the source sequence's current value.
 async fn value(
     session: &mut Session,
     database: &str,
@@ -153,7 +156,7 @@ async fn value(
     Ok(format!("DO SETVAL({}, {next}, 0, {rounds})", ident(name)))
 }
 
-/// See [`crate::connector::Connector::refresh`].
+/// Updates the sequence value objects with the source's current values.
 pub async fn refresh(
     session: &mut Session,
     database: &str,
@@ -161,7 +164,7 @@ pub async fn refresh(
 ) -> Result<()> {
     for object in objects.iter_mut().filter(|object| object.kind == VALUE) {
         match value(session, database, &object.name).await {
-            // One that is gone is named by the last proof.
+            // Final verification reports a dropped sequence.
             Err(failed) if failed.number == NO_SUCH_TABLE => {}
             value => object.statements = vec![value?],
         }
@@ -169,7 +172,7 @@ pub async fn refresh(
     Ok(())
 }
 
-/// Before 11.4 MariaDB knows packages in this mode only.
+/// The statement that enables ORACLE mode, which MariaDB requires for packages before 11.4.
 const FOR_PACKAGES: &str = "SET SESSION sql_mode = ORACLE";
 
 fn is_package(kind: &str) -> bool {
@@ -220,7 +223,7 @@ async fn views(
     );
     let (mut views, mut broken) = (Vec::new(), BTreeSet::new());
     for name in listed(session, sql).await?.into_iter().flatten() {
-        // A view that is broken at the source can't be shown.
+        // SHOW CREATE VIEW can fail for an invalid view.
         let shown = match show(session, "VIEW", database, &name).await {
             Ok(Some(shown)) => shown,
             Ok(None) => continue,
@@ -231,7 +234,7 @@ async fn views(
                 continue;
             }
         };
-        // MariaDB shows it all the same, and warns.
+        // MariaDB shows an invalid view, with a warning.
         let warnings = session.rows("SHOW WARNINGS").await?;
         let is_invalid =
             |row: &TextRow| row.get(1).and_then(Option::as_deref) == Some(VIEW_INVALID);
@@ -290,7 +293,8 @@ async fn triggers(
         let [name, table] = row.as_slice() else {
             continue;
         };
-        // Ours stop writers. A tool that alters the table just now has its own, for its own table.
+        // Skip Sterna's write-blocking triggers and the temporary triggers of
+        // pt-online-schema-change.
         if name.starts_with(GUARDS) || name.starts_with("pt_osc_") {
             continue;
         }
@@ -345,7 +349,8 @@ async fn events(session: &mut Session, database: &str, found: &mut Collection) -
     Ok(())
 }
 
-/// The settings an object keeps from the session that makes it.
+/// Returns the `SET` statements for the session settings that an object captures when it is
+/// created.
 fn made_under(sql_mode: Option<&str>, collation: Option<&str>) -> Vec<String> {
     let mut settings = Vec::new();
     if let Some(mode) = sql_mode {
@@ -395,11 +400,11 @@ impl Collection {
     }
 }
 
-/// The account in ``CREATE … DEFINER=`a`@`b` …``, and where the clause is in the text. What was made with ANSI_QUOTES
-/// has `"` there.
+/// Returns the account in ``CREATE … DEFINER=`a`@`b` …`` and the byte range of that clause. Also
+/// accepts the double quotes of `ANSI_QUOTES`.
 pub fn definer(create: &str) -> Option<(&str, std::ops::Range<usize>)> {
     let start = create.find("DEFINER=")?;
-    // Only in the head of the statement, before the object's own name.
+    // The clause must precede the object's name.
     if create[..start].contains(['`', '"']) {
         return None;
     }
@@ -420,7 +425,7 @@ pub fn definer(create: &str) -> Option<(&str, std::ops::Range<usize>)> {
     Some((&account[..end], clause))
 }
 
-/// Bytes of the quoted name `text` begins with.
+/// Returns the byte length of the quoted identifier at the start of `text`.
 fn quoted_length(text: &str) -> Option<usize> {
     let ansi_quotes = Syntax {
         double_quoted_strings: false,
@@ -430,7 +435,7 @@ fn quoted_length(text: &str) -> Option<usize> {
     (name.kind == TokenKind::QuotedIdentifier && name.is_closed).then_some(name.end())
 }
 
-/// Every quoted name in a statement as the server writes it.
+/// Returns all backtick-quoted identifiers in a statement.
 fn idents_in(sql: &str) -> BTreeSet<String> {
     let tokens = Engine::Mysql.syntax().tokens(sql);
     let names = tokens.filter(|token| token.kind == TokenKind::QuotedIdentifier && token.is_closed);

@@ -1,36 +1,40 @@
-//! Definitions that name the database they are in: at the target it may have another name, and the source's may
-//! be at the same server.
+//! Rewrites references to the source database in table, view and trigger definitions. The target
+//! database may have a different name, and the source database may exist on the same server.
 
 use common::schema::Engine;
 use common::sql::lexer::{Syntax, TokenKind};
 
 use super::quote::ident;
 
-/// Stands before a name of a view's own database until it is known what that is called at the target. Whoever doesn't
-/// know of it reads a comment.
+/// A placeholder for a view's own database until the target's name is known. It is an SQL comment,
+/// so it is harmless if not replaced.
 const HERE: &str = "/* this database */";
 
-/// A name with its parts as they are quoted, and the text between the last one and it. The last piece has no name.
+/// A dotted name, split into its quoted parts, and the SQL text that precedes it. The last segment
+/// of a statement has no name.
 struct Piece<'a> {
     before: &'a str,
     parts: Vec<&'a str>,
-    /// It stands where a query names its tables.
+    /// Whether the name is in a table position, such as after `FROM` or `JOIN`.
     is_table: bool,
 }
 
-/// A table's definition, or a column's default, without its own database, which MariaDB writes before each sequence.
+/// Removes the qualifier `database` from a table definition or column default. MariaDB adds it to
+/// every sequence name.
 pub fn without(definition: &str, database: &str) -> String {
     replaced(definition, database, "")
 }
 
-/// A view's definition with [`HERE`] in place of its own database. The server names it in a view over several
-/// databases, before functions that were typed with it, and MariaDB before columns of tables that the view's definer
-/// may not read. Without any name another database's table might be meant, or a function of the server's own.
+/// Replaces a view's references to its own database with [`HERE`]. Simply removing them could
+/// select another database's table or a built-in function.
+///
+/// The server prints the qualifier in cross-database views and for functions that were written with
+/// it. MariaDB also prints it for columns that the definer cannot read.
 pub fn left_open(view: &str, database: &str) -> String {
     replaced(view, database, HERE)
 }
 
-/// What was [`left_open`], in `database`.
+/// Replaces the placeholders from [`left_open`] with `database`.
 pub fn filled(definition: &str, database: &str) -> String {
     if !definition.contains(HERE) {
         return definition.to_owned();
@@ -56,7 +60,8 @@ fn replaced(definition: &str, database: &str, by: &str) -> String {
     let is_own = |piece: &Piece<'_>| piece.parts.first() == Some(&own.as_str());
     let is_own_table =
         |piece: &Piece<'_>| piece.is_table && piece.parts.len() == 2 && is_own(piece);
-    // Where it isn't named before tables, a column has its name only if the definer may not read that.
+    // If no table is qualified, a column is qualified only because the definer cannot read it, so
+    // drop the qualifier.
     let of_column = if pieces.iter().any(is_own_table) {
         by
     } else {
@@ -67,7 +72,7 @@ fn replaced(definition: &str, database: &str, by: &str) -> String {
         open.push_str(piece.before);
         let in_place = match piece.parts.len() {
             3 => Some(of_column),
-            // Else it is a table's column.
+            // Any other two-part name is `table.column`.
             2 => {
                 (piece.is_table || is_call(pieces.get(at + 1)) || is_sequence(piece)).then_some(by)
             }
@@ -84,7 +89,7 @@ fn is_call(next: Option<&Piece<'_>>) -> bool {
     next.is_some_and(|next| next.before.starts_with('('))
 }
 
-/// What these functions of MariaDB are given first is no column.
+/// Returns whether the name is the sequence argument of MariaDB's `nextval`, `lastval` or `setval`.
 fn is_sequence(piece: &Piece<'_>) -> bool {
     let mut functions = ["nextval(", "lastval(", "setval("].into_iter();
     functions.any(|function| piece.before.ends_with(function))
@@ -125,12 +130,13 @@ fn pieces(view: &str) -> Vec<Piece<'_>> {
     pieces
 }
 
-/// Follows the words between names.
+/// A scanner that tracks keywords between quoted names to recognize table positions.
 #[derive(Default)]
 struct Reader {
-    /// The parentheses that are open: whether each holds a query. `extract(year from …)` is none.
+    /// For each open parenthesis, whether it encloses a query. This distinguishes a `FROM` clause
+    /// from `extract(year from …)`.
     queries: Vec<bool>,
-    /// A name would be a table's here.
+    /// Whether the next name is a table name.
     is_table: bool,
 }
 
@@ -142,7 +148,7 @@ impl Reader {
                 self.queries.push(true);
                 false
             }
-            // Joined tables may stand in some.
+            // Joined tables may be parenthesized.
             "(" => {
                 self.queries.push(false);
                 self.is_table
@@ -158,8 +164,8 @@ impl Reader {
     }
 }
 
-/// A trigger's definition without the database before its name and its table's, which MariaDB keeps as they were
-/// typed: a trigger is always where its table is.
+/// Removes database qualifiers from the trigger name and table name in a trigger definition.
+/// MariaDB preserves them as written, but a trigger is always in its table's database.
 pub fn without_home(trigger: &str) -> String {
     // Before the trigger body, double quotes can only enclose identifiers (ANSI_QUOTES).
     let syntax = Syntax {
@@ -178,7 +184,7 @@ pub fn without_home(trigger: &str) -> String {
         } else if let Some(own) = after.strip_prefix('.').filter(|_| is_name) {
             rest = own;
         } else if follows("on") {
-            // The table's name, and the body.
+            // The table name and the body remain unchanged.
             break;
         } else {
             short.push_str(word);
@@ -188,8 +194,8 @@ pub fn without_home(trigger: &str) -> String {
     short + rest
 }
 
-/// Whether the body of a routine, trigger or event, which is kept as it was typed, names a table or routine with this
-/// database.
+/// Returns whether the body of a routine, trigger or event qualifies a table or routine with
+/// `database`.
 pub fn is_in(body: &str, database: &str) -> bool {
     let (quoted, in_ansi) = (ident(database), format!("\"{database}\""));
     let is_it = |word: &str| {
@@ -215,7 +221,7 @@ mod tests {
     #[test]
     fn a_view_is_about_the_database_that_it_is_made_in() {
         for (view, there) in [
-            // As MariaDB prints columns that the definer may not read; `a` is a table, too.
+            // MariaDB's form for columns that the definer cannot read. `a` is also a table name.
             (
                 "select `a`.`a`.`id` AS `x`,`a`.`id`,'`a`.`t`.`c`' from (`a` join `b`.`t`) where `b`.`t`.`a` > 'é'",
                 "select `a`.`id` AS `x`,`a`.`id`,'`a`.`t`.`c`' from (`a` join `b`.`t`) where `b`.`t`.`a` > 'é'",

@@ -8,15 +8,16 @@ use mysql_common::packets::ErrPacket;
 
 use crate::connector::wire::Wire;
 
-/// A packet of this length is followed by the rest of its payload in the next one.
+/// Maximum payload length of a packet. A payload of exactly this length continues in the next
+/// packet.
 pub const PACKET_MAX: usize = 0xff_ffff;
 pub const HEADER: usize = 4;
-/// First bytes of packets that are not rows.
+/// The first byte of an OK packet.
 pub const OK: u8 = 0x00;
 pub const END: u8 = 0xfe;
 pub const ERROR: u8 = 0xff;
 
-/// What the server says in a packet that is an error.
+/// Parses an ERR packet into a driver error.
 pub fn refusal(packet: &[u8], capabilities: CapabilityFlags) -> mysql_async::Error {
     match ParseBuf(packet).parse::<ErrPacket>(capabilities) {
         Ok(ErrPacket::Error(error)) => error.into(),
@@ -24,7 +25,7 @@ pub fn refusal(packet: &[u8], capabilities: CapabilityFlags) -> mysql_async::Err
     }
 }
 
-/// Sends one packet, which must be short.
+/// Sends one packet. The payload must be shorter than [`PACKET_MAX`].
 pub async fn send(wire: &mut Wire, sequence: u8, payload: &[u8]) -> io::Result<()> {
     if payload.len() >= PACKET_MAX {
         return Err(io::ErrorKind::InvalidInput.into());
@@ -36,7 +37,7 @@ pub async fn send(wire: &mut Wire, sequence: u8, payload: &[u8]) -> io::Result<(
     wire.send(&packet).await
 }
 
-/// The next packet's payload, however many pieces it comes in.
+/// Reads the next payload, reassembling it if it spans several packets.
 pub async fn packet(wire: &mut Wire) -> io::Result<Vec<u8>> {
     let mut whole = Vec::new();
     loop {

@@ -1,27 +1,23 @@
-//! One snapshot for one table's read, and its place in the binary log: what is before the place is
-//! in the snapshot, what is behind it isn't. Needed for tables without a key, where a change can't be
-//! replayed over rows that may have it already. No lock but the shortest on that one table.
+//! Takes a snapshot for reading one table, together with its exact binlog position. Tables without
+//! a key need this, because their changes cannot be replayed idempotently.
 //!
-//! **MariaDB** tells: `START TRANSACTION WITH CONSISTENT SNAPSHOT` takes the engine's and the log's
-//! snapshot under the lock in which commits are ordered, `Binlog_snapshot_*` is its place.
+//! **MariaDB** takes the snapshot and position under its commit ordering lock, and reports the
+//! position as `Binlog_snapshot_*`.
 //!
-//! **MySQL** doesn't. A transaction is in the log before the engine commits it, so that "position,
-//! then snapshot" may miss one. Two ways:
+//! **MySQL** reports no position, and logs a transaction before committing it in InnoDB. Sterna
+//! uses two methods:
 //!
-//! 1. *Look, snapshot, look.* Position P and `gtid_executed` G before and after the snapshot, both
-//!    times the same, and in between (after the snapshot) `gtid_owned` empty. A transaction owns its
-//!    GTID from before it is written to the log until after the engine has committed it, when the
-//!    GTID moves to `gtid_executed` in one step. Let T be in the log up to P, but not in the snapshot;
-//!    or in the snapshot, but behind P or not in G. Either way T was between the log and the end of
-//!    its commit when the snapshot was taken: after it, its GTID is owned, or was added to G by then,
-//!    or T moved P. All three are seen, and the next attempt is made.
-//! 2. *A lock on the table*, in a second session, for the milliseconds of snapshot and position, where
-//!    the log never stands still (or has no GTIDs): `LOCK TABLES t READ` waits until every transaction
-//!    that wrote to the table has ended (it keeps its metadata lock until the engine has committed)
-//!    and lets none begin to write. While it waits, others that want to write wait behind it: its
-//!    `lock_wait_timeout` is a second. Needs the right `LOCK TABLES`.
+//! 1. *Without locks.* The position and `gtid_executed` must be equal before and after the
+//!    snapshot, and `gtid_owned` must be empty in between. A transaction owns its GTID from before
+//!    it is logged until it has committed, when the GTID moves atomically to `gtid_executed`. A
+//!    commit that overlaps the snapshot therefore changes one of the three values and causes a
+//!    retry.
+//! 2. *With a table lock*, if the binlog is never idle or has no GTIDs. A second session holds
+//!    `LOCK TABLES t READ` for a few milliseconds. The lock waits for the table's writers to
+//!    commit. New writers queue behind it, so the wait is limited to one second. This requires the
+//!    `LOCK TABLES` privilege.
 //!
-//! Tables of **engines without transactions** have no snapshot: they are read under such a lock.
+//! Non-transactional tables have no snapshot and are read under such a lock.
 
 use std::time::Duration;
 
@@ -36,14 +32,15 @@ use super::session::{Duty, Host, Session};
 use super::variables::grantee;
 use crate::connector::{Error, Result, Role};
 
-/// Snapshots tried without a lock.
+/// Number of attempts to take a snapshot without a table lock.
 const LOOKS: u32 = 10;
-/// Locks tried for a second each, with twice that between them for those who waited behind.
+/// Number of attempts to lock the table. Each waits one second, followed by a two-second pause for
+/// queued writers.
 const LOCKS: u32 = 15;
 const SNAPSHOT: &str = "START TRANSACTION WITH CONSISTENT SNAPSHOT";
 
-/// What keeps a lock from tables without a key: asked before the copy, with a table that isn't there.
-/// With GTIDs hardly ever one is taken: who may lock nothing isn't sent away then.
+/// Checks before the copy that tables without a key can be locked, by probing a nonexistent table.
+/// The check is skipped if GTIDs are enabled, because a lock is then rarely needed.
 pub async fn refused(
     session: &mut Session,
     host: &Host,
@@ -60,8 +57,8 @@ pub async fn refused(
     let probe = format!("LOCK TABLES {database}.`sterna_no_table` READ");
     let failed = match session.run(&probe).await {
         Ok(_) => return Ok(None),
-        // ER_NO_SUCH_TABLE, or ER_TABLEACCESS_DENIED_ERROR where tables may be read one by one: the
-        // database's right is asked for first.
+        // The server checks the database-level LOCK TABLES privilege first, so a table-level error
+        // means that it is granted.
         Err(failed) if matches!(failed.number, TABLE_DENIED | NO_SUCH_TABLE) => return Ok(None),
         Err(failed) if failed.number == 0 => return Err(failed.into()),
         Err(failed) => failed,
@@ -79,7 +76,7 @@ pub async fn refused(
     ))
 }
 
-/// What makes the server take a lock that it refused with this error, if that is known.
+/// Returns the remedy for the error number of a failed `LOCK TABLES`, if one is known.
 async fn allows(session: &mut Session, database: &str, refused: u16) -> Result<Option<String>> {
     // ER_DBACCESS_DENIED_ERROR, ER_TABLEACCESS_DENIED_ERROR
     if matches!(refused, 1044 | TABLE_DENIED) {
@@ -87,13 +84,14 @@ async fn allows(session: &mut Session, database: &str, refused: u16) -> Result<O
         let grant = format!("GRANT LOCK TABLES ON {database}.* TO {grantee}");
         return Ok(Some(grant));
     }
-    // Percona's clusters allow none in their usual mode.
+    // Percona XtraDB Cluster rejects table locks in its default mode.
     let strict = galera::strict(session).await?;
     let strict = strict.filter(|strict| !strict.keys);
     Ok(strict.map(|strict| format!("{} -- on every cluster node", strict.fix)))
 }
 
-/// Puts `session` into the snapshot in which `table` is to be read; its place as `file:offset`.
+/// Starts a snapshot in `session` for reading `table`, and returns its binlog position as
+/// `file:offset`.
 pub async fn pin(host: &Host, session: &mut Session, table: &TableSchema) -> Result<String> {
     let database = table.schema.as_deref().unwrap_or(&host.database);
     let isolation = "SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ";
@@ -131,7 +129,7 @@ async fn has_snapshots(session: &mut Session, database: &str, table: &str) -> Re
     Ok(session.cell(&sql).await?.as_deref() == Some("YES"))
 }
 
-/// Where the snapshot of this session is, as MariaDB says it.
+/// Returns the binlog position that MariaDB reports for the session's snapshot.
 async fn told(session: &mut Session) -> Result<String> {
     let rows = session.rows("SHOW STATUS LIKE 'binlog_snapshot_%'").await?;
     let cell = |name: &str| {
@@ -158,7 +156,8 @@ async fn has_gtids(session: &mut Session) -> Result<bool> {
     Ok(mode.as_deref() == Some("ON"))
 }
 
-/// Takes a snapshot; its place, if it is certain.
+/// Starts a snapshot without locks. Returns its binlog position, or `None` if a concurrent commit
+/// or missing GTIDs make it uncertain.
 async fn look(session: &mut Session) -> Result<Option<String>> {
     let executed = "SELECT @@GLOBAL.gtid_executed";
     // A transaction without a GTID shows up in neither set.
@@ -173,7 +172,7 @@ async fn look(session: &mut Session) -> Result<Option<String>> {
     Ok(certain.then_some(after.0))
 }
 
-/// Where the log ends now.
+/// Returns the current end of the binlog as `file:offset`.
 async fn position(session: &mut Session) -> Result<String> {
     let mut status = session.row("SHOW MASTER STATUS").await;
     if matches!(&status, Err(failed) if failed.number != 0) {
@@ -184,7 +183,7 @@ async fn position(session: &mut Session) -> Result<String> {
     Ok(format!("{}:{}", cell(0), cell(1)))
 }
 
-/// Locks a table against writers, in this session.
+/// Takes a read lock on a table in this session, retrying after lock wait timeouts.
 async fn lock(session: &mut Session, database: &str, table: &str) -> Result<()> {
     let name = format!("{}.{}", ident(database), ident(table));
     session.run("SET SESSION lock_wait_timeout = 1").await?;

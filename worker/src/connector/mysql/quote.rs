@@ -1,29 +1,30 @@
-//! The one place where names and values become SQL for MySQL and MariaDB.
+//! Quotes identifiers and values for MySQL and MariaDB statements.
 //!
-//! Values are written in hex with an introducer: no byte of them is ever read as syntax, under any
-//! character set or `sql_mode` (0x5C inside sjis and gbk characters has bitten others).
+//! Values are written in hexadecimal with a character set introducer, so no byte can be parsed as
+//! syntax under any character set or `sql_mode`. For example, sjis and gbk characters can contain
+//! the backslash byte 0x5C.
 
 use std::fmt::Write;
 
 use common::schema::TableSchema;
 use common::sql::lexer::read_quoted;
 
-/// A quoted identifier.
+/// Quotes an identifier with backticks.
 pub fn ident(name: &str) -> String {
     format!("`{}`", name.replace('`', "``"))
 }
 
-/// Quoted identifiers with commas between.
+/// Returns a comma-separated list of quoted identifiers.
 pub fn idents<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     names.into_iter().map(ident).collect::<Vec<_>>().join(", ")
 }
 
-/// The database a table is in: its own, else the endpoint's.
+/// Returns the table's database, or `default` if the table specifies none.
 pub fn database_of<'a>(default: &'a str, table: &'a TableSchema) -> &'a str {
     table.schema.as_deref().unwrap_or(default)
 }
 
-/// A table's whole name, quoted.
+/// Returns the quoted, database-qualified name of a table.
 pub fn table_name(default: &str, table: &TableSchema) -> String {
     format!(
         "{}.{}",
@@ -32,13 +33,13 @@ pub fn table_name(default: &str, table: &TableSchema) -> String {
     )
 }
 
-/// A text literal.
+/// Returns a utf8mb4 string literal in hexadecimal form.
 pub fn text(value: &str) -> String {
     with_charset(value.as_bytes(), "utf8mb4")
 }
 
-/// A text literal where the grammar takes no introducer (comments, plain defaults). Sessions have
-/// utf8mb4 and backslash escapes pinned.
+/// Returns a quoted string literal for places that allow no introducer, such as comments and
+/// defaults. It relies on the session using utf8mb4 and backslash escapes.
 pub fn quoted_text(value: &str) -> String {
     let mut literal = String::with_capacity(value.len() + 2);
     literal.push('\'');
@@ -54,7 +55,7 @@ pub fn quoted_text(value: &str) -> String {
     literal
 }
 
-/// A literal of bytes that are text in `charset` (or `binary`).
+/// Returns a hexadecimal literal with the introducer for `charset`, which may be `binary`.
 pub fn with_charset(bytes: &[u8], charset: &str) -> String {
     debug_assert!(
         charset
@@ -67,8 +68,8 @@ pub fn with_charset(bytes: &[u8], charset: &str) -> String {
     literal
 }
 
-/// A literal whose text form the server converts to the column's number, date or time. Anything
-/// but printable ASCII is no such value: it is written as text, so that the server refuses it.
+/// Returns a string literal for a number, date or time. Input with quotes, backslashes or
+/// non-printable bytes is encoded in hexadecimal, so that the server safely rejects it.
 pub fn plain(bytes: &[u8]) -> String {
     let safe = |b: &u8| matches!(b, b' '..=b'~') && !matches!(b, b'\'' | b'\\');
     match std::str::from_utf8(bytes) {
@@ -77,8 +78,8 @@ pub fn plain(bytes: &[u8]) -> String {
     }
 }
 
-/// Appends `bytes` as a literal of their own: fewer to send and to read than digits. Not where
-/// NO_BACKSLASH_ESCAPES holds; our sessions set their own sql_mode.
+/// Appends `bytes` as an escaped binary string, which is shorter and faster to parse than
+/// hexadecimal. Requires `NO_BACKSLASH_ESCAPES` to be off, as it is in Sterna's sessions.
 pub fn binary(bytes: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(b"_binary'");
     let mut rest = bytes;
@@ -95,13 +96,13 @@ pub fn binary(bytes: &[u8], out: &mut Vec<u8>) {
     out.push(b'\'');
 }
 
-/// The bytes of hexadecimal digits.
+/// Decodes hexadecimal digits into bytes.
 pub fn unhex(digits: &str) -> Option<Vec<u8>> {
     let pair = |at: usize| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok();
     (0..digits.len()).step_by(2).map(pair).collect()
 }
 
-/// A definition as text: a literal of bytes that are none is written in digits.
+/// Converts SQL text to a string, rewriting literals that are not valid UTF-8 in hexadecimal.
 pub fn readable(bytes: Vec<u8>) -> String {
     let bytes = match String::from_utf8(bytes) {
         Ok(text) => return text,
@@ -116,7 +117,7 @@ pub fn readable(bytes: Vec<u8>) -> String {
         match std::str::from_utf8(literal) {
             Ok(literal) => text.push_str(literal),
             Err(_) => {
-                // After an introducer, as in `_latin1'…'`.
+                // Separate the literal from an introducer such as `_latin1`.
                 if text.ends_with(char::is_alphanumeric) {
                     text.push(' ');
                 }
@@ -130,7 +131,8 @@ pub fn readable(bytes: Vec<u8>) -> String {
     text
 }
 
-/// The bytes between the quote that `literal` begins with and its like, and the length of it all.
+/// Parses the quoted string or identifier at the start of `literal`. Returns its unescaped bytes
+/// and its length including the quotes.
 pub fn unquoted(literal: &[u8]) -> (Vec<u8>, usize) {
     read_quoted(literal, literal.starts_with(b"'"))
 }
@@ -139,7 +141,7 @@ pub fn unquoted(literal: &[u8]) -> (Vec<u8>, usize) {
 pub fn hex(bytes: &[u8], out: &mut String) {
     out.reserve(bytes.len() * 2);
     for byte in bytes {
-        // Writing to a String can't fail.
+        // Writing to a String cannot fail.
         let _ = write!(out, "{byte:02X}");
     }
 }

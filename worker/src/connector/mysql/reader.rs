@@ -1,6 +1,9 @@
-//! Reads rows: plain SELECTs over key ranges, one after another on one connection, streamed in the
-//! text protocol. No transaction is held: a long snapshot would keep the source from purging. But one
-//! for a table without a key, see `pinned`, and one for a read whose rows the server counts.
+//! Streams and counts table rows with one `SELECT` per key range, on a single connection using the
+//! text protocol.
+//!
+//! No transaction is normally held, because a long snapshot would delay InnoDB purge. The
+//! exceptions are tables without a key, reads that the server also counts, and reads in a borrowed
+//! snapshot session.
 
 pub mod count;
 
@@ -19,34 +22,36 @@ use super::session::{Duty, Host, Session};
 use super::types;
 use crate::connector::{Error, Portion, ReadRequest, Result, Role, Room, SourceReader};
 
-/// Bytes of a value that an error shows.
+/// Maximum number of bytes of a value shown in an error message.
 const SHOWN_BYTES: usize = 40;
-/// The first read takes the snapshot, after it has the table's metadata lock.
+/// Statements that start the transaction of a counted read. The first query takes the snapshot,
+/// after acquiring the table's metadata lock.
 const BEGIN_COUNTED: [&str; 2] = [
     "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ",
     "START TRANSACTION READ ONLY",
 ];
 
-/// See [`SourceReader`].
+/// A [`SourceReader`] that streams key ranges of one table as row batches.
 pub struct Reader {
     server_count: Option<u64>,
-    /// None once everything is read.
+    /// The connection, or `None` after all rows have been read.
     link: Option<Link>,
-    /// The link is kept for [`Reader::into_link`].
+    /// Whether the connection is kept open for [`Reader::into_link`].
     is_borrowed: bool,
-    /// Statements that are not started yet, last first.
+    /// Queries that have not started yet, in reverse order.
     waiting: Vec<String>,
     running: bool,
     expected: Expected,
-    /// Where in the log the snapshot is that everything is read in.
+    /// The binlog position of the snapshot in which the rows are read, if any.
     snapshot: Option<String>,
     portion: Portion,
 }
 
-/// What reads.
+/// A connection for reading rows: the direct protocol client or a driver session.
 pub enum Link {
     Rows(Box<Rows>),
-    /// In a snapshot, or where [`Rows`] can't sign in.
+    /// A driver session, used for a snapshot with a binlog position or when the direct client
+    /// cannot authenticate.
     Driver(Session),
 }
 
@@ -59,7 +64,7 @@ impl Link {
         }
     }
 
-    /// The server's count, if the request asks for it.
+    /// Returns the server's row count if the request asks for it.
     async fn count(&mut self, host: &Host, request: &ReadRequest) -> Result<Option<u64>> {
         match self {
             _ if !request.counted => Ok(None),
@@ -68,7 +73,7 @@ impl Link {
         }
     }
 
-    /// Long rows wait for this `room`.
+    /// Sets the memory budget from which long rows reserve space.
     async fn within(self, room: Room) -> Link {
         match self {
             Link::Rows(rows) => Link::Rows(Box::new(rows.within(room))),
@@ -80,7 +85,7 @@ impl Link {
     }
 }
 
-/// What is expected of the table's cells.
+/// The table and column details needed to validate values as they are read.
 struct Expected {
     table: String,
     columns: Vec<Cell>,
@@ -88,7 +93,7 @@ struct Expected {
 
 struct Cell {
     name: String,
-    /// The column's character set, if the server converts its texts to UTF-8.
+    /// The column's character set, if the server converts its values to UTF-8.
     converted_from: Option<String>,
 }
 
@@ -109,7 +114,7 @@ impl Reader {
         })
     }
 
-    /// Of the rows that meet a condition.
+    /// Creates a reader for the rows that satisfy an SQL condition.
     pub fn of_some(
         session: Session,
         database: &str,
@@ -146,14 +151,15 @@ impl Reader {
         })
     }
 
-    /// Discards the rest of the running statement and returns a borrowed link; None if it broke.
+    /// Discards the remaining rows of the current query and returns the borrowed connection, or
+    /// `None` if it failed.
     pub async fn into_link(mut self) -> Option<Link> {
         self.waiting.clear();
         while self.next().await.ok()?.is_some() {}
         Some(self.link?.within(Room::default()).await)
     }
 
-    /// Connects, and takes the snapshot of a pinned read.
+    /// Connects and, if requested, takes a snapshot with a known binlog position.
     async fn connect(host: &Host, request: &ReadRequest) -> Result<Reader> {
         if !request.pinned
             && let Some(rows) = Rows::open(host, Role::Source).await
@@ -176,7 +182,8 @@ impl Reader {
     }
 }
 
-/// A few rows, on the caller's session and in its transaction; `which` stands behind WHERE.
+/// Reads a small result into one batch, within the caller's session and transaction. `which` is the
+/// SQL after `WHERE`.
 pub async fn rows_on(
     session: &mut Session,
     database: &str,
@@ -193,7 +200,7 @@ pub async fn rows_on(
     Ok(batch)
 }
 
-/// Appends a row as the driver gives it.
+/// Validates a row from the driver and appends it to `batch`.
 fn append(expected: &Expected, batch: &mut RowBatch, row: Vec<Value>) -> Result<()> {
     for (at, cell) in row.into_iter().enumerate() {
         match cell {
@@ -202,7 +209,7 @@ fn append(expected: &Expected, batch: &mut RowBatch, row: Vec<Value>) -> Result<
                 expected.check(at, &bytes)?;
                 batch.push(&bytes);
             }
-            // The text protocol has nothing else.
+            // The text protocol returns only NULL and bytes, so this should not occur.
             other => batch.push(other.as_sql(true).as_bytes()),
         }
     }
@@ -231,7 +238,7 @@ impl Expected {
         Ok(Expected { table, columns })
     }
 
-    /// A cell must fit into a batch, and be the text it was at the source.
+    /// Fails if a value exceeds the size limit or could not be converted to UTF-8 without loss.
     fn check(&self, at: usize, bytes: &[u8]) -> Result<()> {
         let Some(column) = self.columns.get(at) else {
             return Ok(());
@@ -317,7 +324,7 @@ fn select(database: &str, request: &ReadRequest) -> String {
     )
 }
 
-/// One SELECT for each range, one in all if there are none.
+/// Returns one `SELECT` per key range, or one for the whole table if there are no ranges.
 fn statements(database: &str, request: &ReadRequest) -> Vec<String> {
     let select = select(database, request);
     if request.ranges.is_empty() {
@@ -335,7 +342,7 @@ fn statements(database: &str, request: &ReadRequest) -> Vec<String> {
         .collect()
 }
 
-/// `from <= key < until`; None = everything.
+/// Returns the SQL condition for `from <= key < until`, or `None` for an unbounded range.
 pub fn condition(key: &[String], range: &KeyRange) -> Option<String> {
     let from = range
         .from
@@ -352,9 +359,9 @@ pub fn condition(key: &[String], range: &KeyRange) -> Option<String> {
     }
 }
 
-/// `key <op> bound` over a prefix of the key's columns. Written as `a >= x AND (a > x OR (a = x
-/// AND …))`: the servers read a row comparison `(a, b) >= (x, y)` without the index, this form
-/// with it.
+/// Returns a comparison of a key prefix with `bound`, expanded as
+/// `a >= x AND (a > x OR (a = x AND …))`. The server uses an index for this form, but not for
+/// `(a, b) >= (x, y)`.
 fn beyond(key: &[String], bound: &KeyBound, strict: &str, last: &str) -> String {
     let columns: Vec<String> = key.iter().map(|name| ident(name)).collect();
     let parts: Vec<(&String, &String)> = columns.iter().zip(&bound.0).collect();

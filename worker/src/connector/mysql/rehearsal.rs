@@ -1,6 +1,8 @@
-//! Tries a plan's definitions where none can be rolled back. A table is made as a temporary one, which nobody else
-//! sees; views, triggers and routines are only parsed. Foreign keys aren't tried: a temporary table has none, and the plan
-//! knows which of them InnoDB takes.
+//! Tests a plan's DDL on the target without lasting effects.
+//!
+//! MySQL cannot roll back DDL, so tables are created as temporary tables, and views, triggers and
+//! routines are only parsed. Foreign keys are not tested: temporary tables cannot have them, and
+//! planning already checks InnoDB's restrictions.
 
 use common::plan::Plan;
 use common::schema::{SchemaObject, TableSchema};
@@ -12,21 +14,21 @@ use super::session::{Duty, Host, SQL_MODE, Session};
 use super::{ddl, own_name};
 use crate::connector::{Refused, Rehearsed, Result, Role};
 
-/// What a lasting table would be refused for, too.
+/// Server errors that a permanent table with the same definition would also cause.
 const ABOUT_WORDS: &[u16] = &[
-    1166, 1063, 1074, 1083, 1818, // a column's name, specifier, length, labels or width
-    1067, 1101, 1294, // its default, or ON UPDATE
+    1166, 1063, 1074, 1083, 1818, // invalid column name, specifier, length, labels or width
+    1067, 1101, 1294, // invalid default or ON UPDATE
     1115, 1273, 4161, 1305,
     1128, // an unknown character set, collation, type, function or full-text parser
-    1582, 1901, 3102, 3758, 3763, 3767, 3770, 3772, 3814, // what an expression may not have
-    1069, 1070, 1117, 1118, // too many keys, parts of one, columns, or bytes in a row
-    1071, 1089, 1170, // a key that is too long, or on a column that can't have it
+    1582, 1901, 3102, 3758, 3763, 3767, 3770, 3772, 3814, // a construct that is not allowed in an expression
+    1069, 1070, 1117, 1118, // too many keys, key parts, columns or bytes per row
+    1071, 1089, 1170, // a key that is too long or unsupported for its column
 ];
 
-/// See [`crate::connector::Writable::rehearse`].
+/// Tests the plan's definitions and returns those that the target rejects.
 pub async fn run(host: &Host, plan: &Plan) -> Result<Rehearsed> {
     let mut session = host.open(Role::Target, Duty::Define).await?;
-    // As whoever makes the tables.
+    // Use the same setting as the create task.
     let _ = session.run(ddl::EXPLICIT_DEFAULTS).await;
     let mut rehearsed = Rehearsed::default();
     for table in &plan.tables {
@@ -55,7 +57,8 @@ pub async fn run(host: &Host, plan: &Plan) -> Result<Rehearsed> {
                     .refused
                     .push(Refused::new(name.clone(), &name, failed.error));
             }
-            // It can't be prepared, or its tables aren't there: both is found out after its words were understood.
+            // Other errors, such as missing tables or a statement that cannot be prepared, occur
+            // after successful parsing.
             _ => {}
         }
     }
@@ -67,7 +70,7 @@ async fn try_table(
     database: &str,
     table: &TableSchema,
 ) -> std::result::Result<(), Failed> {
-    // Its own database may not be there yet, and its own name somebody else's.
+    // The table's database may not exist yet, and its name may be in use.
     let table = TableSchema {
         schema: None,
         name: PROBE.to_owned(),
@@ -89,7 +92,7 @@ async fn try_table(
     tried.and(dropped.map(drop))
 }
 
-/// Under its own mode, which decides what words mean.
+/// Checks an object's syntax by preparing its `CREATE` statement under its own `sql_mode`.
 async fn parse(
     session: &mut Session,
     database: &str,

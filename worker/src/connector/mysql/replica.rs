@@ -1,4 +1,4 @@
-//! Whether a server replicates from another one.
+//! Determines whether a server is a replica.
 
 use super::error::SYNTAX_ERROR;
 use super::grants::probed;
@@ -6,7 +6,7 @@ use super::quote::text;
 use super::session::{Session, TextRow};
 use crate::connector::{Probed, Result};
 
-/// One row for each replication channel, running or not.
+/// Returns one status row per replication channel, whether running or stopped.
 pub async fn channels(session: &mut Session) -> Result<Probed<Vec<TextRow>>> {
     // MariaDB's plain SHOW SLAVE STATUS omits named connections.
     let (sql, privilege) = if session.facts.mariadb {
@@ -28,7 +28,7 @@ pub async fn channels(session: &mut Session) -> Result<Probed<Vec<TextRow>>> {
     .await
 }
 
-/// Whether any replication channel is configured.
+/// Returns whether any replication channel is configured.
 pub async fn is_replica(session: &mut Session) -> Result<Probed<bool>> {
     let unknown = match channels(session).await? {
         Probed::Known(channels) => return Ok(Probed::Known(!channels.is_empty())),
@@ -51,7 +51,7 @@ pub async fn is_replica(session: &mut Session) -> Result<Probed<bool>> {
     })
 }
 
-/// Whether a global status variable is above zero.
+/// Returns whether a global status variable is greater than zero.
 pub async fn is_nonzero(session: &mut Session, variable: &str) -> Result<bool> {
     let sql = format!(
         "SHOW GLOBAL STATUS WHERE Variable_name = {}",

@@ -1,10 +1,9 @@
-//! Rows of a SELECT, taken out of the text protocol where they lie ([`Wire`]): a row costs the bytes
-//! of its cells, no allocation and no value of each.
+//! A minimal text protocol client for bulk reads. It copies values straight from the socket buffer
+//! into row batches, without allocating per row or value.
 //!
-//! Only what a bulk read needs: settings, one statement after another. What packets mean
-//! is `mysql_common`'s business, as it is the driver's. [`Rows::open`] gives None wherever more
-//! would be needed (another way to sign in, a refusal that has to be explained): then the driver
-//! reads, or says what is wrong.
+//! It supports only session setup and sequential statements, and shares `mysql_common` with the
+//! driver. If anything more is needed, such as another authentication method, [`Rows::open`]
+//! returns `None`, and the driver reads the rows or reports the error.
 
 use std::io;
 use std::time::Duration;
@@ -29,7 +28,7 @@ const COM_QUERY: u8 = 3;
 /// The first byte of a NULL value.
 const NULL: u8 = 0xfb;
 
-/// See the module.
+/// A connection that reads query results directly into row batches, bypassing the driver.
 pub struct Rows {
     wire: Wire,
     capabilities: CapabilityFlags,
@@ -38,7 +37,8 @@ pub struct Rows {
 }
 
 impl Rows {
-    /// Connects and pins the session as for [`Duty::Read`]; None = the driver must.
+    /// Connects and applies the session settings for [`Duty::Read`]. Returns `None` if the caller
+    /// must fall back to the driver.
     pub async fn open(host: &Host, role: Role) -> Option<Rows> {
         let deadline = Duration::from_millis(limits::CONNECT_DEADLINE_MS);
         let opening = timeout(deadline, host.link.connect());
@@ -58,20 +58,21 @@ impl Rows {
             rows.start(&sql).await.ok()?;
         }
         if member::may_be(&version) {
-            // Refused where there are no clusters; a broken connection says so at the next statement.
+            // Servers without Galera reject this. A connection error shows up on the next
+            // statement.
             let _ = rows.start(member::IN_TIME).await;
         }
         rows.confirm_instance(host).await?;
         Some(rows)
     }
 
-    /// Long rows wait for this `room`.
+    /// Sets the memory budget from which long rows reserve space.
     pub fn within(mut self, room: Room) -> Rows {
         self.wire.room = room;
         self
     }
 
-    /// Sends a statement and reads its answer up to the first row.
+    /// Sends a statement and reads the response up to the first row.
     pub async fn start(&mut self, sql: &str) -> std::result::Result<(), Failed> {
         own::count(&self.name);
         let mut command = Vec::with_capacity(sql.len() + 1);
@@ -85,14 +86,14 @@ impl Rows {
                 Some(&ERROR) => return Err(self.refused(&first)),
                 _ => {}
             }
-            // The columns' definitions: we know them.
+            // Skip the column definitions, which are already known.
             while !is_end(&packet(&mut self.wire).await?) {}
             Ok(())
         };
         started.await.map_err(|error| self.failed(&error))
     }
 
-    /// None unless this connection reached the job's server.
+    /// Returns `None` if the connection reached a different server instance than the job expects.
     async fn confirm_instance(&mut self, host: &Host) -> Option<()> {
         let Some(pin) = &host.instance else {
             return Some(());
@@ -109,7 +110,7 @@ impl Rows {
         None
     }
 
-    /// Runs a SELECT of one row with so many columns.
+    /// Runs a query that returns one row of `columns` values, with the given timeout.
     pub async fn row_within(
         &mut self,
         select: &str,
@@ -125,8 +126,8 @@ impl Rows {
         Ok(row.cells().map(|cell| cell.map(text)).collect())
     }
 
-    /// Appends rows to `batch` until it is full; true = the statement has no more. `look` sees each
-    /// cell's column and bytes before.
+    /// Appends rows to `batch` until it is full, and returns true if the result has ended. `look`
+    /// validates each value, given its column index and bytes.
     pub async fn fill(
         &mut self,
         batch: &mut RowBatch,
@@ -157,7 +158,8 @@ impl Rows {
         Ok(false)
     }
 
-    /// Waits for a whole packet; takes a row that is longer than one.
+    /// Waits until a complete packet is buffered. A row that spans several packets is read and
+    /// appended here.
     async fn wait(
         &mut self,
         batch: &mut RowBatch,
@@ -170,7 +172,7 @@ impl Rows {
                 self.wire.wait_for(HEADER + length).await?;
                 return Ok(None);
             }
-            // Its length is known at its end.
+            // The row's total length is unknown until its last packet, so reserve the maximum.
             self.wire.room.make(usize::MAX).await;
             packet(&mut self.wire).await.map(Some)
         };
@@ -181,15 +183,15 @@ impl Rows {
         }
     }
 
-    /// Says goodbye, so that the server logs no abort.
+    /// Sends `COM_QUIT` so that the server does not log an aborted connection.
     pub async fn close(mut self) {
-        // To the server's count that is a question too.
+        // The server counts COM_QUIT in `Questions`.
         own::count(&self.name);
-        // It closes the connection either way.
+        // The connection closes even if the send fails.
         let _ = send(&mut self.wire, 0, &[COM_QUIT]).await;
     }
 
-    /// The connection, for a command whose answer isn't rows.
+    /// Returns the underlying connection, for commands such as a binlog dump.
     pub fn into_wire(self) -> (Wire, CapabilityFlags) {
         (self.wire, self.capabilities)
     }
@@ -203,7 +205,8 @@ impl Rows {
     }
 }
 
-/// The payload of the first packet in `bytes`, if it is there whole and isn't continued.
+/// Returns the payload of the first packet in `bytes` if it is complete and does not continue in
+/// another packet.
 fn next_packet(bytes: &[u8]) -> Option<&[u8]> {
     let length = length_of(bytes.get(..HEADER)?);
     if length < PACKET_MAX {
@@ -213,7 +216,8 @@ fn next_packet(bytes: &[u8]) -> Option<&[u8]> {
     }
 }
 
-/// The end of rows, or of columns. A row that begins with the same byte has a cell of 16 MiB.
+/// Returns whether a packet is an EOF packet. A row can start with the same byte only if its first
+/// value has at least 16 MiB.
 fn is_end(packet: &[u8]) -> bool {
     packet.first() == Some(&END) && packet.len() < 9
 }
@@ -230,7 +234,7 @@ fn take_row(
     };
     for at in 0..batch.columns() {
         let (first, after) = row.split_first().ok_or_else(broken)?;
-        // How many bytes tell the cell's length (protocol: length-encoded integer).
+        // The first byte of a length-encoded integer determines how many length bytes follow.
         let digits = match *first {
             NULL => {
                 batch.push_null();

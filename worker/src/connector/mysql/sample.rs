@@ -1,8 +1,8 @@
-//! Cuts a table by its key. Bounds are literals made here and compared only by the server, under
-//! the column's own collation: a client's idea of order has lost rows elsewhere.
+//! Samples key values that split a table into ranges of similar size.
 //!
-//! Integer keys are bisected with the optimizer's row estimates, which read a few index pages;
-//! other keys are stepped through, each step starting after the bound before it.
+//! Bounds are SQL literals that only the server compares, in the column's collation, because a
+//! different client-side order could lose rows. Integer keys are bisected with optimizer estimates,
+//! which read few index pages. Other keys are sampled by stepping through the index.
 
 use common::code::Code;
 use common::schema::{CanonicalType, Column, KeyBound, KeyRange, KeySample, TableSchema};
@@ -13,17 +13,17 @@ use super::session::{Session, TextRow};
 use super::types::{Kind, kind};
 use crate::connector::{Error, Result};
 
-/// Bounds more than asked for, in a table whose estimate was too low.
+/// The factor by which the number of bounds may exceed the request if the row estimate was too low.
 const EXCESS: u32 = 4;
 
-/// A key that orders the table.
+/// The index and leading columns by which a table is split into ranges.
 struct Key {
     /// Name of the index.
     index: String,
     columns: Vec<Column>,
 }
 
-/// About `buckets - 1` ascending bounds; none if the table has no key to cut by.
+/// Returns about `buckets - 1` ascending key bounds, or none if the table has no suitable key.
 pub async fn sample(
     session: &mut Session,
     database: &str,
@@ -43,7 +43,8 @@ pub async fn sample(
     );
     if is_integer(&key.columns[0]) {
         let bounds = bisect(session, &from, &key.columns[0], buckets).await?;
-        // A first column of few values (a tenant) can't be cut further: then the whole key is.
+        // If the first column has few distinct values, such as a tenant ID, split by the whole key
+        // instead.
         if key.columns.len() == 1 || bounds.len() as u32 >= buckets / 2 {
             return Ok(KeySample {
                 columns: vec![key.columns[0].name.clone()],
@@ -59,8 +60,9 @@ pub async fn sample(
     })
 }
 
-/// The primary key, else a unique key over columns that can't be NULL; cut off before the first
-/// column whose order isn't that of its literals, or of which only a prefix is indexed. An index of hashes has no order.
+/// Chooses the primary key, or else a unique key on `NOT NULL` columns. The key is truncated before
+/// the first column that is prefix-indexed or does not sort like its literals. Hash indexes are
+/// unordered and are ignored.
 async fn key(session: &mut Session, database: &str, table: &TableSchema) -> Result<Option<Key>> {
     let sql = format!(
         "SELECT index_name, column_name, sub_part, nullable FROM information_schema.statistics \
@@ -102,9 +104,10 @@ fn is_integer(column: &Column) -> bool {
     matches!(column.canonical, CanonicalType::Int { .. })
 }
 
-/// An ENUM is ordered by number and compared as text; a FLOAT's literal is not its value.
+/// Returns whether comparisons with literals follow the column's index order. For example, `ENUM`
+/// sorts by index but compares as text, and a `FLOAT` literal is inexact.
 fn is_ordered(column: &Column) -> bool {
-    // A job may have given a target's column another type than its cells have.
+    // A target column's native type may differ from the canonical type of its values.
     let is_so = matches!(
         kind(&column.native_type),
         Kind::Member | Kind::Float | Kind::Json
@@ -121,18 +124,19 @@ fn is_ordered(column: &Column) -> bool {
         )
 }
 
-/// A stretch of an integer key that is to become `buckets` buckets.
+/// A half-open interval of an integer key that is to be split into `buckets` buckets.
 struct Stretch {
     from: i128,
     until: i128,
-    /// Where its first bucket begins: `from`, or further down over a stretch that is all but empty.
+    /// The lower bound of the first bucket. It is below `from` if that bucket also covers a nearly
+    /// empty preceding interval.
     start: i128,
     buckets: u32,
 }
 
 impl Stretch {
-    /// Its halves, by the estimated rows of each. A half that isn't worth a bucket gets none: its
-    /// rows fall to the bucket beside it.
+    /// Splits the interval at `middle` and divides its buckets by estimated row counts. A half that
+    /// is too small for a bucket is merged into the adjacent bucket.
     fn halves(&self, middle: i128, left: u64, right: u64) -> (Option<Stretch>, Option<Stretch>) {
         let both = (left + right).max(1);
         let share = (u64::from(self.buckets) * left + both / 2) / both;
@@ -190,7 +194,7 @@ async fn bisect(
     Ok(bounds)
 }
 
-/// The optimizer's guess of the rows in a range.
+/// Returns the optimizer's estimate of the number of rows in a key range.
 async fn estimate(
     session: &mut Session,
     from: &str,
@@ -203,7 +207,7 @@ async fn estimate(
         "EXPLAIN FORMAT=TRADITIONAL SELECT {name} FROM {from} WHERE {name} >= {low} AND {name} < {until}"
     );
     let row = session.row(&sql).await?.unwrap_or_default();
-    // MySQL has a column `partitions` before it.
+    // MySQL's EXPLAIN has an extra `partitions` column before `rows`.
     let at = if session.facts.mariadb { 8 } else { 9 };
     let rows = row.get(at).and_then(|cell| cell.as_deref()?.parse().ok());
     Ok(rows.unwrap_or(0))
@@ -249,7 +253,7 @@ async fn steps(
     Ok(bounds)
 }
 
-/// `key > bound`, strictly: not below the bound's range and not equal to it.
+/// Returns the SQL condition for `key > bound`.
 fn after(names: &[String], bound: &KeyBound) -> String {
     let range = KeyRange {
         from: Some(bound.clone()),
@@ -264,7 +268,7 @@ fn after(names: &[String], bound: &KeyBound) -> String {
     format!("({not_below}) AND NOT ({})", equal.join(" AND "))
 }
 
-/// How a key column is selected for [`literal`].
+/// Returns the expression that selects a key column in the form that [`literal`] expects.
 fn shown(column: &Column) -> String {
     let name = ident(&column.name);
     match kind(&column.native_type) {
@@ -279,7 +283,7 @@ fn shown(column: &Column) -> String {
     }
 }
 
-/// The literal of a key column's value.
+/// Formats a sampled key value as an SQL literal.
 fn literal(column: &Column, cell: &str) -> String {
     match kind(&column.native_type) {
         Kind::Text | Kind::Binary | Kind::Json => {

@@ -1,9 +1,9 @@
-//! Servers that Amazon runs (RDS, Aurora). Nobody there is SUPER: what a statement changes elsewhere is set in the
-//! service's parameter group, or done by its procedures.
+//! Detects Amazon RDS and Aurora and adapts remedies to them. No account has `SUPER` there, so
+//! settings are changed in a parameter group and sessions are killed with a stored procedure.
 
 use super::session::Session;
 
-/// Where the programs of such a server are.
+/// The prefix of `basedir` on Amazon RDS and Aurora.
 const HOME: &str = "/rdsdbbin/";
 
 pub async fn is_one(session: &mut Session) -> bool {
@@ -11,7 +11,7 @@ pub async fn is_one(session: &mut Session) -> bool {
     home.is_ok_and(|home| home.is_some_and(|home| home.starts_with(HOME)))
 }
 
-/// Puts statements that mend something as they can be followed there.
+/// Rewrites `SET GLOBAL` and `KILL` remedies into their Amazon RDS equivalents.
 pub fn reword(fixes: &mut [String]) {
     for fix in fixes {
         if let Some(setting) = fix.strip_prefix("SET GLOBAL ") {

@@ -1,5 +1,9 @@
-//! A connection with every setting pinned that could change what a statement means, and a deadline
-//! on every answer. Never pooled: one that stopped in the middle of anything is closed hard.
+//! SQL sessions with fixed settings and timeouts.
+//!
+//! Every variable that could change the meaning of a statement is set explicitly; optional ones are
+//! skipped if the server or account does not support them. On Galera, a session waits for other
+//! nodes' commits before reading. Sessions are never pooled, and an interrupted session is closed
+//! immediately.
 
 mod address;
 pub mod instance;
@@ -23,17 +27,19 @@ use crate::connector::own;
 use crate::connector::within::within;
 use crate::connector::{Error, Role};
 
-/// Zero and impossible dates that a source holds must be able to travel; NO_AUTO_VALUE_ON_ZERO
-/// keeps a 0 in an auto-increment column a 0.
+/// The strict `sql_mode` of Sterna's sessions. It allows zero and invalid dates, and preserves 0 in
+/// `AUTO_INCREMENT` columns, so that source values can be copied unchanged.
 pub const SQL_MODE: &str = "STRICT_ALL_TABLES,NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES,\
                             NO_ENGINE_SUBSTITUTION,ERROR_FOR_DIVISION_BY_ZERO";
-/// As [`SQL_MODE`], but what doesn't fit is stored with a warning: for loads that check these.
+/// The non-strict variant of [`SQL_MODE`], which stores invalid values with a warning. Loads that
+/// use it must check the warnings.
 pub const SQL_MODE_LAX: &str = "NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES,NO_ENGINE_SUBSTITUTION";
 
-/// InnoDB's list of transactions is renewed when nobody has read it for 0.1 s.
+/// Initial delay before listing transactions again. InnoDB refreshes the list only after it has
+/// been unread for 0.1 s.
 const LIST_AGAIN: Duration = Duration::from_millis(130);
 
-/// A row of a short answer: each cell's text, None = NULL.
+/// A result row as text, with `None` for NULL.
 pub type TextRow = Vec<Option<String>>;
 
 fn text(value: Option<Value>) -> Option<String> {
@@ -43,32 +49,34 @@ fn text(value: Option<Value>) -> Option<String> {
     }
 }
 
-/// Where to connect. Holds the password, so it has no Debug.
+/// The connection settings of an endpoint. It holds the password and therefore does not implement
+/// `Debug`.
 #[derive(Clone)]
 pub struct Host {
     pub link: Link,
-    /// The database of the URL.
+    /// The database named in the URL.
     pub database: String,
     /// `user@host:port/database`, for messages.
     pub name: String,
-    /// `local-infile=off` in the URL: load by INSERT statements that hold their values.
+    /// Whether the URL has `local-infile=off`, which forces loading with literal `INSERT`
+    /// statements.
     pub no_infile: bool,
     /// The server that every connection must reach. None outside a job.
     pub instance: Option<crate::connector::InstancePin>,
 }
 
-/// What a session is for.
+/// The purpose of a session, which determines its settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Duty {
-    /// Reading rows, the catalogue, the log position.
+    /// Reading rows, the catalog or the binlog position.
     Read,
-    /// Loading rows, fence, ledger, prepared transactions.
+    /// Writing rows and metadata tables, and resolving prepared transactions.
     Load,
-    /// DDL.
+    /// Running DDL statements.
     Define,
 }
 
-/// What a statement without rows did.
+/// The affected row count and warning count of a statement.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Done {
     /// Rows matched or inserted.
@@ -77,7 +85,7 @@ pub struct Done {
 }
 
 impl Done {
-    /// Of the last statement.
+    /// Returns the outcome of the connection's last statement.
     fn on(conn: &Conn) -> Done {
         Done {
             affected: conn.affected_rows(),
@@ -86,7 +94,7 @@ impl Done {
     }
 }
 
-/// What the server says about itself.
+/// Server and connection properties that are read when a session opens.
 #[derive(Clone, Debug)]
 pub struct ServerFacts {
     pub version: String,
@@ -94,25 +102,25 @@ pub struct ServerFacts {
     pub local_infile: bool,
     pub max_allowed_packet: usize,
     pub connection: u64,
-    /// A member of a cluster, see [`member`].
+    /// Whether the server is a Galera cluster node.
     pub galera: bool,
 }
 
-/// See the module.
+/// A driver connection with fixed session settings and a timeout on every statement.
 pub struct Session {
-    /// None once it broke.
+    /// The driver connection, or `None` after a timeout or fatal error.
     conn: Option<Conn>,
     name: String,
     role: Role,
-    /// Rows of the last statement are still to come.
+    /// Whether the last query still has unread rows.
     streaming: bool,
-    /// How long the server may be silent while rows are read.
+    /// Timeout for each response while streaming rows, in milliseconds.
     pub read_deadline_ms: u64,
     pub facts: ServerFacts,
 }
 
 impl Host {
-    /// Connects and pins the session.
+    /// Connects, applies the session settings for `purpose`, and verifies the server's identity.
     pub async fn open(&self, role: Role, purpose: Duty) -> Result<Session, Failed> {
         let late = || Failed::late(&self.name, "connecting");
         let deadline = Duration::from_millis(limits::CONNECT_DEADLINE_MS);
@@ -125,7 +133,7 @@ impl Host {
             }
             Ok(Ok(conn)) => conn,
         };
-        // The server counts the driver's goodbye.
+        // Count the driver's eventual COM_QUIT, which the server includes in `Questions`.
         own::count(&self.name);
         let mut session = Session {
             conn: Some(conn),
@@ -151,7 +159,7 @@ impl Host {
 
 impl Session {
     async fn pin(&mut self, purpose: Duty) -> Result<(), Failed> {
-        // LIMIT overrides sql_select_limit, which is not pinned yet.
+        // LIMIT overrides sql_select_limit, which has not been reset yet.
         let asked = "SELECT @@version, @@local_infile, @@max_allowed_packet, CONNECTION_ID(), \
                      @@log_bin LIMIT 1";
         let row = self.row(asked).await?.unwrap_or_default();
@@ -164,7 +172,7 @@ impl Session {
             connection: cell(3).parse().unwrap_or(0),
             galera: false,
         };
-        // InnoDB refuses to write in READ COMMITTED under a statement-based log.
+        // InnoDB rejects writes in READ COMMITTED with statement-based binary logging.
         let writes = purpose != Duty::Read && cell(4) == "1";
         let isolation = if writes && self.logs_statements().await? {
             "REPEATABLE READ"
@@ -182,7 +190,7 @@ impl Session {
     }
 
     async fn logs_statements(&mut self) -> Result<bool, Failed> {
-        // Not by SHOW VARIABLES, for which the server prints them all.
+        // Avoid SHOW VARIABLES, which makes the server evaluate all variables.
         let format = match self.cell("SELECT @@SESSION.binlog_format LIMIT 1").await {
             Err(failed) if failed.number == NO_SUCH_VARIABLE => None,
             format => format?,
@@ -190,18 +198,18 @@ impl Session {
         Ok(format.is_some_and(|format| format.eq_ignore_ascii_case("STATEMENT")))
     }
 
-    /// A statement that gives no rows and should be quick.
+    /// Runs a statement that returns no rows, with the default timeout.
     pub async fn run(&mut self, sql: &str) -> Result<Done, Failed> {
         self.run_within(sql, limits::STATEMENT_DEADLINE_MS).await
     }
 
-    /// A statement that gives no rows. After a late answer the session is gone.
+    /// Runs a statement that returns no rows. A timeout closes the session.
     pub async fn run_within(&mut self, sql: &str, deadline_ms: u64) -> Result<Done, Failed> {
         self.run_bytes(sql.as_bytes(), sql, deadline_ms).await
     }
 
-    /// As [`Session::run_within`], of a statement that holds values as they are; `named` is what an
-    /// error shows of it.
+    /// Runs a statement that may contain raw binary values. `named` is the text that identifies it
+    /// in a timeout error.
     pub async fn run_bytes(
         &mut self,
         sql: &[u8],
@@ -216,12 +224,12 @@ impl Session {
         Ok(done)
     }
 
-    /// Several statements in one go, none of which gives rows. The first that fails ends them.
+    /// Runs several statements that return no rows in one round trip, stopping at the first error.
     pub async fn run_all(&mut self, sql: &str, deadline_ms: u64) -> Result<Vec<Done>, Failed> {
         let name = self.name.clone();
         let conn = self.conn()?;
         let ran = timeout(Duration::from_millis(deadline_ms), async {
-            // To the server's count each is one.
+            // The server counts each statement separately in `Questions`.
             own::count(&name);
             let mut result = conn.query_iter(sql).await?;
             let mut all = Vec::new();
@@ -256,7 +264,7 @@ impl Session {
         self.answered(ran, sql)
     }
 
-    /// The next row of what [`Session::start`] started.
+    /// Returns the next row of the query started by [`Session::start`].
     pub async fn next_row(&mut self) -> Result<Option<Vec<Value>>, Failed> {
         let deadline = Duration::from_millis(self.read_deadline_ms);
         let conn = self.conn()?;
@@ -267,14 +275,15 @@ impl Session {
         Ok(row.map(mysql_async::Row::unwrap))
     }
 
-    /// All rows of a short answer as text.
+    /// Runs a query with a small result and returns all rows as text.
     pub async fn rows(&mut self, sql: &str) -> Result<Vec<TextRow>, Failed> {
         self.rows_within(sql, limits::STATEMENT_DEADLINE_MS).await
     }
 
-    /// All rows of a short answer that may take its time. MySQL lists sessions and transactions only
-    /// while none of their statements holds a character beyond the catalogue's character set, as an
-    /// emoji is (measured on 9.7): such a list is asked for until that statement has ended.
+    /// Runs a query with the given timeout and returns all rows as text.
+    ///
+    /// MySQL 9.7 fails to list sessions or transactions while any running statement contains a
+    /// character outside utf8mb3, such as an emoji. Such queries are retried until the timeout.
     pub async fn rows_within(
         &mut self,
         sql: &str,
@@ -317,8 +326,8 @@ impl Session {
         self.answered(rows, sql)
     }
 
-    /// The first column with one of these names, of each row of a short answer: what stands where in an
-    /// answer of SHOW changes from version to version.
+    /// Runs a query and returns the values of the first column that has one of `names`. Column
+    /// positions in `SHOW` output vary between versions.
     pub async fn column(
         &mut self,
         sql: &str,
@@ -334,12 +343,12 @@ impl Session {
         Ok(rows.into_iter().map(cell).collect())
     }
 
-    /// The first row of a short answer.
+    /// Runs a query and returns its first row.
     pub async fn row(&mut self, sql: &str) -> Result<Option<TextRow>, Failed> {
         Ok(self.rows(sql).await?.into_iter().next())
     }
 
-    /// The first cell of a short answer.
+    /// Runs a query and returns the first value of its first row.
     pub async fn cell(&mut self, sql: &str) -> Result<Option<String>, Failed> {
         Ok(self
             .row(sql)
@@ -347,9 +356,9 @@ impl Session {
             .and_then(|row| row.into_iter().next().flatten()))
     }
 
-    /// The next LOAD DATA LOCAL on this session reads `data`.
+    /// Sets the input for the next `LOAD DATA LOCAL` on this session.
     pub fn give_infile(&mut self, data: mysql_async::InfileData) -> Result<(), Failed> {
-        // The driver wants the future Sync, which a stream is not.
+        // The driver requires a Sync future, and the stream is not Sync.
         let data = std::sync::Mutex::new(Some(data));
         self.conn()?.set_infile_handler(async move {
             let taken = data.lock().ok().and_then(|mut data| data.take());
@@ -358,7 +367,7 @@ impl Session {
         Ok(())
     }
 
-    /// The connection itself, for what isn't a statement.
+    /// Returns the driver connection, for protocol commands other than SQL statements.
     pub fn into_conn(mut self) -> Result<Conn, Failed> {
         self.conn()?;
         self.conn
@@ -366,7 +375,7 @@ impl Session {
             .ok_or_else(|| Failed::late(&self.name, "connection already closed"))
     }
 
-    /// False once a statement was cut off: nothing can be sent any more.
+    /// Returns false if a timeout or fatal error has closed the session.
     pub fn is_alive(&self) -> bool {
         self.conn.is_some()
     }
@@ -379,7 +388,7 @@ impl Session {
         })
     }
 
-    /// Sorts an answer; anything but the server's own refusal ends the session.
+    /// Classifies the result of a driver call. Closes the session after a timeout or fatal error.
     fn answered<T>(
         &mut self,
         answer: Result<mysql_async::Result<T>, tokio::time::error::Elapsed>,
@@ -401,12 +410,11 @@ impl Session {
         }
     }
 
-    /// Closes the socket at once, whatever is under way on it.
+    /// Closes the socket immediately, abandoning any statement in progress.
     pub fn close(&mut self) {
         if let Some(mut conn) = self.conn.take() {
-            // The driver's own drop would first read a pending result to its end, in a task of its
-            // own, be it a terabyte. Cutting off any of its routines marks the connection as
-            // broken, and a broken one is dropped as it is.
+            // On drop, the driver would drain a pending result of any size in a background task.
+            // Cancelling a driver call marks the connection as broken, which skips that.
             let _ = conn.ping().now_or_never();
         }
     }
@@ -414,15 +422,16 @@ impl Session {
 
 impl Drop for Session {
     fn drop(&mut self) {
-        // An idle connection says goodbye by itself, so that the server logs no abort.
+        // The driver closes an idle connection with COM_QUIT, so the server logs no aborted
+        // connection.
         if self.streaming {
             self.close();
         }
     }
 }
 
-/// The statements that pin every setting which could change what another statement means.
-/// Values are spelled out, because `SET SESSION x = DEFAULT` restores the global value.
+/// Returns the statements that set every variable that could change the meaning of other
+/// statements. Values are explicit, because `SET SESSION x = DEFAULT` restores the global value.
 pub fn pinned(mariadb: bool, version: &str, purpose: Duty, isolation: &str) -> [String; 3] {
     let settings = match (mariadb, version) {
         // For system_versioning_asof alone, DEFAULT means "now" and not the global value.
@@ -439,10 +448,11 @@ pub fn pinned(mariadb: bool, version: &str, purpose: Duty, isolation: &str) -> [
     };
     let lock_wait = limits::LOCK_WAIT_MS.div_ceil(1_000);
     let foreign_keys = u8::from(purpose == Duty::Read);
-    // What is written by us passes the guards that stop others.
+    // `@sterna_pass` lets Sterna's writes bypass the write-blocking triggers.
     let pass = match purpose {
         Duty::Read => "",
-        // Else a system-versioned table of MariaDB gets no unique key after its rows.
+        // Without KEEP, MariaDB refuses to add a unique key to a system-versioned table after
+        // loading.
         Duty::Load | Duty::Define => {
             ", @sterna_pass = 1 /*M!100304 , system_versioning_alter_history = KEEP */"
         }
@@ -467,7 +477,8 @@ pub fn pinned(mariadb: bool, version: &str, purpose: Duty, isolation: &str) -> [
     ]
 }
 
-/// Whether it asks for lists that show what others run.
+/// Returns whether a query reads `innodb_trx` or `processlist`, which expose other sessions'
+/// statements.
 fn is_list(sql: &str) -> bool {
     ["innodb_trx", "processlist"]
         .iter()
@@ -484,7 +495,7 @@ fn never_listed(mut failed: Failed) -> Failed {
     failed
 }
 
-/// A failure with the statement that mends it.
+/// Adds a remedy to an error.
 pub fn with_fix(mut failed: Failed, fix: String) -> Failed {
     let failure: &mut Failure = &mut failed.error.failure;
     failure.fixes.push(fix);

@@ -27,25 +27,25 @@ use crate::connector::{Error, ReadRequest, Result, Role, SourceReader};
 
 /// ER_TABLE_DEF_CHANGED: the table was rebuilt after the snapshot was taken.
 const DEFINITION_CHANGED: u16 = 1412;
-/// The limit for getting the table locks, and again for holding them.
+/// Timeout in milliseconds for acquiring the table locks, and separately for holding them.
 const LOCK_MS: u64 = 1_000;
 
-/// A pooled session; None while it is in use, and for good if it broke.
+/// A pooled connection. It is `None` while in use, and permanently after a failure.
 type Slot = Option<Link>;
 type Reply<T> = oneshot::Sender<Result<T>>;
 
-/// See the module.
+/// A pool of sessions that each hold a consistent snapshot open.
 pub struct Sessions {
     host: Host,
     pool: Arc<Pool<Slot>>,
     began_under_lock: bool,
-    /// Statements run in these tasks, so that a cancelled read does not cost its session.
+    /// Background tasks that run the queries, so that cancelling a read does not lose its session.
     reads: Mutex<JoinSet<()>>,
 }
 
 pub async fn open(host: &Host, request: &SnapshotRequest) -> Result<Sessions> {
     let mut links = vec![connect(host).await?];
-    // An account with a connection limit gets fewer.
+    // Continue with fewer sessions if the account has a connection limit.
     let more = join_all((1..request.sessions).map(|_| connect(host))).await;
     links.extend(more.into_iter().flatten());
     let began_under_lock = links.len() > 1 && !request.lockable.is_empty();
@@ -87,7 +87,8 @@ async fn begin(links: &mut [Link]) -> Result<()> {
     Ok(())
 }
 
-/// `LOCK TABLES … READ` waits for the transactions that wrote to the tables and lets no other begin to write.
+/// Starts all snapshots under `LOCK TABLES … READ`, so that they see the same data. The lock waits
+/// for current writers and blocks new ones.
 async fn begin_under_lock(host: &Host, tables: &[TableSchema], links: &mut [Link]) -> Result<()> {
     let mut locker = host.open(Role::Source, Duty::Read).await?;
     let locks: Vec<String> = tables
@@ -104,7 +105,7 @@ async fn begin_under_lock(host: &Host, tables: &[TableSchema], links: &mut [Link
         .run_within(&format!("LOCK TABLES {}", locks.join(", ")), LOCK_MS)
         .await?;
     let begun = timeout(Duration::from_millis(LOCK_MS), begin(links)).await;
-    // Its success shows that the locks were held until now.
+    // A successful UNLOCK proves that the locks were held until now.
     locker.run("UNLOCK TABLES").await?;
     begun.map_err(|_| Error::transient(Code::SourceFailed, "timed out starting the snapshot transactions while the tables were locked"))?
 }
@@ -138,7 +139,7 @@ async fn open_reader(slot: &mut Slot, host: &Host, request: &ReadRequest) -> Res
     Reader::borrowing(link, host, request).await
 }
 
-/// Reads a batch whenever one is asked for, and returns the session to the pool when none is wanted any more.
+/// Reads batches on request, and returns the session to the pool when the caller drops its reader.
 async fn serve(mut slot: Loan<Slot>, host: Host, request: ReadRequest, opened: Reply<Remote>) {
     let mut reader = match open_reader(&mut slot, &host, &request).await {
         Ok(reader) => reader,
@@ -168,7 +169,7 @@ fn closed() -> Error {
     lost("it was closed during a read")
 }
 
-/// The caller's end of [`serve`].
+/// A reader that requests batches from the background task running [`serve`].
 struct Remote {
     requests: mpsc::Sender<Reply<Option<RowBatch>>>,
     server_count: Option<u64>,

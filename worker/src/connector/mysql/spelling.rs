@@ -1,5 +1,5 @@
-//! MySQL's cells as they are read for another server of the kind, and what the reader's SELECT would make of
-//! them for another engine: see [`super::types::select`].
+//! Converts values between MySQL's native text format and the canonical format without a server,
+//! for archives. The results match the `SELECT` expressions used to read from a live server.
 
 use std::collections::HashMap;
 
@@ -9,27 +9,27 @@ use super::binlog::value::charset::Charset;
 use super::types::{Kind, foreign_charset, kind};
 use crate::connector::spelling::{Spelling, Style};
 
-/// What is done to a column's cells.
+/// The conversion between native and canonical values for one column.
 enum Cells {
     Same,
-    /// ZEROFILL pads what it prints.
+    /// A `ZEROFILL` integer, natively padded to the given width.
     Padded(usize),
-    /// ENUM: a value's place in the list, from 1.
+    /// An `ENUM`, whose native value is the one-based index of its label.
     Member(Vec<String>),
-    /// SET: a bit for each.
+    /// A `SET`, whose native value has one bit per label.
     Members(Vec<String>),
     Text(Box<Text>),
-    /// Not known here, so its texts have no canonical cell.
+    /// Text in an unsupported character set, which cannot be converted to canonical form.
     Unknown(String),
 }
 
-/// Texts of a character set other than UTF-8.
+/// A two-way converter between UTF-8 and another character set.
 struct Text {
     name: String,
     charset: Charset,
-    /// Bytes of a character, the first in the highest place.
+    /// The encoded bytes of each character, packed in big-endian order.
     bytes: HashMap<char, u32>,
-    /// The lower half is ASCII.
+    /// Whether bytes 0 to 127 encode ASCII.
     is_ascii: bool,
 }
 
@@ -49,7 +49,7 @@ pub fn spelling(column: &Column, _: &[SchemaObject]) -> Box<dyn Spelling> {
     })
 }
 
-/// The number of `int(10)`.
+/// Returns the declared width of a type, such as 10 for `int(10)`.
 fn width(native_type: &str) -> usize {
     let inner = native_type.split_once('(').map(|(_, rest)| rest);
     let digits = inner.and_then(|rest| rest.split_once(')'));
@@ -80,7 +80,7 @@ impl Spelling for Cells {
                 out.extend_from_slice(&native[zeros.min(native.len().saturating_sub(1))..]);
             }
             Cells::Member(texts) => match number(native)? {
-                // What the server keeps of a value that is no member.
+                // Index 0 marks an invalid value, whose text is empty.
                 0 => {}
                 place => out.extend_from_slice(member(texts, place - 1)?),
             },

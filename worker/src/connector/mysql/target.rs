@@ -1,4 +1,5 @@
-//! A session that makes and destroys things at the target, for as long as its task is this worker's.
+//! Runs DDL on the target, confirming before each statement that the worker still holds the task's
+//! lease.
 
 use common::limits;
 
@@ -6,16 +7,17 @@ use super::error::{EQUAL_LABELS, Failed};
 use super::session::{Duty, SQL_MODE, SQL_MODE_LAX, Session};
 use crate::connector::Current;
 
-/// Where definitions are run.
+/// A target session that checks the task's lease before every DDL statement.
 pub struct Target {
     pub session: Session,
     pub current: Current,
-    /// An earlier owner of this task was here.
+    /// Whether an earlier attempt at this task may already have changed the target.
     pub again: bool,
 }
 
 impl Target {
-    /// Of a session that was opened to write rows, whose task may have had owners before.
+    /// Converts a load session into a DDL session. The task is assumed to have had earlier
+    /// attempts.
     pub async fn of_loader(mut session: Session, current: Current) -> Result<Target, Failed> {
         session.try_settings(Duty::Define).await?;
         Ok(Target {
@@ -25,10 +27,12 @@ impl Target {
         })
     }
 
-    /// Runs a statement that makes or destroys something, if the task is still this worker's.
+    /// Runs a DDL statement if the worker still holds the lease. Retries in non-strict mode if
+    /// `ENUM` or `SET` labels compare equal.
     pub async fn change(&mut self, sql: &str) -> Result<(), Failed> {
         match self.run(sql).await {
-            // The source's table was made without a strict mode. To utf8mb4_general_ci all emojis are one.
+            // The source table was created in non-strict mode. For example, all emojis are equal
+            // under utf8mb4_general_ci.
             Err(failed) if failed.number == EQUAL_LABELS => {
                 let mode = |mode| format!("SET SESSION sql_mode = '{mode}'");
                 self.session.run(&mode(SQL_MODE_LAX)).await?;

@@ -34,8 +34,8 @@ impl Mode {
         })
     }
 
-    /// The effective mode and settings. Without a mode, a CA implies verification and a client certificate implies
-    /// TLS. A Unix socket is never encrypted.
+    /// Returns the effective mode and TLS settings. Without a mode, a CA implies verification and a
+    /// client certificate implies TLS. A Unix socket is never encrypted.
     pub fn resolve(
         self,
         authorities: Vec<PathBuf>,

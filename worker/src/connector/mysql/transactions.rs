@@ -1,7 +1,7 @@
-//! The transactions that others have open, by `information_schema.innodb_trx`.
+//! Lists and waits for other sessions' open transactions, using `information_schema.innodb_trx`.
 //!
-//! The server renews that list only when nobody has read it for 0.1 s: who asks more often than that, or
-//! together with others, is told the same for ever.
+//! The server refreshes that table only after it has been unread for 0.1 s. Faster polling, by one
+//! or several sessions, returns stale data indefinitely.
 
 use std::time::Duration;
 
@@ -12,31 +12,33 @@ use tokio::time::{Instant, sleep};
 use super::session::Session;
 use crate::connector::{Error, Result};
 
-/// InnoDB's `CACHE_MIN_IDLE_TIME` of its tables about transactions, and a little.
+/// InnoDB's `CACHE_MIN_IDLE_TIME` for `innodb_trx`, plus a margin.
 const LIST_IS_KEPT: Duration = Duration::from_millis(120);
 
-/// One that is open.
+/// An open InnoDB transaction.
 #[derive(Clone, Debug)]
 pub struct Transaction {
-    /// InnoDB's; it tells them apart only once they have written.
+    /// The InnoDB transaction ID, which is unique only after the transaction has written.
     pub number: u64,
-    /// 0 = it is prepared, and its session is gone.
+    /// The connection ID, or 0 for a prepared transaction whose session has disconnected.
     pub session: u64,
     pub has_written: bool,
-    /// To the second.
+    /// The start time, with a resolution of one second.
     began: String,
 }
 
 impl Transaction {
-    /// One that has only read is taken for the next of its session that begins in the same second.
+    /// Returns whether `later` is the same transaction. A read-only transaction cannot be
+    /// distinguished from another that its session starts in the same second.
     fn is(&self, later: &Transaction) -> bool {
         (self.session, &self.began) == (later.session, &later.began)
             && (!self.has_written || self.number == later.number)
     }
 }
 
-/// As they were at a moment after this call began. For a session that is in no transaction: the list is asked
-/// for until it shows one that this call makes.
+/// Returns other sessions' open transactions as of a time after this call began. To rule out cached
+/// data, it starts a transaction and polls until that one is listed. The session must not be in a
+/// transaction.
 pub async fn open(session: &mut Session) -> Result<Vec<Transaction>> {
     session
         .run("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
@@ -64,7 +66,7 @@ pub async fn open(session: &mut Session) -> Result<Vec<Transaction>> {
     }
 }
 
-/// Waits until all of `left` have ended, or for `patience`; whether they have.
+/// Waits up to `patience` for the transactions in `left` to end, and returns whether they did.
 pub async fn have_ended(
     session: &mut Session,
     mut left: Vec<Transaction>,
@@ -73,7 +75,7 @@ pub async fn have_ended(
     let deadline = Instant::now() + patience;
     let mut wait = LIST_IS_KEPT;
     while !left.is_empty() && Instant::now() < deadline {
-        // Writes may stand still meanwhile.
+        // Keep the interval short, because writes may be blocked during this wait.
         wait = pause(session.facts.connection, wait, 2 * LIST_IS_KEPT).await;
         let now = listed(session).await?;
         left.retain(|open| now.iter().any(|later| open.is(later)));
@@ -81,7 +83,7 @@ pub async fn have_ended(
     Ok(left.is_empty())
 }
 
-/// As the server has them, which may be as they were long ago.
+/// Returns the server's cached list of open transactions, which may be arbitrarily stale.
 pub async fn listed(session: &mut Session) -> Result<Vec<Transaction>> {
     let sql = "SELECT trx_id, trx_mysql_thread_id, trx_rows_modified, trx_started FROM \
                information_schema.innodb_trx";
@@ -98,7 +100,8 @@ pub async fn listed(session: &mut Session) -> Result<Vec<Transaction>> {
     Ok(session.rows(sql).await?.into_iter().map(open).collect())
 }
 
-/// Lets the list be renewed; returns the next wait. Sessions that began to wait together don't ask together again.
+/// Sleeps long enough for `innodb_trx` to refresh, and returns the next delay. Jitter keeps
+/// concurrent sessions from polling in step.
 async fn pause(session: u64, wait: Duration, longest: Duration) -> Duration {
     sleep(wait + wait * (session % 16) as u32 / 16).await;
     (wait * 2).min(longest)

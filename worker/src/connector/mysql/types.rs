@@ -1,16 +1,16 @@
-//! MySQL's types: what they are between engines, how a cell is selected so that nothing of it is
-//! lost, and how it is loaded so that the server changes nothing.
+//! Maps MySQL column types to canonical types, and defines the SQL expressions that read and load
+//! their values without loss.
 
 use common::schema::{CanonicalType, CellForm, Column, Engine};
 
 use super::quote::{ident, quoted_text};
 
-/// The facts of information_schema.COLUMNS that decide the canonical type.
+/// The fields of `information_schema.COLUMNS` that determine the canonical type.
 #[derive(Clone, Debug, Default)]
 pub struct RawType {
-    /// `int`, `varchar`, …
+    /// The base type name, such as `int` or `varchar`.
     pub data_type: String,
-    /// `int(10) unsigned`, `enum('a','b')`, …
+    /// The full type, such as `int(10) unsigned` or `enum('a','b')`.
     pub column_type: String,
     pub precision: Option<u64>,
     pub scale: Option<u64>,
@@ -18,7 +18,7 @@ pub struct RawType {
     pub characters: Option<u64>,
 }
 
-/// The canonical type; None = a type that isn't known.
+/// Returns the canonical type, or `None` for an unknown type.
 pub fn canonical(raw: &RawType) -> Option<CanonicalType> {
     let unsigned = raw.column_type.contains("unsigned") || raw.column_type.contains("zerofill");
     let int = |bits| CanonicalType::Int { bits, unsigned };
@@ -79,13 +79,13 @@ fn is_spatial(word: &str) -> bool {
     )
 }
 
-/// The texts of `enum('a','it''s')`.
+/// Returns the unescaped labels of an `ENUM` or `SET` type such as `enum('a','it''s')`.
 pub fn members(column_type: &str) -> Vec<String> {
     let labels = Engine::Mysql.syntax().strings(column_type);
     labels.map(|label| label.value()).collect()
 }
 
-/// What kind of column it is on this server, by its native type.
+/// A category of native column types whose values are read and written in the same way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Integer,
@@ -93,17 +93,18 @@ pub enum Kind {
     Float,
     Bit,
     Text,
-    /// ENUM and SET.
+    /// `ENUM` and `SET` types.
     Member,
     Json,
-    /// Bytes, also those of geometries and vectors.
+    /// Binary strings, including spatial and vector types.
     Binary,
     Moment,
-    /// MariaDB's UUID and INET types: bytes given to them are taken for their inner form.
+    /// MariaDB's `UUID` and `INET` types, which interpret a binary string as their internal
+    /// representation.
     Address,
 }
 
-/// The kind of a native type as DDL spells it.
+/// Returns the category of a native type as written in DDL.
 pub fn kind(native_type: &str) -> Kind {
     let lower = native_type.trim().to_ascii_lowercase();
     let word: String = lower
@@ -128,14 +129,15 @@ pub fn kind(native_type: &str) -> Kind {
     }
 }
 
-/// A type without what two servers spell differently: case, and the display width of integers.
+/// Normalizes a type for comparison between servers by removing differences in case and integer
+/// display width.
 pub fn bare(native_type: &str) -> String {
     let lower = native_type.trim().to_ascii_lowercase();
     let word: String = lower
         .chars()
         .take_while(|c| c.is_ascii_alphabetic())
         .collect();
-    // Rows hold the numbers of labels, so each letter of these counts.
+    // Rows carry label numbers, so the labels must match exactly, including case.
     if kind(&word) == Kind::Member {
         let labels = members(native_type);
         let labels = Vec::from_iter(labels.iter().map(|label| quoted_text(label)));
@@ -157,39 +159,41 @@ pub fn bare(native_type: &str) -> String {
     format!("{word}{rest}")
 }
 
-/// The character set of a text column, if its texts must be converted to be UTF-8.
+/// Returns the character set of a text column if its values need conversion to UTF-8.
 pub fn foreign_charset(column: &Column) -> Option<&str> {
     let text = matches!(kind(&column.native_type), Kind::Text | Kind::Member);
     let charset = column.charset.as_deref().filter(|_| text)?;
-    // Not ascii: its columns take any byte that isn't converted (MariaDB, measured).
+    // ascii does not count as UTF-8, because MariaDB stores arbitrary unconverted bytes in such
+    // columns.
     let utf8 = matches!(charset, "utf8mb4" | "utf8mb3" | "utf8" | "binary");
     (!utf8).then_some(charset)
 }
 
-/// The expression that selects `column` of this server.
+/// Returns the SQL expression that reads `column` without loss in the given form.
 pub fn select(column: &Column, form: CellForm) -> String {
     let name = ident(&column.name);
     let canonical = form == CellForm::Canonical;
     match kind(&column.native_type) {
-        // A FLOAT prints six digits; as a DOUBLE it prints all that are needed, and keeps -0.
+        // A FLOAT prints only six digits. As a DOUBLE it prints all significant digits and keeps
+        // -0.
         Kind::Float => format!("{name} * 1e0"),
         Kind::Bit => format!("CAST({name} AS UNSIGNED)"),
-        // The text can't tell a value that is no member from an empty member, nor sets of empty
-        // members; the number can.
+        // Text cannot distinguish an invalid value or an empty set from an empty label, but the
+        // number can.
         Kind::Member if !canonical => format!("CAST({name} AS UNSIGNED)"),
         Kind::Text | Kind::Member if canonical => match foreign_charset(column) {
             Some(charset) => as_utf8(&name, charset),
             None => name,
         },
-        // ZEROFILL pads what it prints.
+        // The cast removes ZEROFILL padding.
         Kind::Integer if canonical && is_zerofill(column) => format!("CAST({name} AS UNSIGNED)"),
         _ => name,
     }
 }
 
-/// Text as UTF-8. The servers turn what they can't convert into question marks without a word:
-/// text that doesn't convert back to its own bytes gets a byte that UTF-8 doesn't know, by which
-/// the reader finds it.
+/// Returns an expression that converts a text column to UTF-8. The server silently replaces
+/// unconvertible characters with `?`, so a value that does not round-trip is marked with the
+/// invalid byte 0xFF for the reader to detect.
 fn as_utf8(name: &str, charset: &str) -> String {
     let utf8 = format!("CONVERT({name} USING utf8mb4)");
     format!(
@@ -202,16 +206,16 @@ fn is_zerofill(column: &Column) -> bool {
     column.native_type.to_ascii_lowercase().contains("zerofill")
 }
 
-/// How `column` of this server gets its cells.
+/// The conversion that the server applies to input bytes when loading a column.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Store {
-    /// The bytes as they are.
+    /// The bytes are stored without conversion.
     Direct,
-    /// An expression over the bytes: what stands before and after them.
+    /// The bytes are wrapped in an SQL expression, given as its prefix and suffix.
     Through(&'static str, &'static str),
 }
 
-/// See [`Store`].
+/// Returns the conversion needed to load values of the given form into `column`.
 pub fn store(column: &Column, form: CellForm) -> Store {
     let as_text = Store::Through("CONVERT(", " USING utf8mb4)");
     let as_number = Store::Through("CAST(", " AS UNSIGNED)");

@@ -1,4 +1,5 @@
-//! Which kinds of objects `information_schema` hides from the session's account.
+//! Determines which kinds of objects `information_schema` hides from the session's account because
+//! of missing privileges.
 
 use common::code::ErrorClass;
 use common::schema::TableSchema;
@@ -9,7 +10,7 @@ use super::quote::{ident, text};
 use super::session::{Duty, Host, Session};
 use crate::connector::{Probed, Result, Role, Unknown};
 
-/// Any of these on a database lists its routines, though not their definitions.
+/// Database privileges that make routines visible in the catalog, though not their definitions.
 const LIST_ROUTINES: [&str; 4] = [
     "EXECUTE",
     "ALTER ROUTINE",
@@ -17,7 +18,8 @@ const LIST_ROUTINES: [&str; 4] = [
     "SHOW CREATE ROUTINE",
 ];
 
-/// See [`crate::connector::Connector::hidden`].
+/// Returns the kinds of objects that the account cannot see, each with the `GRANT` that reveals
+/// them.
 pub async fn hidden(host: &Host, tables: &[TableSchema]) -> Result<Vec<Unknown>> {
     let session = &mut host.open(Role::Source, Duty::Read).await?;
     let grants = Grants::current(session).await?;
@@ -54,7 +56,8 @@ pub async fn hidden(host: &Host, tables: &[TableSchema]) -> Result<Vec<Unknown>>
     Ok(hidden)
 }
 
-/// Known if the account can read every routine of the server.
+/// Returns `Known` if the account can read every routine on the server, and otherwise the missing
+/// `GRANT`.
 pub async fn all_routines(session: &mut Session, grants: &Grants) -> Result<Probed<()>> {
     let subject = "stored routines";
     if session.facts.mariadb || session.facts.version.starts_with("5.") {

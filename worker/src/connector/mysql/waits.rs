@@ -1,14 +1,15 @@
-//! Whom sessions of ours wait for, as people know them: by number, user, command and time.
+//! Identifies the sessions and transactions that block Sterna, by connection ID, user, command and
+//! duration.
 
 use super::quote::text;
 use super::session::{Duty, Host, Session};
 use crate::connector::{Result, Role, Waiting};
 
-/// As many are named as anybody reads.
+/// Maximum number of blocking sessions listed in a message.
 const NAMED_MAX: usize = 3;
 
-/// See [`crate::connector::Connector::waits_for`]. The servers don't know whose a session is: what
-/// waits under our user's name in our database is taken for ours.
+/// Describes the sessions or transactions that Sterna is waiting for. Any session with Sterna's
+/// user and database is assumed to belong to Sterna.
 pub async fn waits_for(host: &Host, waiting: Waiting) -> Result<Option<String>> {
     let mut session = host.open(Role::Source, Duty::Read).await?;
     let (database, mariadb) = (text(&host.database), session.facts.mariadb);
@@ -17,7 +18,8 @@ pub async fn waits_for(host: &Host, waiting: Waiting) -> Result<Option<String>> 
          1) AND db = {database} AND id <> CONNECTION_ID()"
     );
     let mut threads = match waiting {
-        // MariaDB's snapshot waits for nobody; a prepared transaction has no session.
+        // On MariaDB only prepared transactions delay the start position, and they are listed
+        // separately.
         Waiting::Open if mariadb => Vec::new(),
         Waiting::Open => {
             let sql = "SELECT trx_mysql_thread_id FROM information_schema.innodb_trx WHERE \
@@ -85,7 +87,8 @@ async fn prepared(session: &mut Session) -> Result<Option<String>> {
     Ok(xid.map(|xid| format!("the prepared XA transaction {xid}")))
 }
 
-/// MariaDB doesn't tell who has a table's lock.
+/// Describes a wait for a table lock. MariaDB does not report the lock holder, so the oldest open
+/// transaction is named instead.
 async fn table(session: &mut Session, ours: &str) -> Result<Option<String>> {
     let sql = format!(
         "SELECT 1 FROM information_schema.processlist WHERE state LIKE 'Waiting for table%' AND id \

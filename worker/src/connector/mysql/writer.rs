@@ -1,10 +1,10 @@
-//! One partition's transaction T in the target: an XA branch; how its rows are loaded: [`super::load`].
-//! The order of its steps, and recovery: `recovery`. A cluster ([`galera`]) has no XA: there T is
-//! held open until the decision, and lost with its session.
+//! Writes one partition to the target in an XA transaction. The shared `Writer` orders the steps
+//! and handles recovery. Galera has no XA, so there the transaction stays open until the commit
+//! decision and is lost with its session.
 //!
-//! LOAD DATA LOCAL reports what it changed or skipped as warnings only, even in strict mode, and
-//! MariaDB prepares after a failed statement (both measured): rows and warnings are checked after
-//! every load, and any error poisons the writer.
+//! `LOAD DATA LOCAL` reports changed or skipped rows only as warnings, even in strict mode, and
+//! MariaDB allows `XA PREPARE` after a failed statement. Row and warning counts are therefore
+//! checked after every load, and any error makes the writer unusable.
 
 use async_trait::async_trait;
 use common::code::Code;
@@ -22,11 +22,11 @@ use crate::connector::recovery::books::Books;
 use crate::connector::recovery::writer::{Loader, Writer};
 use crate::connector::{Error, Result, Role};
 
-/// Into which table of which server.
+/// The target server and table loader for one partition's transaction.
 pub struct Branch {
     host: Host,
     load: Load,
-    /// Prepared on the session that loads.
+    /// The bulk `INSERT` prepared on the load session, if supported.
     bulk: Option<Bulk>,
 }
 
@@ -39,7 +39,7 @@ pub fn open(host: &Host, txn: TxnId, table: &TablePlan) -> Writer<Branch> {
     Writer::new(branch, txn)
 }
 
-/// A session for recovery, and the bookkeeping if it is there.
+/// Opens a load session on the target and locates the metadata tables, if they exist.
 pub async fn connect(host: &Host) -> Result<(Session, Option<Books>)> {
     let mut session = host.open(Role::Target, Duty::Load).await?;
     let books = fence::find(&mut session, &host.database).await?;
@@ -110,7 +110,8 @@ impl Loader for Branch {
             return rollback.await.is_ok();
         }
         let xid = xa::xid(txn);
-        // An error means that it ended already; what counts is the answer of ROLLBACK.
+        // XA END fails if the transaction has already ended. Only the result of XA ROLLBACK
+        // matters.
         let _ = session.run(&format!("XA END {xid}")).await;
         let rollback = format!("XA ROLLBACK {xid}");
         let ended = session.run_within(&rollback, limits::BEGIN_DEADLINE_MS);

@@ -1,8 +1,9 @@
-//! What recovery needs of MySQL and MariaDB: XA transactions and sessions of ours on the server.
+//! Recovery operations for two-phase commit: listing and resolving XA transactions, killing
+//! sessions and taking advisory locks.
 //!
-//! 1397 (XAER_NOTA) proves nothing: MariaDB gives it while the preparing session is still connected
-//! although XA RECOVER lists the transaction, MySQL gives it to a late owner (both measured). So a
-//! session is killed until the server knows it no more, and only then its list is the truth.
+//! Error 1397 (XAER_NOTA) does not prove that a transaction is gone. MariaDB returns it while the
+//! preparing session is still connected, and MySQL returns it to a stale owner. `XA RECOVER` is
+//! therefore trusted only after that session has been killed and has disappeared.
 
 use std::time::Instant;
 
@@ -24,7 +25,7 @@ use crate::connector::Error;
 use crate::connector::recovery::books::Books;
 use crate::connector::recovery::{self, LOOK_AGAIN, Refusal, Server, SessionId};
 
-/// `'gtrid'` of T; the bqual is empty.
+/// Returns the transaction's XID as a hexadecimal `gtrid` literal. The `bqual` is empty.
 pub fn xid(txn: &TxnId) -> String {
     format!("X'{}'", {
         let mut digits = String::new();
@@ -46,13 +47,13 @@ impl From<Failed> for recovery::Failed {
     }
 }
 
-/// The name of a job's turn: 39 characters of the 64 a lock's name may have.
+/// Returns the quoted name of the job's advisory lock. It uses 39 of the 64 allowed characters.
 fn turn(job: &JobUid) -> String {
     format!("'sterna-{job}'")
 }
 
-/// When the server started, in seconds since 1970. Both times of one statement are taken at once,
-/// so it is the same number every time, whatever the clock did meanwhile.
+/// Returns the server's start time in Unix seconds, combined with a node hash on Galera. One
+/// statement samples clock and uptime together, so the value is stable even if the clock changes.
 async fn server_start(session: &mut Session) -> Result<u64, Failed> {
     let schema = if session.facts.mariadb {
         "information_schema"
@@ -68,14 +69,14 @@ async fn server_start(session: &mut Session) -> Result<u64, Failed> {
     if !session.facts.galera {
         return Ok(start);
     }
-    // Members number their sessions alike, and may have been started together.
+    // Galera nodes use overlapping connection IDs and may have started in the same second.
     let member = "SELECT CRC32(CONCAT_WS(':', @@hostname, @@port))";
     let member = session.cell(member).await?;
     let member: u64 = member.and_then(|member| member.parse().ok()).unwrap_or(0);
     Ok((member << 32) | (start & u64::from(u32::MAX)))
 }
 
-/// Every prepared transaction of Sterna that the server lists.
+/// Returns all of Sterna's prepared transactions on the server.
 pub async fn list(session: &mut Session) -> Result<Vec<TxnId>, Failed> {
     let rows = match session.rows("XA RECOVER").await {
         Err(failed) if failed.error.failure.code == Code::Privileges => {

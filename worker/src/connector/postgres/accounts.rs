@@ -1,6 +1,9 @@
-//! Roles that have rights in this database, with their passwords' hashes, settings and rights, as statements
-//! for another server. Each can be run again, and passes over what isn't there. A role that is there keeps
-//! its password; none gets more than LOGIN: a superuser is made by hand.
+//! Reads the roles that have privileges in the source database, with their password hashes,
+//! settings and grants, as statements to run on the target.
+//!
+//! Each statement is idempotent and skips objects that the target lacks. An existing role keeps its
+//! password. LOGIN is the only privileged attribute that is copied, so a superuser must be created
+//! manually.
 
 use std::collections::BTreeMap;
 
@@ -15,13 +18,14 @@ use super::session::Host;
 use super::stream::catalog;
 use crate::connector::Result;
 
-/// Stands in a statement for the target's database.
+/// Placeholder for the name of the target database, substituted when the statement runs.
 const DATABASE: &str = "sterna:database";
-/// Settings whose values are lists, quoted already where that is needed.
+/// Settings whose values are lists. The catalog stores their elements already quoted where
+/// necessary.
 const LISTS: &str = "('search_path', 'temp_tablespaces', 'local_preload_libraries', \
      'session_preload_libraries', 'shared_preload_libraries', 'unix_socket_directories')";
 
-/// What is done for a role where the condition holds.
+/// A statement that sets up a role on the target, with the SQL condition under which it runs.
 #[derive(Debug, Deserialize)]
 struct Deed {
     role: String,
@@ -29,7 +33,8 @@ struct Deed {
     sql: String,
 }
 
-/// See [`crate::connector::Connector::accounts`].
+/// Returns one schema object per role, with the statements that recreate the role and its grants.
+/// Implements `Connector::accounts`.
 pub async fn read(host: &Host, spec: &JobSpec) -> Result<Vec<SchemaObject>> {
     let mut moves = naming::moves(spec);
     moves.extend(naming::default_move(spec));
@@ -45,7 +50,8 @@ pub async fn read(host: &Host, spec: &JobSpec) -> Result<Vec<SchemaObject>> {
         for deed in ask::<Deed>(&mut session, &query).await? {
             let statements = vec![deed.condition, deed.sql];
             let mut deed = role(deed.role, statements);
-            // The two as they are at the target, before they are texts within a text.
+            // Apply schema renames to the condition and the statement before they are nested in
+            // string literals.
             Engine::Postgres.dialect().rename_object(&mut deed, &moves);
             // Quotes the names that PostgreSQL 16 reserves, which is harmless on older targets.
             Engine::Postgres
@@ -79,8 +85,8 @@ fn role(name: String, statements: Vec<String>) -> SchemaObject {
     }
 }
 
-/// `s`: the roles that own something here, were given a right or are named by a policy, and those whose members
-/// they are.
+/// Returns the CTEs that define `s`: the roles that own an object, hold a privilege or appear in a
+/// policy in this database, and the roles of which those are members.
 fn named() -> String {
     format!(
         "acls(acl, owner) AS MATERIALIZED (SELECT c.relacl, c.relowner FROM pg_class c JOIN pg_namespace n ON \
@@ -97,7 +103,8 @@ fn named() -> String {
     )
 }
 
-/// Whoever may not see the hashes makes roles without a password.
+/// Returns the query that generates CREATE ROLE statements. Without access to the hashes in
+/// `pg_authid`, the roles are created without passwords.
 fn roles_themselves(sees_hashes: bool) -> String {
     let (password, hashes) = if sees_hashes {
         (
@@ -133,9 +140,10 @@ fn memberships() -> String {
         .to_owned()
 }
 
-/// An owner has all rights at the source; at the target the tables are ours.
+/// Returns the queries that generate GRANT and REVOKE statements. An owner's implicit privileges
+/// are granted explicitly, because the job's user owns the tables on the target.
 fn rights() -> [String; 6] {
-    // PostgreSQL 17 has a right that older targets don't know.
+    // MAINTAIN was added in PostgreSQL 17, and older targets reject it.
     let granted = "string_agg(x.privilege_type, ', ' ORDER BY x.privilege_type) FILTER (WHERE \
                    x.privilege_type <> 'MAINTAIN')";
     let option = "CASE WHEN x.is_grantable THEN ' WITH GRANT OPTION' ELSE '' END";
@@ -161,7 +169,8 @@ fn rights() -> [String; 6] {
              aclexplode(coalesce(p.proacl, acldefault('f', p.proowner))) x JOIN s ON s.oid = x.grantee WHERE \
              {SCHEMAS}"
         ),
-        // Everybody may call what nobody has said anything about.
+        // PUBLIC can execute a new routine by default, so a revocation on the source must be
+        // repeated.
         format!(
             "SELECT quote_ident(o.rolname) AS role, format('to_regprocedure(%L) IS NOT NULL', \
              p.oid::regprocedure) AS condition, format('REVOKE ALL ON ROUTINE %s FROM PUBLIC', \

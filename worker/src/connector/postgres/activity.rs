@@ -1,14 +1,16 @@
-//! Whether `pg_stat_activity` and `pg_stat_replication` tell the whole truth.
+//! Determines whether `pg_stat_activity` and `pg_stat_replication` are fully visible to the current
+//! role.
 //!
-//! Without `pg_read_all_stats`, sessions of other roles are listed with NULL as their state, type and
-//! times, so a condition on those columns silently skips them.
+//! Without `pg_read_all_stats`, sessions of other roles are listed with NULL as their state, type
+//! and times, so a condition on those columns silently skips them.
 
 use super::quote::ident;
 use super::session::{Host, Session};
 use crate::connector::{Probed, Result, Unknown};
 
-/// Known if the state of every client session that meets `condition` is visible. The condition may use
-/// `pid`, `datname`, `usename` and `application_name`, which every role sees.
+/// Returns `Probed::Known` if the state of every client session that meets `condition` is visible.
+/// The condition may use `pid`, `datname`, `usename` and `application_name`, which every role can
+/// read.
 pub async fn visible(
     session: &mut Session,
     host: &Host,
@@ -31,7 +33,8 @@ pub async fn visible(
     })
 }
 
-/// `subject` is hidden from a role without `pg_read_all_stats`.
+/// Reports that `subject` is hidden because the role lacks `pg_read_all_stats`, with the GRANT that
+/// fixes it.
 pub fn needs_statistics(host: &Host, subject: &str) -> Unknown {
     let user = ident(&host.link.user);
     Unknown::new(subject, format!("GRANT pg_read_all_stats TO {user}"))

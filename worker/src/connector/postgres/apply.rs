@@ -1,9 +1,11 @@
-//! Changes into this engine as a target, as sets: rows go by lists of keys, come by COPY, or by
-//! INSERT where they are few. The order of steps, fence and marks: `recovery::applier`.
+//! Applies CDC changes to a PostgreSQL target in batches. Rows are deleted by key list and inserted
+//! with COPY, or with INSERT if there are only a few. The shared [`Applier`] handles step order,
+//! fencing and checkpoints.
 //!
-//! The session's role is `replica`: triggers and foreign keys don't act, so rows may go and come in
-//! any order of tables. So don't the checks of unique keys that can be deferred; for those the
-//! rows that came are counted by their keys.
+//! The session uses `session_replication_role = replica`, which disables triggers and foreign key
+//! checks, so tables can be changed in any order. That setting also disables deferrable unique
+//! constraints; on tables that have one, duplicates are detected by counting the rows with the
+//! inserted keys.
 
 mod alter;
 mod exchange;
@@ -50,11 +52,12 @@ struct Sets {
     host: Host,
     work: ApplyWork,
     tables: BTreeMap<TableNo, Table>,
-    /// In the open transaction.
+    /// Tables modified in the open transaction.
     changed: BTreeSet<TableNo>,
 }
 
-/// The role may not turn triggers off: that matters only if there is one.
+/// Fails if a job table has an enabled trigger or foreign key. Called when the role is not allowed
+/// to set `session_replication_role`.
 async fn refuse_triggers(session: &mut Session, host: &Host, work: &ApplyWork) -> Result<()> {
     let names = work.tables.iter().map(|plan| {
         let table = &plan.target;
@@ -196,7 +199,8 @@ impl Engine for Sets {
     }
 }
 
-/// The source's own texts of definitions are this engine's.
+/// Returns whether the table is transferred in native form, in which case the source's DDL is valid
+/// PostgreSQL.
 fn ddl_is_own(table: &TablePlan) -> bool {
     table.form == common::schema::CellForm::Native
 }

@@ -1,6 +1,8 @@
-//! Tables beside others: in a schema of their own until they are exchanged. Where the source's own
-//! definitions are used, their names in these are changed; the texts are those that `inspect_native` and
-//! `inspect_sql` write, relative to the default schema.
+//! Rewrites table plans so that a reload creates staging tables, which stay in a separate schema
+//! until the table swap.
+//!
+//! Native DDL is adapted by replacing object names. This relies on the statement formats that
+//! catalog inspection generates, in which names are relative to the default schema.
 
 use common::job::Reload;
 use common::plan::TablePlan;
@@ -10,10 +12,11 @@ use common::sql::lexer::Syntax;
 use super::inspect_tables::ATTACH;
 use super::quote::{ident, qualified};
 
-/// A check that says of a copy what its place among the partitions will ask.
+/// Name of the CHECK constraint that enforces the partition bounds on a staging table until it is
+/// attached.
 pub const BOUNDS: &str = "sterna_bounds";
 
-/// Before the name of a table, at the start of a statement.
+/// Statement prefixes that are followed by a table name.
 const TABLE: [&str; 6] = [
     "CREATE TABLE ",
     "CREATE UNLOGGED TABLE ",
@@ -24,10 +27,10 @@ const TABLE: [&str; 6] = [
 ];
 const INDEX: [&str; 2] = ["CREATE INDEX ", "CREATE UNIQUE INDEX "];
 const SEQUENCE: &str = " AS IDENTITY (SEQUENCE NAME ";
-/// Of the statement that gives a sequence to a column.
+/// Prefix of the statement that makes a column the owner of a sequence.
 const OWNED: &str = "ALTER SEQUENCE ";
 
-/// See [`crate::connector::beside`].
+/// Rewrites `tables` so that they are created in the reload's staging schemas.
 pub fn beside(tables: &mut [TablePlan], reload: &Reload) {
     let copied: Vec<TableRef> = tables.iter().map(|plan| plan.target.place()).collect();
     for plan in tables {
@@ -46,14 +49,15 @@ pub fn beside(tables: &mut [TablePlan], reload: &Reload) {
     }
 }
 
-/// The tables that it inherits from, as SQL.
+/// Returns the SQL names of the tables from which `table` inherits.
 pub fn parents(table: &TableSchema) -> Vec<&str> {
     let kin = Engine::Postgres.dialect().kin(table);
     kin.map(|kin| kin.parents).unwrap_or_default()
 }
 
-/// Beside its place an heir inherits from empty likenesses of its parents: readers of these would find its rows twice.
-/// A table of its own wouldn't do, for its columns would stay its own whatever it inherits from later.
+/// Rewrites a child table's DDL so that its staging table inherits from empty placeholders of the
+/// parents. With the real parents, queries on them would return the child's rows twice. Without any
+/// parent, the columns would remain local even after a later INHERIT.
 fn with_stand_ins(
     native: &str,
     parents: &[String],
@@ -94,7 +98,7 @@ fn move_beside(target: &mut TableSchema, reload: &Reload) {
         *text = text.as_deref().map(|text| moved(text, &schema, &table));
     }
     for index in &mut target.indexes {
-        // A partition's are made part of its root's when it is attached itself.
+        // Attaching a table partition also attaches its indexes to those of the parent.
         let own = |text: &str| {
             text.split(ATTACH)
                 .next()
@@ -105,7 +109,7 @@ fn move_beside(target: &mut TableSchema, reload: &Reload) {
     target.schema = Some(schema);
 }
 
-/// What makes a table a partition, which it is only in its place.
+/// Returns the table's ATTACH PARTITION statement, which must not run before the table swap.
 pub fn attachment(plan: &TablePlan) -> Option<&str> {
     let native = plan.target.native_ddl.as_deref()?;
     statements(native)
@@ -113,8 +117,8 @@ pub fn attachment(plan: &TablePlan) -> Option<&str> {
         .find(|one| is_attachment(one))
 }
 
-/// What gives a table in its place the sequences that are its columns' own. At the target they may still be those
-/// of a table that it was called like before.
+/// Returns the statements that make a swapped-in table's columns own their sequences. On the
+/// target, these sequences may still belong to the table under its former name.
 pub fn owned(plan: &TablePlan) -> Vec<String> {
     let native = plan.target.native_ddl.as_deref().unwrap_or_default();
     let given = statements(native).into_iter().filter_map(|one| {
@@ -129,7 +133,8 @@ pub fn owned(plan: &TablePlan) -> Vec<String> {
     given.flatten().collect()
 }
 
-/// The partition that a table is at the source, and its bounds: `orders_2025`, `FOR VALUES …`.
+/// Returns the name and bounds of a source table partition, for example `orders_2025` and
+/// `FOR VALUES …`.
 pub fn bounds(plan: &TablePlan) -> Option<(&str, &str)> {
     let native = plan.source.native_ddl.as_deref()?;
     let mut statements = statements(native).into_iter();
@@ -144,8 +149,8 @@ fn is_attachment(statement: &str) -> bool {
     rest.is_some_and(|rest| rest[name_end(rest)..].starts_with(" ATTACH PARTITION "))
 }
 
-/// The statements with the table under its name beside. Its sequence can't be owned by it yet: that is
-/// in another schema.
+/// Rewrites DDL to use the staging table's name. Omits ATTACH PARTITION, and OWNED BY, because a
+/// table cannot own a sequence in another schema.
 fn moved(text: &str, schema: &str, table: &str) -> String {
     let statements = statements(text);
     let kept = { statements.iter() }.filter(|one| !one.starts_with(OWNED) && !is_attachment(one));
@@ -192,7 +197,7 @@ fn moved_one(statement: &str, schema: &str, table: &str) -> String {
     statement.to_owned()
 }
 
-/// The last part of a name in `schema`.
+/// Qualifies `name` with `schema`, replacing any existing schema.
 fn within(name: &str, schema: &str) -> String {
     format!("{}.{}", ident(schema), last(name))
 }
@@ -201,7 +206,7 @@ fn last(name: &str) -> &str {
     Syntax::STANDARD.split(name, ".").pop().unwrap_or(name)
 }
 
-/// Where a name, with or without a schema, ends.
+/// Returns the length of the possibly qualified name at the start of `text`.
 fn name_end(text: &str) -> usize {
     Syntax::STANDARD
         .unquoted_offsets(text)
@@ -209,7 +214,7 @@ fn name_end(text: &str) -> usize {
         .unwrap_or(text.len())
 }
 
-/// The statements of a text that the server takes as one: what is in quotes ends none.
+/// Splits a DDL script at each semicolon that ends a line outside quotes.
 fn statements(text: &str) -> Vec<&str> {
     Syntax::STANDARD.split(text, ";\n")
 }

@@ -1,5 +1,5 @@
-//! Large objects: read in pieces, and written where the target has others. They keep their numbers, which
-//! columns hold.
+//! Copies large objects: reads them in chunks and writes the chunks that differ on the target. OIDs
+//! are preserved, because table columns reference them.
 
 use common::code::Code;
 use common::limits;
@@ -9,17 +9,18 @@ use super::session::{Duty, Host, Session};
 use crate::connector::pieces::{Piece, Read};
 use crate::connector::{DefineWork, Error, Result, Role};
 
-/// Most of them are small: this much of each is read, many at a time.
+/// Size of the first chunk of a large object. Most objects are small, so one query reads the first
+/// chunks of many.
 const FIRST_BYTES: usize = 64 << 10;
 const FIRST_COUNT: usize = 200;
-/// Of a longer one, what is read at a time; and of many together.
+/// Size of each later chunk, and the approximate limit for the combined first chunks of one query.
 const PIECE_BYTES: usize = 2 << 20;
 
-/// See [`crate::connector::Connector::pieces`].
+/// Reads the next large object chunks after position `from`. Implements `Connector::pieces`.
 pub async fn read(session: &mut Session, from: Read) -> Result<Vec<Piece>> {
     let Read { number, bytes } = from;
     let (sql, asked) = match bytes {
-        // Those whose beginnings fit together.
+        // Read the first chunks of as many objects as fit in one response.
         0 => {
             let all = format!(
                 "SELECT oid, octet_length(lo_get(oid, 0, {FIRST_BYTES})) AS length FROM \
@@ -60,12 +61,12 @@ pub async fn read(session: &mut Session, from: Read) -> Result<Vec<Piece>> {
             bytes,
         });
     }
-    // The rest of a long one comes before those after it.
+    // Finish an incomplete object before returning the objects that follow it.
     if let Some(long) = pieces.iter().position(|piece| !piece.last) {
         pieces.truncate(long + 1);
     }
     if pieces.is_empty() && from.bytes > 0 {
-        // It was removed meanwhile: the target keeps what was copied of it.
+        // The object was deleted while it was read. The target keeps the part already copied.
         pieces.push(Piece {
             number,
             offset: from.bytes,
@@ -76,7 +77,8 @@ pub async fn read(session: &mut Session, from: Read) -> Result<Vec<Piece>> {
     Ok(pieces)
 }
 
-/// See [`crate::connector::Writable::put_pieces`]. All in one transaction, each only where it differs.
+/// Writes the large object chunks that differ on the target in one transaction, and returns whether
+/// anything changed. Implements `Writable::put_pieces`.
 pub async fn write(host: &Host, work: &DefineWork, pieces: &[Piece]) -> Result<bool> {
     let mut session = host.open(Role::Target, Duty::Define).await?;
     define::fence::register(&mut session, host, work).await?;
@@ -90,7 +92,8 @@ pub async fn write(host: &Host, work: &DefineWork, pieces: &[Piece]) -> Result<b
     Ok(!changed.is_empty())
 }
 
-/// Statements that give a row each if they had to do something.
+/// Returns the statements that store one chunk. Each statement returns a row only if it changed
+/// something.
 fn put(piece: &Piece) -> Vec<String> {
     let Piece {
         number,
@@ -114,7 +117,7 @@ fn put(piece: &Piece) -> Vec<String> {
         ));
     }
     if piece.last {
-        // Read and write (0x60000).
+        // 393216 is the open mode INV_READ | INV_WRITE (0x60000).
         statements.push(format!(
             "SELECT pg_catalog.lo_truncate64(pg_catalog.lo_open({number}, 393216), {end}) WHERE \
              octet_length(pg_catalog.lo_get({number}, {end}, 1)) > 0"

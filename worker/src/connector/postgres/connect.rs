@@ -1,6 +1,6 @@
-//! Opens every connection to PostgreSQL: socket, TLS, startup and authentication. The bulk reader uses the result
-//! directly. The SQL driver and the replication client receive it through a [relay](crate::connector::relay), so they
-//! never see the host name or the password.
+//! Opens every connection to PostgreSQL: socket, TLS, startup and authentication. The bulk reader
+//! uses the result directly. The SQL driver and the replication client receive it through a
+//! [`Relay`], so they never see the host name or the password.
 
 mod authenticate;
 
@@ -24,7 +24,7 @@ use crate::secret::Password;
 
 /// The port in the name of a relay's socket file.
 pub const RELAY_PORT: u16 = 5432;
-/// Type and length of a message.
+/// Size of a protocol message header: one type byte and a four-byte length.
 const HEADER: usize = 5;
 const MAX_STARTUP_BYTES: usize = 1 << 20;
 const AUTHENTICATION_OK: [u8; 9] = [b'R', 0, 0, 0, 8, 0, 0, 0, 0];
@@ -43,18 +43,18 @@ pub struct Link {
     pub database: String,
     pub password: Password,
     pub tls: Tls,
-    /// `PGOPTIONS`.
+    /// Server options for the startup message, as in `PGOPTIONS`.
     pub options: String,
 }
 
-/// The commands that a connection accepts.
+/// The kind of commands that a connection accepts: SQL or logical replication.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
     Sql,
     Replication,
 }
 
-/// Why a connection could not be opened.
+/// The cause of a failed connection attempt.
 pub enum ConnectError {
     Client(sqlx::Error),
     /// The body of the server's ErrorResponse.
@@ -109,7 +109,7 @@ impl DerefMut for Connection {
 }
 
 impl Link {
-    /// Where connections go: a host name, an IP address or a socket directory.
+    /// Returns the host name, IP address or socket directory to connect to.
     pub fn destination(&self) -> String {
         self.address
             .map_or_else(|| self.host.clone(), |address| address.to_string())
@@ -196,7 +196,7 @@ impl Link {
         let mut options = self.options.clone();
         if protocol == Protocol::Replication {
             parameters.push(("replication", "database"));
-            // Defaults of the role or database would end an idle stream.
+            // Timeouts configured for the role or database would end an idle replication stream.
             options.push_str(" -c idle_session_timeout=0 -c statement_timeout=0");
         }
         if !options.is_empty() {
@@ -210,7 +210,7 @@ impl Link {
 }
 
 impl Established {
-    /// The bodies of the server's ParameterStatus messages.
+    /// Returns the bodies of the server's ParameterStatus messages.
     pub fn parameters(&self) -> impl Iterator<Item = &[u8]> {
         let statuses = self.greeting.iter().filter(|message| message[0] == b'S');
         statuses.map(|message| &message[HEADER..])
@@ -232,7 +232,7 @@ impl Established {
     }
 }
 
-/// The next message, including its header. Skips notices.
+/// Receives the next message, including its header. Skips notices.
 async fn receive(wire: &mut Wire) -> Result<Vec<u8>, ConnectError> {
     loop {
         let length = wait_for_message(wire, 1).await?;

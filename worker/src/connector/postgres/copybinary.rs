@@ -1,7 +1,9 @@
-//! The binary format of COPY: a header, rows as a number of cells and each cell's length and bytes,
-//! an end. Nothing is printed and parsed again, which is half of what loading numbers and dates
-//! costs the server. The cells are what the types' own send and receive functions say; only tables
-//! travel in it whose types both ends have alike ([`common::plan::TablePlan::binary`]).
+//! Encodes and decodes the binary COPY format: a header, rows (a field count, then each field's
+//! length and bytes) and a trailer.
+//!
+//! Binary COPY avoids text conversion, which is half of the server's cost of loading numbers and
+//! dates. Values are in the format of their types' send and receive functions, so it is used only
+//! for tables whose types are identical on source and target (`TablePlan::binary`).
 
 use common::code::Code;
 use common::limits;
@@ -10,17 +12,17 @@ use common::value::{CellCursor, RowBatch};
 use crate::connector::{Error, Result};
 
 const SIGNATURE: &[u8] = b"PGCOPY\n\xff\r\n\0";
-/// After it come flags and the length of an extension, four bytes each.
+/// Size of the COPY header: the signature, four bytes of flags and a four-byte extension length.
 const HEADER: usize = SIGNATURE.len() + 8;
 const NULL: i32 = -1;
 const END: i16 = -1;
 
-/// Takes rows out of the pieces of one COPY after another.
+/// Incremental decoder for the output of consecutive binary COPY statements.
 #[derive(Default)]
 pub struct Decoder {
-    /// The header of this COPY was seen.
+    /// True once the header of the current COPY has been read.
     begun: bool,
-    /// The beginning of a row whose end is still to come.
+    /// The start of a row whose remaining bytes have not arrived yet.
     carried: Vec<u8>,
 }
 
@@ -36,13 +38,13 @@ impl Decoder {
         let taken = self.rows(table, &carried, batch)?;
         self.carried = match taken {
             0 => carried,
-            // What a long row took is given back.
+            // Copy the remainder to release the memory of a large row.
             _ => carried[taken..].to_vec(),
         };
         Ok(())
     }
 
-    /// Appends every row that `bytes` holds whole; returns how many bytes these were.
+    /// Appends all complete rows in `bytes` to `batch`, and returns the number of bytes consumed.
     fn rows(&mut self, table: &str, bytes: &[u8], batch: &mut RowBatch) -> Result<usize> {
         let broken = |what: &str| {
             let what = format!("table {table}: {what} in binary COPY data");
@@ -102,7 +104,7 @@ fn number<const N: usize>(bytes: &[u8]) -> Option<([u8; N], &[u8])> {
     Some((*number, rest))
 }
 
-/// Bytes of a row's cells, if all of them are there.
+/// Returns the total size of a row's fields in bytes, or `None` if the row is incomplete.
 fn length_of(row: &[u8], columns: usize) -> Option<usize> {
     let mut at = 0;
     for _ in 0..columns {
@@ -112,24 +114,24 @@ fn length_of(row: &[u8], columns: usize) -> Option<usize> {
     (at <= row.len()).then_some(at)
 }
 
-/// What comes before the first row.
+/// Appends the binary COPY header.
 pub fn begin(out: &mut Vec<u8>) {
     out.extend_from_slice(SIGNATURE);
     out.extend_from_slice(&[0; 8]);
 }
 
-/// What comes after the last.
+/// Appends the binary COPY trailer.
 pub fn end(out: &mut Vec<u8>) {
     out.extend_from_slice(&END.to_be_bytes());
 }
 
-/// The rows of a batch on their way to the server, piece by piece.
+/// Incremental encoder of a row batch into the binary COPY format.
 pub struct Encoder<'a> {
     batch: &'a RowBatch,
     cursor: CellCursor,
-    /// The column of the next cell.
+    /// Column index of the next value.
     column: usize,
-    /// What is left of the cell being written.
+    /// Unwritten bytes of the current value.
     rest: &'a [u8],
 }
 
@@ -143,7 +145,8 @@ impl<'a> Encoder<'a> {
         }
     }
 
-    /// Appends until `out` has `enough` bytes; fewer are the end.
+    /// Appends encoded data until `out` holds `enough` bytes. A shorter result means that the batch
+    /// is finished.
     pub fn fill(&mut self, out: &mut Vec<u8>, enough: usize) {
         while out.len() < enough {
             if !self.rest.is_empty() {
@@ -156,7 +159,7 @@ impl<'a> Encoder<'a> {
                 return;
             };
             if self.column == 0 {
-                // PostgreSQL has 1,600 columns at most.
+                // The cast is safe: a PostgreSQL table has at most 1,600 columns.
                 out.extend_from_slice(&(self.batch.columns() as i16).to_be_bytes());
             }
             self.column += 1;
@@ -167,7 +170,7 @@ impl<'a> Encoder<'a> {
                 None => out.extend_from_slice(&NULL.to_be_bytes()),
                 Some(cell) => {
                     out.extend_from_slice(&(cell.len() as i32).to_be_bytes());
-                    // Numbers and times, copied without a call.
+                    // Fixed-size copies avoid a `memcpy` call for numbers and timestamps.
                     match (<&[u8; 4]>::try_from(cell), <&[u8; 8]>::try_from(cell)) {
                         (Ok(four), _) => out.extend_from_slice(four),
                         (_, Ok(eight)) => out.extend_from_slice(eight),

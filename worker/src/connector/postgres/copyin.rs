@@ -1,9 +1,9 @@
-//! Rows into a table by COPY FROM STDIN, many batches in one statement: one for each costs the server
-//! a sixth more (measured, rows of 190 bytes in batches of 1 MiB). What the server thinks of a row is
-//! known at the statement's end, so that none is endless.
+//! Loads rows with COPY FROM STDIN, sending many batches per statement. One statement per batch
+//! costs the server a sixth more (measured with 190-byte rows in 1 MiB batches). Row errors surface
+//! only when a statement ends, so its size is limited.
 //!
-//! The server gathers the rows of a statement and inserts 1,000 at once, after we have sent them: where it is
-//! to be spared, statements are short ([`Short`]).
+//! The server buffers the rows that it receives and inserts them 1,000 at a time. Throttled jobs
+//! therefore use short statements ([`Short`]), so that this work can be timed.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -23,30 +23,31 @@ use super::reader::WAY;
 use super::session::Session;
 use crate::connector::{Error, Result};
 
-/// Bytes of one message.
+/// Approximate size of one CopyData message.
 const PIECE_BYTES: usize = 256 << 10;
-/// Bytes of one statement, if no single batch is longer: what is sent in vain after a row that the
-/// server refuses. With a statement for each MiB the same rows take the server a quarter longer.
+/// Size after which a COPY statement ends, at the next batch boundary. It limits the data wasted
+/// after a rejected row. With 1 MiB per statement, the server takes a quarter longer.
 const COPY_BYTES: u64 = 32 << 20;
 
-/// Into which table, and how.
+/// The target table, columns and format of a COPY FROM STDIN statement.
 #[derive(Clone)]
 pub struct Load {
     pub table: String,
-    /// Quoted, with its schema.
+    /// The quoted, schema-qualified table name.
     pub relation: String,
     pub fields: Vec<Field>,
-    /// The statement.
+    /// The text of the COPY statement.
     pub copy: String,
-    /// Rows in the binary format.
+    /// True if rows are sent in the binary COPY format.
     pub binary: bool,
 }
 
-/// See [`Load::encoder`].
+/// A closure that appends encoded rows to a buffer; see [`Load::encoder`].
 type Fill<'a> = dyn FnMut(&mut Vec<u8>, usize) -> Result<()> + Send + 'a;
 
 impl Load {
-    /// Writes the batch's rows: appends until there are so many bytes, fewer are the end.
+    /// Returns a closure that appends encoded rows of `batch` until the buffer reaches the
+    /// requested size. A shorter buffer means that the batch is finished.
     fn encoder<'a>(&'a self, batch: &'a RowBatch) -> Box<Fill<'a>> {
         if self.binary {
             let mut encoder = copybinary::Encoder::new(batch);
@@ -60,22 +61,24 @@ impl Load {
     }
 }
 
-/// The connection back, and the rows that the server says it took.
+/// The outcome of a COPY: the returned connection, and the row count reported by the server or the
+/// error.
 type Ended = (Connection, std::result::Result<u64, Interrupted>);
 
-/// When a statement ends where the server is to be spared: with each batch, unless the server is so far away
-/// that the two answers that a statement waits for would be most of what a batch takes.
+/// The policy for ending COPY statements while a job is throttled. A statement ends after every
+/// batch, unless network latency is so high that its two round trips would dominate the time per
+/// batch.
 #[derive(Default)]
 pub struct Short {
-    /// The least it took to begin one.
+    /// The shortest observed time to start a statement, an estimate of network latency.
     way: Option<Duration>,
-    /// Of the one under way.
+    /// Number of batches sent in the current statement.
     batches: u128,
 }
 
 impl Short {
-    /// Whether the statement ends with the batch that was just sent. `begun_in`: what that took, if it was its
-    /// first.
+    /// Returns whether the statement should end after the batch just sent. For the first batch of a
+    /// statement, `begun_in` is the time that sending it took.
     pub fn ends(&mut self, begun_in: Option<Duration>) -> bool {
         let more = self.way.unwrap_or_default().as_micros() / WAY.as_micros();
         if let Some(took) = begun_in {
@@ -87,13 +90,14 @@ impl Short {
     }
 }
 
-/// One statement under way. It has the session's connection; dropped, it takes that with it.
+/// A COPY FROM STDIN in progress. It owns the session's connection, so dropping it closes the
+/// connection.
 pub struct CopyIn {
     load: Arc<Load>,
-    /// Runs only while it is waited for.
+    /// The future that sends the data. It makes progress only while it is polled.
     pump: Pin<Box<dyn Future<Output = Ended> + Send>>,
     batches: mpsc::Sender<RowBatch>,
-    /// A word for each batch that was sent on.
+    /// Receives one acknowledgement for each batch that has been sent.
     sent: mpsc::Receiver<()>,
     rows: u64,
     bytes: u64,
@@ -102,7 +106,8 @@ pub struct CopyIn {
 impl CopyIn {
     pub fn begin(session: &mut Session, load: &Arc<Load>) -> Result<CopyIn> {
         let conn = session.lend()?;
-        // Each batch is waited for before the next.
+        // A capacity of one is enough, because each batch is acknowledged before the next is
+        // queued.
         let (batches, queue) = mpsc::channel(1);
         let (word, sent) = mpsc::channel(1);
         Ok(CopyIn {
@@ -119,7 +124,8 @@ impl CopyIn {
         Arc::ptr_eq(&self.load, load)
     }
 
-    /// Sends the rows. Gives itself back as long as there is room for more; an error ends it.
+    /// Sends a batch. Returns `Some(self)` if the statement can take more rows, or `None` if it
+    /// reached its size limit and was completed. An error ends the statement.
     pub async fn add(mut self, session: &mut Session, batch: RowBatch) -> Result<Option<CopyIn>> {
         self.rows += batch.rows() as u64;
         self.bytes += batch.bytes() as u64;
@@ -144,7 +150,7 @@ impl CopyIn {
         }
     }
 
-    /// Ends the statement: Ok if the server took every row.
+    /// Completes the statement. Fails unless the server inserted every row.
     pub async fn end(self, session: &mut Session) -> Result<()> {
         let CopyIn { load, batches, .. } = self;
         drop(batches);
@@ -201,7 +207,7 @@ async fn copy(
         let mut rows = load.encoder(&batch);
         loop {
             rows(&mut piece, PIECE_BYTES).map_err(Interrupted::Cell)?;
-            // Less than asked for is the batch's end; the next one's rows go on from there.
+            // A partial buffer marks the end of the batch. The next batch continues to fill it.
             if piece.len() < PIECE_BYTES {
                 break;
             }
@@ -209,11 +215,12 @@ async fn copy(
             piece.clear();
         }
         if batch.bytes() < PIECE_BYTES && !piece.is_empty() {
-            // Small batches are to be felt as that at the server too.
+            // Flush small batches immediately, so that the server also receives the load in small
+            // steps.
             copy.send(&piece[..]).await.map_err(Interrupted::Driver)?;
             piece.clear();
         }
-        // Nobody waits for it if the statement is given up, and with it this future.
+        // The receiver is gone only if the statement was abandoned, which also drops this future.
         let _ = sent.send(()).await;
     }
     if load.binary {
@@ -234,7 +241,7 @@ mod tests {
             let mut begun_in = Some(way);
             (1..100).find(|_| short.ends(begun_in.take()))
         };
-        // One answer that is late says nothing of the way.
+        // A single slow response does not raise the latency estimate.
         let seen = [WAY * 10, WAY * 10, WAY / 10, WAY * 10, WAY / 10].map(&mut batches);
         assert_eq!(seen, [1, 11, 2, 1, 1].map(Some));
     }

@@ -1,5 +1,5 @@
-//! The text format of COPY: rows as lines, cells between tabs, `\N` for NULL, a backslash before
-//! what would be read as one of these.
+//! Encodes and decodes the text COPY format: one line per row, tab-separated values, `\N` for NULL,
+//! and backslash escapes for special characters.
 
 use std::ops::Range;
 
@@ -10,19 +10,19 @@ use common::value::{CellCursor, RowBatch};
 use super::types::Shape;
 use crate::connector::{Error, Result, scan};
 
-/// The longest cell the server takes: its buffers end there (MaxAllocSize).
+/// Largest value that the server accepts, in bytes, as limited by its MaxAllocSize.
 const SERVER_CELL_MAX: usize = 0x3fff_ffff - 64;
-/// A long cell is encoded in pieces of this many bytes.
+/// Size of the chunks in which a large value is encoded.
 const PIECE: usize = 128 << 10;
 
-/// A column of the table that is read or written.
+/// The name and codec of a column in a COPY statement.
 #[derive(Clone, Debug)]
 pub struct Field {
     pub name: String,
     pub shape: Shape,
 }
 
-/// Appends the row of `line` (without its newline) to `batch`.
+/// Decodes one COPY line, without its newline, and appends the row to `batch`.
 pub fn decode_row(table: &str, fields: &[Field], line: &[u8], batch: &mut RowBatch) -> Result<()> {
     if fields.is_empty() {
         batch.push_bare_row();
@@ -62,8 +62,9 @@ pub fn decode_row(table: &str, fields: &[Field], line: &[u8], batch: &mut RowBat
     Ok(())
 }
 
-/// Bytes before the first tab, or all. Most cells are too short for `memchr` to be worth its call: their first words
-/// are looked at eight bytes at a time.
+/// Returns the number of bytes before the first tab, or the full length if there is none. Most
+/// values are too short to justify a `memchr` call, so the first 24 bytes are scanned eight at a
+/// time.
 #[inline(always)]
 fn cell_length(cells: &[u8]) -> usize {
     const ONES: u64 = u64::MAX / 255;
@@ -83,7 +84,8 @@ fn cell_length(cells: &[u8]) -> usize {
     tab.map_or(cells.len(), |tab| at + tab)
 }
 
-/// [`decode_row`] of a line that may be huge: where cells stay as COPY writes them, the batch keeps its buffer.
+/// Like [`decode_row`], but for a line that may be very large. If no value needs decoding, the
+/// batch takes ownership of the buffer instead of copying it.
 pub fn adopt_row(table: &str, fields: &[Field], line: Vec<u8>, batch: &mut RowBatch) -> Result<()> {
     let mut start = 0;
     let cell = |end: usize| {
@@ -100,7 +102,8 @@ pub fn adopt_row(table: &str, fields: &[Field], line: Vec<u8>, batch: &mut RowBa
     Ok(())
 }
 
-/// Appends `cell` in its shape; bytes as their type prints them.
+/// Decodes a value with the codec `shape` and appends it to `batch`. A `bytea` value must be in the
+/// hex output format.
 #[inline(always)]
 pub fn decode_cell(
     shape: Shape,
@@ -145,7 +148,7 @@ fn digit(byte: u8) -> Option<u8> {
     }
 }
 
-/// Undoes COPY's escapes.
+/// Appends `cell` to `out` with the backslash escapes of COPY decoded.
 pub fn unescape(cell: &[u8], out: &mut Vec<u8>) {
     let mut rest = cell;
     while let Some(at) = memchr::memchr(b'\\', rest) {
@@ -165,15 +168,15 @@ pub fn unescape(cell: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(rest);
 }
 
-/// A batch on its way to the server, piece by piece.
+/// Incremental encoder of a row batch into the text COPY format.
 pub struct Encoder<'a> {
     table: &'a str,
     fields: &'a [Field],
     batch: &'a RowBatch,
     cursor: CellCursor,
-    /// The column of the next cell.
+    /// Column index of the next value.
     column: usize,
-    /// What is left of the cell being written.
+    /// Unwritten bytes of the current value.
     rest: Option<&'a [u8]>,
     bare_rows: usize,
 }
@@ -191,7 +194,8 @@ impl<'a> Encoder<'a> {
         }
     }
 
-    /// Appends about `enough` bytes to `out`; appending nothing is the end.
+    /// Appends encoded data until `out` holds about `enough` bytes. Appends nothing once the batch
+    /// is finished.
     pub fn fill(&mut self, out: &mut Vec<u8>, enough: usize) -> Result<()> {
         while self.bare_rows > 0 && out.len() < enough {
             out.push(b'\n');
@@ -285,13 +289,13 @@ impl<'a> Encoder<'a> {
     }
 }
 
-/// Whether COPY prints this byte with a backslash.
+/// Returns whether COPY escapes this byte with a backslash.
 #[inline(always)]
 pub fn is_escaped(byte: u8) -> bool {
     (byte == b'\\') | (byte.wrapping_sub(8) < 6)
 }
 
-/// Appends a text as COPY prints it.
+/// Appends text to `out` with the backslash escapes of COPY.
 pub fn escape(mut rest: &[u8], out: &mut Vec<u8>) {
     while let Some(at) = scan::position(rest, is_escaped) {
         out.extend_from_slice(&rest[..at]);
@@ -348,7 +352,7 @@ mod tests {
         }
     }
 
-    /// Encodes in pieces of one byte, then reads it back.
+    /// Encodes `batch` in minimal chunks, and returns the COPY text and the batch decoded from it.
     fn there_and_back(fields: &[Field], batch: &RowBatch) -> (String, RowBatch) {
         let mut encoder = Encoder::new("t", fields, batch);
         let mut all = Vec::new();

@@ -1,6 +1,6 @@
-//! The text of definitions at a target. Where source and target are both PostgreSQL and nothing of
-//! a table is changed on the way, the source's own texts are used; else they are made of the plan's
-//! columns, whose types are PostgreSQL's already.
+//! Generates the DDL statements for a PostgreSQL target. If the source is also PostgreSQL and a
+//! table is not transformed, its native DDL is used. Otherwise the DDL is built from the planned
+//! columns, whose types are already mapped to PostgreSQL.
 
 use common::plan::{Plan, TablePlan};
 use common::schema::{
@@ -11,7 +11,7 @@ use common::schema::{
 use super::inspect_tables::ATTACH;
 use super::quote::{ident, idents, qualified, text};
 
-/// See [`crate::connector::Writable::ddl`].
+/// Returns all DDL statements of a plan in execution order. Implements `Writable::ddl`.
 pub fn plan(plan: &Plan, default_schema: &str) -> Vec<String> {
     let same = plan.source.engine == Engine::Postgres;
     let tables = &plan.tables;
@@ -47,7 +47,7 @@ pub fn plan(plan: &Plan, default_schema: &str) -> Vec<String> {
     statements
 }
 
-/// The schemas of the tables, the default one too.
+/// Returns the default schema and the distinct target schemas of `tables`.
 pub fn schemas(tables: &[TablePlan], default_schema: &str) -> Vec<String> {
     let named = tables
         .iter()
@@ -61,13 +61,13 @@ pub fn schemas(tables: &[TablePlan], default_schema: &str) -> Vec<String> {
     schemas
 }
 
-/// A table's name as SQL.
+/// Returns the quoted, schema-qualified name of `table`.
 pub fn name(table: &TableSchema, default_schema: &str) -> String {
     let schema = table.schema.as_deref().unwrap_or(default_schema);
     qualified(schema, &table.name)
 }
 
-/// An array of what the catalogue knows these tables by.
+/// Returns an SQL expression for the array of the tables' OIDs.
 pub fn numbers<'a>(
     tables: impl IntoIterator<Item = &'a TableSchema>,
     default_schema: &str,
@@ -77,23 +77,26 @@ pub fn numbers<'a>(
     format!("ARRAY[{}]::oid[]", numbers.join(", "))
 }
 
-/// The source's own definition can be used as it is.
+/// Returns whether the source's native CREATE TABLE statement can be used unchanged.
 pub fn is_native(table: &TablePlan) -> bool {
     table.form == CellForm::Native && named_alike(table) && table.target.native_ddl.is_some()
 }
 
-/// The source's texts have the names that are wanted: of schemas they have the target's.
+/// Returns whether the table has the same name on source and target. Schema names in native DDL
+/// have already been rewritten for the target.
 fn named_alike(table: &TablePlan) -> bool {
     table.source.name == table.target.name
 }
 
-/// The source's texts of indexes and keys can be used: a rule has left those that hold after it.
+/// Returns whether the native DDL of indexes and foreign keys can be used. For a table with a
+/// transformation rule, the plan contains only native DDL that remains valid.
 fn takes_natives(table: &TablePlan, same_engine: bool) -> bool {
     same_engine && (named_alike(table) || table.rule.is_some())
 }
 
-/// The primary key, where it is made after the rows are there: sorting them once is cheaper than
-/// finding each its place (half of the time of a load, measured). None = it comes with the table.
+/// Returns the statement that adds the primary key after the copy, or `None` if there is no key or
+/// CREATE TABLE includes it. Sorting once is cheaper than maintaining the index per row, which was
+/// measured at half of the load time.
 pub fn key(table: &TablePlan, default_schema: &str) -> Option<String> {
     if is_native(table) {
         return table.target.native_key.clone();
@@ -114,7 +117,7 @@ fn primary_key(table: &TableSchema) -> String {
     format!("PRIMARY KEY ({})", idents(columns))
 }
 
-/// CREATE TABLE without what [`key`] makes.
+/// Returns the CREATE TABLE script, without a primary key that [`key`] adds later.
 pub fn create(table: &TablePlan, default_schema: &str) -> String {
     if let Some(native) = table
         .target
@@ -153,7 +156,7 @@ pub fn create(table: &TablePlan, default_schema: &str) -> String {
     statements.join(";\n")
 }
 
-/// A column as it stands in CREATE TABLE, or after ADD COLUMN.
+/// Returns a column definition for CREATE TABLE or ADD COLUMN.
 pub fn column_item(column: &Column) -> String {
     let mut sql = format!("{} {}", ident(&column.name), column.native_type);
     if let Some(collation) = &column.collation {
@@ -185,7 +188,8 @@ pub fn column_item(column: &Column) -> String {
     sql
 }
 
-/// Gives a column of `table` its default. Partitions and heirs have their own.
+/// Returns the statement that sets or drops a column default on `table` only. Table partitions and
+/// child tables keep their own defaults.
 pub fn set_default(table: &str, column: &Column) -> String {
     let what = match &column.default {
         Some(value) => format!("SET DEFAULT {}", default(value, &column.canonical)),
@@ -199,7 +203,7 @@ pub fn set_default(table: &str, column: &Column) -> String {
 
 fn default(value: &ColumnDefault, canonical: &CanonicalType) -> String {
     match value {
-        // A number, which the type has as digits of its own.
+        // The default is stored as an integer, but a bit column needs a bit string literal.
         ColumnDefault::Literal(number) if matches!(canonical, CanonicalType::Bit { .. }) => {
             let width = match canonical {
                 CanonicalType::Bit { width } => usize::from(*width),
@@ -217,16 +221,16 @@ fn default(value: &ColumnDefault, canonical: &CanonicalType) -> String {
     }
 }
 
-/// How an index is made.
+/// The statements that create one index.
 #[derive(Debug)]
 pub struct Made {
     pub name: String,
     pub create: String,
-    /// Makes it a part of its parent's, once both are there.
+    /// The statement that attaches the index to the parent table's index, once both exist.
     pub attach: Option<String>,
 }
 
-/// A table's indexes, unique and exclusion constraints.
+/// Returns the DDL for a table's indexes, unique constraints and exclusion constraints.
 pub fn indexes(table: &TablePlan, same_engine: bool, default_schema: &str) -> Vec<Made> {
     let natives = takes_natives(table, same_engine);
     let target = &table.target;
@@ -252,7 +256,8 @@ pub fn indexes(table: &TablePlan, same_engine: bool, default_schema: &str) -> Ve
     made.collect()
 }
 
-/// None: its columns don't say what it is.
+/// Builds CREATE INDEX from the index's column list. Returns `None` if the index cannot be
+/// described by columns alone.
 fn plain_index(index: &Index, table: &TableSchema, default_schema: &str) -> Option<String> {
     let (columns, rows) = match &index.partial {
         Some(partial) => (&partial.columns, format!(" WHERE {}", partial.condition)),
@@ -275,7 +280,8 @@ fn plain_index(index: &Index, table: &TableSchema, default_schema: &str) -> Opti
     ))
 }
 
-/// Indexes and keys of a table that only the source's own text could make, where it can't be used.
+/// Returns the names of the indexes that require native DDL, if native DDL cannot be used for this
+/// table.
 pub fn lost(table: &TablePlan, same_engine: bool) -> Vec<String> {
     if takes_natives(table, same_engine) {
         return Vec::new();
@@ -285,7 +291,7 @@ pub fn lost(table: &TablePlan, same_engine: bool) -> Vec<String> {
     special.map(|index| index.name.clone()).collect()
 }
 
-/// A table's foreign keys by name.
+/// Returns the name and ADD CONSTRAINT statement of each foreign key of a table.
 pub fn foreign_keys(
     table: &TablePlan,
     same_engine: bool,
@@ -337,7 +343,7 @@ fn definition(key: &ForeignKey, default_schema: &str) -> String {
     sql
 }
 
-/// All statements of an object as one, which the server runs as one transaction.
+/// Joins an object's statements into one script, which the server runs as a single transaction.
 pub fn together(object: &SchemaObject) -> String {
     object.statements.join(";\n")
 }

@@ -1,7 +1,9 @@
-//! Runs create, index, foreign-key and objects tasks. Each looks at what is there and does the
-//! rest, so a second run ends the same; each table, index, key and object is made in a transaction
-//! of its own. The task's session is registered in the fence first, and sessions of older epochs
-//! are ended: a zombie's DROP can't come late.
+//! Runs the DDL tasks on a PostgreSQL target: tables, primary keys, indexes, foreign keys and other
+//! schema objects.
+//!
+//! Each task inspects the target and creates only what is missing, so it is idempotent. Every
+//! object is created in its own transaction. The task first registers its session in the fence and
+//! terminates the sessions of older epochs, so that a stale worker cannot run a late DROP.
 
 pub mod empty;
 pub mod fence;
@@ -33,10 +35,11 @@ use super::session::{Duty, Host, Session};
 use crate::connector::{Current, DefineWork, Error, Occupied, Result};
 use crate::faults;
 
-/// Bodies may be about what is made later; their order of creation isn't kept anywhere.
+/// Settings for DDL sessions. Function bodies are not validated, because they may reference objects
+/// created later and the catalog does not record those dependencies.
 const SETTINGS: &str = "SET check_function_bodies = off; SET client_min_messages = error";
 
-/// See [`crate::connector::Writable::define`].
+/// Runs one DDL task on the target. Implements `Writable::define`.
 pub async fn run(host: &Host, work: DefineWork) -> Result<()> {
     let mut session = host.open_for(&work.job, Duty::Define).await?;
     fence::register(&mut session, host, &work).await?;
@@ -52,7 +55,7 @@ pub async fn run(host: &Host, work: DefineWork) -> Result<()> {
         TaskKind::Key { table } => key(&mut at, planned(&work, table.0)?).await,
         TaskKind::Index { table } => {
             let table = planned(&work, table.0)?;
-            // A job that an older version began has had no task of its own for the key.
+            // Jobs started by an older Sterna version have no separate primary key task.
             if work.spec.target_mode != TargetMode::Append {
                 key(&mut at, table).await?;
             }
@@ -80,18 +83,18 @@ pub async fn run(host: &Host, work: DefineWork) -> Result<()> {
     }
 }
 
-/// Where definitions are run.
+/// A target session for running DDL under a task's lease.
 pub struct Target {
     pub session: Session,
     pub current: Current,
-    /// The default schema.
+    /// The schema for tables whose plan does not name one.
     pub schema: String,
-    /// The source is PostgreSQL too.
+    /// True if the source is also PostgreSQL.
     pub same_engine: bool,
 }
 
 impl Target {
-    /// Runs a statement that makes or destroys something, if the task is still this worker's.
+    /// Runs a DDL statement after confirming that this worker still holds the task's lease.
     pub async fn change(&mut self, sql: &str) -> std::result::Result<(), Failed> {
         let ours = self.current.still_ours().await;
         ours.map_err(|error| Failed {
@@ -103,7 +106,8 @@ impl Target {
     }
 }
 
-/// The table a task is about: `tables` holds the whole plan, or just this one.
+/// Returns the plan of a task's table. `work.tables` holds either all planned tables or only that
+/// table.
 fn planned(work: &DefineWork, table: u32) -> Result<&TablePlan> {
     let by_number = work.tables.get(table as usize);
     let alone = work.tables.first().filter(|_| work.tables.len() == 1);
@@ -112,7 +116,7 @@ fn planned(work: &DefineWork, table: u32) -> Result<&TablePlan> {
         .ok_or_else(|| Error::permanent(Code::Internal, format!("the plan has no table {table}")))
 }
 
-/// Whether a table is there and holds a row.
+/// Returns whether a target table is absent, is empty or contains rows.
 pub async fn occupied(session: &mut Session, host: &Host, table: &TableRef) -> Result<Occupied> {
     let schema = host.schema_of(table.schema.as_deref());
     occupied_at(session, schema, &table.name).await
@@ -129,7 +133,7 @@ async fn occupied_at(session: &mut Session, schema: &str, name: &str) -> Result<
     let Some(kind) = session.cell(&exists).await? else {
         return Ok(Occupied::Absent);
     };
-    // What inherits from it has rows of its own.
+    // The rows of child tables do not count.
     let only = if kind == "r" { "ONLY " } else { "" };
     let look = format!(
         "SELECT 1::text FROM {only}{} LIMIT 1",
@@ -162,7 +166,7 @@ async fn create(at: &mut Target, work: &DefineWork) -> Result<()> {
     objects::with_tables(at, work).await
 }
 
-/// What only the source's own text could make is refused before anything is.
+/// Fails if an index requires native DDL that cannot be used. Runs before any table is created.
 fn refuse_lost(at: &Target, tables: &[TablePlan]) -> Result<()> {
     for table in tables {
         let lost = ddl::lost(table, at.same_engine);
@@ -179,8 +183,8 @@ fn refuse_lost(at: &Target, tables: &[TablePlan]) -> Result<()> {
     Ok(())
 }
 
-/// Drops a table that the source has dropped, and with it what ties the job's other tables to it: the source
-/// has no such key or heir any more. Whatever else depends on it is in the way.
+/// Drops a table that was dropped on the source, after removing the foreign keys and inheritance
+/// links that the job's other tables have to it. Any other dependent object makes the drop fail.
 async fn drop_dropped(at: &mut Target, plan: &TablePlan, tables: &[TablePlan]) -> Result<()> {
     let name = ddl::name(&plan.target, &at.schema);
     let own = ddl::numbers(tables.iter().map(|table| &table.target), &at.schema);
@@ -200,14 +204,14 @@ async fn drop_dropped(at: &mut Target, plan: &TablePlan, tables: &[TablePlan]) -
     Ok(())
 }
 
-/// Makes a table, or finds it as it should be.
+/// Creates a table, or verifies that the existing table matches the plan.
 pub async fn create_table(at: &mut Target, plan: &TablePlan, mode: TargetMode) -> Result<Made> {
     let table = &plan.target;
     let schema = table.schema.clone().unwrap_or_else(|| at.schema.clone());
     let found = occupied_at(&mut at.session, &schema, &table.name).await?;
     if found == Occupied::Absent {
         let mut sql = ddl::create(plan, &at.schema);
-        // Rows that are added one by one need the key at once.
+        // Append mode needs the primary key before any rows are inserted.
         if mode == TargetMode::Append {
             let key = ddl::key(plan, &at.schema);
             sql.extend(key.map(|key| format!(";\n{key}")));
@@ -215,7 +219,8 @@ pub async fn create_table(at: &mut Target, plan: &TablePlan, mode: TargetMode) -
         return objects::attempt(at, &sql).await;
     }
     compare(at, table).await?;
-    // An empty one with these columns is what an earlier run of this task has made.
+    // An empty table with matching columns is accepted, because an earlier attempt of this task may
+    // have created it.
     if mode == TargetMode::RequireEmpty && found == Occupied::HoldsRows {
         let what = format!("target table {} is not empty", table.full_name());
         return Err(Error::permanent(Code::TargetNotEmpty, what));
@@ -223,7 +228,7 @@ pub async fn create_table(at: &mut Target, plan: &TablePlan, mode: TargetMode) -
     Ok(Made::Done)
 }
 
-/// Empties what is there, after a look at its columns.
+/// Truncates the job's existing tables after verifying their columns.
 async fn truncate(at: &mut Target, tables: &[TablePlan]) -> Result<()> {
     let mut names = Vec::new();
     for plan in tables {
@@ -234,7 +239,8 @@ async fn truncate(at: &mut Target, tables: &[TablePlan]) -> Result<()> {
             continue;
         }
         compare(at, table).await?;
-        // The partitions of a partitioned table are tables of the job, or rows of this one.
+        // Table partitions are either separate job tables or are truncated through the partitioned
+        // table.
         let only = match plan.source.member {
             Some(Member::Root) if ddl::is_native(plan) => continue,
             _ if is_partitioned(at, table).await? => "",
@@ -255,15 +261,15 @@ async fn is_partitioned(at: &mut Target, table: &TableSchema) -> Result<bool> {
     Ok(at.session.cell(&sql).await?.as_deref() == Some("true"))
 }
 
-/// What came of an attempt.
+/// The outcome of an attempt to create an object.
 #[derive(Debug)]
 pub enum Made {
     Done,
-    /// Something it needs isn't there yet.
+    /// A dependency does not exist yet, so the attempt should be repeated later.
     Later(Error),
 }
 
-/// A table that is there must have the planned columns.
+/// Fails if the columns of an existing target table do not match the plan.
 async fn compare(at: &mut Target, table: &TableSchema) -> Result<()> {
     let name = ddl::name(table, &at.schema);
     let there = inspect_tables::columns_of(&mut at.session, &name).await?;
@@ -289,7 +295,7 @@ async fn compare(at: &mut Target, table: &TableSchema) -> Result<()> {
                  the target", column.name));
         }
     }
-    // One that fills itself is nobody's business here.
+    // An extra column is acceptable if it is nullable or gets a value automatically.
     let needed = |found: &&ColumnRow| {
         let fills_itself = found.expression.is_some() || !found.identity.is_empty();
         found.not_null && !fills_itself && table.column(&found.name).is_none()
@@ -300,7 +306,7 @@ async fn compare(at: &mut Target, table: &TableSchema) -> Result<()> {
     }
 }
 
-/// (generated, nullable).
+/// Returns whether a column is generated and whether it is nullable.
 fn declared(found: &ColumnRow) -> (bool, bool) {
     (!found.generated.is_empty(), !found.not_null)
 }
@@ -309,7 +315,7 @@ fn in_key(table: &TableSchema, column: &common::schema::Column) -> bool {
     table.primary_key.contains(&column.name)
 }
 
-/// A type as `format_type` spells it.
+/// Normalizes a type name to the form that `format_type` returns.
 pub fn bare(native_type: &str) -> String {
     let lower = native_type.trim().replace(", ", ",");
     let word_end = lower
@@ -339,7 +345,7 @@ pub fn bare(native_type: &str) -> String {
     }
 }
 
-/// Makes the primary key, if the table has none.
+/// Creates the primary key if the table does not have one yet.
 async fn key(at: &mut Target, plan: &TablePlan) -> Result<()> {
     let Some(make) = ddl::key(plan, &at.schema) else {
         return Ok(());
@@ -356,8 +362,8 @@ async fn key(at: &mut Target, plan: &TablePlan) -> Result<()> {
     Ok(())
 }
 
-/// Builds what is missing of a table's indexes, joins them to those of its parent and its
-/// partitions.
+/// Creates a table's missing indexes, and attaches the indexes of table partitions to those of
+/// their parents.
 pub async fn index(at: &mut Target, plan: &TablePlan, tables: &[TablePlan]) -> Result<()> {
     let table = &plan.target;
     let name = ddl::name(table, &at.schema);
@@ -379,7 +385,7 @@ pub async fn index(at: &mut Target, plan: &TablePlan, tables: &[TablePlan]) -> R
             faults::point(Fault::IndexMidway).await?;
         }
     }
-    // Whoever comes last, of a parent's task and its partitions', finds both indexes there.
+    // Parent and partition tasks all try to attach; the last one to finish finds both indexes.
     let family = match &table.member {
         Some(_) => tables,
         None => &[],
@@ -395,7 +401,8 @@ pub async fn index(at: &mut Target, plan: &TablePlan, tables: &[TablePlan]) -> R
     Ok(())
 }
 
-/// An entry of a B-tree holds some 2,700 bytes, where other engines hash or cut what is longer.
+/// Adds the remedy `way_out` if the error is an exceeded size limit. A B-tree entry holds about
+/// 2,700 bytes, whereas other engines hash or truncate longer keys.
 fn if_too_long(failed: Failed, remedy: Remedy) -> Error {
     const PROGRAM_LIMIT_EXCEEDED: &str = "54000";
     let mut error = failed.error;
@@ -405,7 +412,8 @@ fn if_too_long(failed: Failed, remedy: Remedy) -> Error {
     error
 }
 
-/// Attaching twice does nothing; the other index may not be there yet.
+/// Attaches a partition's index to its parent index. Does nothing if it is already attached or
+/// either index does not exist yet.
 async fn attach_index(at: &mut Target, attach: &str) -> Result<()> {
     match at.change(attach).await {
         Err(failed) if failed.sqlstate != super::error::UNDEFINED_TABLE => Err(failed.into()),

@@ -1,4 +1,5 @@
-//! Deletes committed partitions from the target: see [`crate::connector::Writable::discard_partitions`].
+//! Deletes the rows of committed partitions from the target, so that they can be copied again.
+//! Implements `Writable::discard_partitions`.
 
 use common::limits;
 use common::snapshot::Outdated;
@@ -31,7 +32,8 @@ pub async fn run(
     if !triggers_off && has_delete_triggers(&mut session, &name).await? {
         return Err(discard::would_fire_triggers(rows));
     }
-    // ONLY spares tables that inherit. A partitioned table has rows of the job only if they were loaded through it.
+    // ONLY excludes child tables. The job's rows are deleted through a partitioned table only if
+    // they were loaded through it.
     let sql = format!(
         "SELECT relkind::text FROM pg_catalog.pg_class WHERE oid = {}::regclass",
         text(&name)
@@ -57,7 +59,8 @@ pub async fn run(
     Ok(())
 }
 
-/// Includes the triggers of foreign keys that refer to the table.
+/// Returns whether the table has enabled DELETE triggers, including those of foreign keys that
+/// reference it.
 async fn has_delete_triggers(session: &mut Session, table: &str) -> Result<bool> {
     let sql = format!(
         "SELECT '1' FROM pg_catalog.pg_trigger WHERE tgrelid = {}::regclass AND tgtype & 8 <> 0 AND tgenabled IN ('O', \

@@ -1,5 +1,6 @@
-//! What a SQLSTATE means: its class and Sterna's code. The server's own words are kept, with the
-//! line of CONTEXT in which COPY names table and column; they hold names and values, no password.
+//! Maps PostgreSQL errors to a retry class and a Sterna error code, by SQLSTATE. The server's
+//! message is kept, with the CONTEXT line in which COPY names the table and column. Messages can
+//! contain names and values, but never a password.
 
 use common::code::{Code, ErrorClass, Failure, ServerCode};
 use common::remedy::{Action, Remedy, StepKind};
@@ -15,23 +16,26 @@ pub const TOO_MANY_CONNECTIONS: &str = "53300";
 pub const UNIQUE_VIOLATION: &str = "23505";
 pub const FOREIGN_KEY_VIOLATION: &str = "23503";
 pub const UNDEFINED_TABLE: &str = "42P01";
-/// A foreign key finds no table, column or unique key to refer to, or a column of another type.
+/// SQLSTATEs of a foreign key whose referenced table, column or unique key is missing, or whose
+/// column types do not match.
 pub const NOTHING_TO_REFER_TO: [&str; 4] = [UNDEFINED_TABLE, "42703", "42830", "42804"];
-/// COMMIT PREPARED: no such transaction.
+/// SQLSTATE that COMMIT PREPARED returns if the transaction does not exist.
 pub const UNDEFINED_OBJECT: &str = "42704";
-/// COMMIT PREPARED: another session is at it.
+/// SQLSTATE that COMMIT PREPARED returns while another session is finishing the transaction.
 pub const NOT_IN_PREREQUISITE_STATE: &str = "55000";
-/// The server's words of one failure that are kept: values may be as long as anything.
+/// Maximum number of characters kept from each field of a server error, which can quote arbitrarily
+/// long values.
 const WORDS_MAX: usize = 400;
 
-/// What ends a COPY early.
+/// The cause of an aborted COPY FROM STDIN.
 pub enum Interrupted {
     Driver(sqlx::Error),
-    /// A cell that can't be written.
+    /// A value could not be encoded.
     Cell(Error),
 }
 
-/// A failed statement: the server's SQLSTATE (empty = it never answered) beside what is reported.
+/// A failed statement: the classified error and the SQLSTATE, which is empty if the server did not
+/// respond.
 #[derive(Clone, Debug)]
 pub struct Failed {
     pub sqlstate: String,
@@ -45,17 +49,18 @@ impl From<Failed> for Error {
 }
 
 impl Failed {
-    /// The answer did not come in time; what became of the statement is unknown.
+    /// Returns a timeout error. The outcome of the statement is unknown.
     pub fn late(endpoint: &str, what: &str) -> Failed {
         Failed::unreachable(format!("{endpoint}: timed out waiting for a response to {what}"))
     }
 
-    /// The connection can't be used after it: the server closed it, or never answered.
+    /// Returns whether the connection is unusable, because the server closed it or did not respond.
     pub fn is_fatal(&self) -> bool {
         self.sqlstate.is_empty() || self.error.failure.code == Code::Unreachable
     }
 
-    /// A function has named something without its schema, which `search_path` doesn't have.
+    /// Returns whether a function failed on an unqualified name that `search_path` does not
+    /// resolve.
     pub fn lacks_path(&self) -> bool {
         let remedies = self.error.failure.remedies();
         remedies
@@ -63,14 +68,14 @@ impl Failed {
             .any(|remedy| remedy.kind() == StepKind::SetSearchPath)
     }
 
-    /// Says first what it is about.
+    /// Prefixes the error message with `subject`.
     pub fn about(mut self, subject: &str) -> Failed {
         let what = &mut self.error.failure.what;
         *what = format!("{subject}: {what}");
         self
     }
 
-    /// A connection that can't be used any more.
+    /// Returns a transient error for a connection that can no longer be used.
     pub fn unreachable(what: String) -> Failed {
         Failed {
             sqlstate: String::new(),
@@ -79,7 +84,7 @@ impl Failed {
     }
 }
 
-/// Classifies a driver's error about `endpoint` in its `role`.
+/// Classifies a driver error from `endpoint`, which is the source or target according to `role`.
 pub fn classify(error: &Driver, endpoint: &str, role: Role) -> Failed {
     let (sqlstate, class, code, words) = match error {
         Driver::Database(database) => {
@@ -95,14 +100,14 @@ pub fn classify(error: &Driver, endpoint: &str, role: Role) -> Failed {
                     };
                     return said.classify(endpoint, role);
                 }
-                // sqlx has no other kind for this engine.
+                // Not expected: sqlx has no other database error type for PostgreSQL.
                 None => {
                     let words = database.message().to_owned();
                     (String::new(), ErrorClass::Permanent, failed(role), words)
                 }
             }
         }
-        // Its text may quote what it was given.
+        // The driver's message is omitted, because it may quote credentials.
         Driver::Configuration(_) => {
             let words = "invalid connection settings".to_owned();
             (String::new(), ErrorClass::Permanent, Code::Usage, words)
@@ -148,7 +153,7 @@ pub fn classify_response(body: &[u8], endpoint: &str, role: Role) -> Failed {
     said.classify(endpoint, role)
 }
 
-/// What a server said of a failure.
+/// The fields of an error reported by the server.
 pub struct Said<'a> {
     pub sqlstate: &'a str,
     pub message: &'a str,
@@ -159,7 +164,7 @@ pub struct Said<'a> {
 }
 
 impl Said<'_> {
-    /// Classifies it, about `endpoint` in its `role`.
+    /// Classifies this server error for `endpoint` in its `role`, and adds any specific remedies.
     pub fn classify(&self, endpoint: &str, role: Role) -> Failed {
         let words = self.words();
         let (class, code, words) = if self.is_too_long() {
@@ -188,7 +193,7 @@ impl Said<'_> {
         }
     }
 
-    /// Where no password would help.
+    /// Returns the remedy for authentication failures that a different password would not fix.
     fn way_in(&self) -> Option<&'static str> {
         if self.message.starts_with("Peer authentication failed") {
             Some(
@@ -206,8 +211,8 @@ impl Said<'_> {
         }
     }
 
-    /// What lets a function find what its body names without a schema. Since PostgreSQL 17 it finds nothing but
-    /// `pg_catalog` while an index or a materialized view is filled.
+    /// Returns the remedy for a function that cannot resolve an unqualified name. Since PostgreSQL
+    /// 17, `search_path` is limited to `pg_catalog` while an index or materialized view is built.
     fn missing_path(&self) -> Option<String> {
         const UNDEFINED: [&str; 3] = [UNDEFINED_TABLE, UNDEFINED_OBJECT, "42883"];
         let context = self
@@ -227,7 +232,8 @@ impl Said<'_> {
         ))
     }
 
-    /// What gives an enum type the label that it lacks: the source's got it while it was followed.
+    /// Returns the remedy for an enum value that the target lacks because it was added on the
+    /// source during CDC.
     fn missing_label(&self) -> Option<Remedy> {
         let said = self.message.strip_prefix("invalid input value for enum ")?;
         let (name, label) = said.split_once(": \"")?;
@@ -236,7 +242,8 @@ impl Said<'_> {
         Some(Remedy::on_target(alter).then(Action::Resume))
     }
 
-    /// The server's buffers end at 1 GiB; it calls that out of memory, which it isn't.
+    /// Returns whether the server reached its 1 GiB buffer limit, which it misleadingly reports as
+    /// out of memory.
     fn is_too_long(&self) -> bool {
         let said = |text: &str| {
             text.contains("invalid memory alloc request size")
@@ -246,7 +253,7 @@ impl Said<'_> {
         said(self.message) || self.detail.is_some_and(said)
     }
 
-    /// Message, detail and where it was, in one line.
+    /// Formats the message, detail, location and SQLSTATE as one line.
     fn words(&self) -> String {
         let mut words = short(self.message);
         if let Some(detail) = self.detail {
@@ -276,7 +283,7 @@ fn short(text: &str) -> String {
     }
 }
 
-/// The code of a failure that is nobody's in particular.
+/// Returns the error code for a source or target failure that has no more specific code.
 pub fn failed(role: Role) -> Code {
     match role {
         Role::Source => Code::SourceFailed,
@@ -289,37 +296,37 @@ fn of_sqlstate(sqlstate: &str, message: &str, role: Role) -> (ErrorClass, Code) 
     let target = role == Role::Target;
     match sqlstate {
         "57P04" | "3D000" => (Permanent, Code::NoSuchDatabase),
-        // Connection lost, shutdown, crash, starting up, idle or busy too long, too many
+        // Shutdown, crash, startup in progress, session or transaction timeout, or too many
         // connections.
         "57P01" | "57P02" | "57P03" | "57P05" | TOO_MANY_CONNECTIONS | "25P03" | "25P04" => {
             (Transient, Code::Unreachable)
         }
-        // Rolled back, serialization, deadlock, lock wait, cancelled, in use, out of memory or of
-        // another resource.
+        // Rollback, serialization failure, deadlock, lock timeout, cancellation, object in use, or
+        // insufficient memory or other resources.
         "40000" | "40001" | "40003" | "40P01" | "55P03" | "57014" | "55006" | "53000" | "53200"
         | "53400" => (Transient, failed(role)),
-        // A plan that no longer fits, a relation that was replaced under a running statement.
+        // A cached plan became invalid, because a relation was replaced while the statement ran.
         "0A000" if message.contains("cached plan") => (Transient, failed(role)),
-        // What a target refuses for a moment, as while it fails over or is cleared up, is tried
-        // again: patience ends, not the first refusal.
+        // A full or read-only target may recover, for example after a cleanup or failover, so the
+        // work is retried up to the retry limit.
         "53100" if target => (Transient, Code::TargetFull),
         "58030" if target && message.contains("No space left") => (Transient, Code::TargetFull),
         "53100" => (Transient, failed(role)),
         "42501" => (Permanent, Code::Privileges),
         "25006" if target => (Transient, Code::TargetReadOnly),
-        // A standby: locks and the like.
+        // A standby rejects locks and similar operations during recovery.
         "55000" | "0A000" if target && message.contains("recovery") => {
             (Transient, Code::TargetReadOnly)
         }
-        // A binary cell that is too short for its column's type.
+        // A binary value is too short for its column's type.
         "08P01" if message.contains("insufficient data left") => (Permanent, failed(role)),
-        // What a question is about was dropped under it.
+        // An object was dropped while the query was running.
         "XX000" if message.contains("cache lookup failed") || message.contains("with OID") => {
             (Transient, failed(role))
         }
         _ if sqlstate.starts_with("08") => (Transient, Code::Unreachable),
         _ if sqlstate.starts_with("28") => (Permanent, Code::AccessDenied),
-        // The value has no place in the column's type.
+        // Data exception: the column's type cannot represent the value.
         _ if sqlstate.starts_with("22") && target => (Permanent, Code::NotRepresentable),
         _ => (Permanent, failed(role)),
     }

@@ -1,13 +1,15 @@
-//! What the server itself says of being written to: equal marks mean that nobody sees other rows,
-//! nor another catalogue, than before. Sequences are no part of it. Rows of a partitioned table may lie
-//! in foreign ones, at servers that are not asked: then nothing is said.
+//! Detects whether the source was written to. Two equal markers prove that no row or catalog change
+//! became visible between them. Sequences are not covered. There is no marker if a table hierarchy
+//! includes foreign tables, whose servers are not queried.
 //!
-//! A snapshot names the transactions that are over; it moves with every one that wrote. After a
-//! crash it may stand where it stood though changes were lost (`synchronous_commit = off`): the
-//! start of the server, and of its counters, which a session's death resets too, tell that.
-//! Transactions that were rolled back and those of other databases move it too, which only costs a
-//! second reading. Those that this process made to put a message into the log changed no row: they
-//! are taken out.
+//! The marker is the transaction snapshot, which advances with every writing transaction. After a
+//! crash with `synchronous_commit = off`, the snapshot can repeat although changes were lost. The
+//! marker therefore includes the server start time and the statistics reset time, which a backend
+//! crash also changes.
+//!
+//! Rolled-back transactions and writes to other databases also change the marker, which only costs
+//! a second read. Transactions in which this process emitted a WAL message change no rows and are
+//! excluded.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
@@ -17,21 +19,24 @@ use common::schema::SourceMark;
 use super::error::Failed;
 use super::session::Session;
 
-/// The run of a server, and a transaction of ours in it.
+/// A transaction of this process: the server run identifier and the transaction ID.
 type Own = (String, u64);
 
 static OWN: Mutex<BTreeSet<Own>> = Mutex::new(BTreeSet::new());
 
-/// A server that was started again may give a transaction's number anew.
+/// SQL expression that identifies the current run of the server, because transaction IDs can be
+/// reused after a restart.
 const RUN: &str = "extract(epoch FROM pg_catalog.pg_postmaster_start_time())::text || ' ' || \
                    coalesce((SELECT extract(epoch FROM stats_reset)::text FROM \
                    pg_catalog.pg_stat_bgwriter), '')";
 
-/// NULL = no table has rows that lie elsewhere.
+/// SQL expression for the name of a foreign table that is a table partition or child table, or NULL
+/// if there is none.
 const ELSEWHERE: &str = "(SELECT c.relname::text FROM pg_catalog.pg_inherits i JOIN pg_catalog.pg_class \
                          c ON c.oid = i.inhrelid WHERE c.relkind = 'f' LIMIT 1)";
 
-/// A standby's snapshot lists no open transactions, so their commits show only in the replay position. NULL = unknown.
+/// SQL expression for a standby's replay LSN, or NULL if unknown. A standby's snapshot lists no
+/// open transactions, so their commits are visible only in that LSN.
 const REPLAYED: &str = "CASE WHEN pg_catalog.pg_is_in_recovery() THEN ' ' || \
                         pg_catalog.pg_last_wal_replay_lsn()::text ELSE '' END";
 
@@ -40,7 +45,7 @@ pub async fn mark(session: &mut Session) -> Result<Option<SourceMark>, Failed> {
         format!("SELECT pg_catalog.pg_current_snapshot()::text, {RUN}, {ELSEWHERE}, {REPLAYED}");
     let row = match session.row(&asked).await {
         Ok(row) => row.unwrap_or_default(),
-        // A connection that broke is an error, a function that may not be called is not.
+        // A broken connection is an error; a denied function only means that there is no marker.
         Err(failed) if failed.is_fatal() => return Err(failed),
         Err(_) => return Ok(None),
     };
@@ -52,7 +57,7 @@ pub async fn mark(session: &mut Session) -> Result<Option<SourceMark>, Failed> {
     Ok(Some(SourceMark(format!("{seen} {run}{replayed}"))))
 }
 
-/// Puts a message into the log, in a transaction of its own, and says where it is.
+/// Writes a logical decoding message to the WAL in its own transaction, and returns its LSN.
 pub async fn message(session: &mut Session) -> Result<Option<String>, Failed> {
     let asked = format!(
         "SELECT pg_catalog.pg_logical_emit_message(true, 'sterna', 'end')::text, \
@@ -68,8 +73,8 @@ pub async fn message(session: &mut Session) -> Result<Option<String>, Failed> {
     Ok(place.flatten())
 }
 
-/// `xmin:xmax:open,…` without our own transactions at its end: what it sees of the others' is the
-/// same.
+/// Normalizes a snapshot (`xmin:xmax:xip,…`) by removing this process's own transactions from its
+/// end. The visibility of all other transactions is unchanged.
 fn without(snapshot: &str, is_own: impl Fn(u64) -> bool) -> String {
     let mut parts = snapshot.splitn(3, ':');
     let (_, end, open) = (parts.next(), parts.next(), parts.next().unwrap_or_default());
@@ -92,9 +97,10 @@ mod tests {
         let own = |number: u64| [750, 751, 753].contains(&number);
         assert_eq!(without("750:750:", own), without("752:752:", own));
         assert_ne!(without("752:752:", own), without("753:753:", own));
-        // Behind 752, which is somebody's, 753 changes nothing; 752 does.
+        // Transaction 752 belongs to another session and changes the marker; the own transaction
+        // 753 does not.
         assert_eq!(without("753:753:", own), without("754:754:", own));
-        // 749 was open then and is over now.
+        // Transaction 749 is open in the first snapshot and finished in the second.
         assert_ne!(without("749:752:749", own), without("752:752:", own));
     }
 }

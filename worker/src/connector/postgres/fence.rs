@@ -1,5 +1,7 @@
-//! Where fence, ledger and marks are: in a schema named `sterna` where the rights allow, else as
-//! `sterna_fence`, `sterna_ledger` and `sterna_follow` in the default schema. What is in them: `recovery::books`.
+//! Finds, creates and drops Sterna's metadata tables on a target: fence, ledger and CDC
+//! checkpoints. They are in the schema `sterna` if privileges allow, and otherwise in the default
+//! schema as `sterna_fence`, `sterna_ledger` and `sterna_follow`. [`Books`] describes their
+//! contents.
 
 use common::code::Code;
 
@@ -9,9 +11,9 @@ use super::session::{Host, Session};
 use crate::connector::Current;
 use crate::connector::recovery::books::Books;
 
-/// Our schema on a target.
+/// The schema that holds Sterna's metadata tables.
 pub const SCHEMA: &str = "sterna";
-/// Our tables where we may not have a schema.
+/// Name of the fence table in the default schema, used if the `sterna` schema cannot be created.
 pub const FENCE_BESIDE: &str = "sterna_fence";
 pub const LEDGER_BESIDE: &str = "sterna_ledger";
 pub const FOLLOW_BESIDE: &str = "sterna_follow";
@@ -34,7 +36,8 @@ fn beside(schema: &str) -> Books {
     }
 }
 
-/// Finds the tables; None = there are none (that this user may use).
+/// Locates the metadata tables. Returns `None` if they do not exist or the user lacks privileges on
+/// them.
 pub async fn find(session: &mut Session, host: &Host) -> Result<Option<Books>, Failed> {
     let may = |what: &str| format!("has_table_privilege(c.oid, '{what}')");
     let sql = format!(
@@ -66,7 +69,7 @@ pub async fn find(session: &mut Session, host: &Host) -> Result<Option<Books>, F
     })
 }
 
-/// Finds or creates the tables.
+/// Locates the metadata tables, creating or upgrading them if necessary.
 pub async fn ensure(
     session: &mut Session,
     host: &Host,
@@ -89,7 +92,7 @@ pub async fn ensure(
         made => made,
     };
     match made {
-        // Another job made them at the same moment: IF NOT EXISTS doesn't see that.
+        // Another job created the tables concurrently, which IF NOT EXISTS does not guard against.
         Err(failed) if failed.sqlstate == UNIQUE_VIOLATION => {
             find(session, host).await?.ok_or(failed)
         }
@@ -120,7 +123,8 @@ async fn create(books: Books, session: &mut Session, current: &Current) -> Resul
     Ok(books)
 }
 
-/// Makes what bookkeeping of an older version lacks.
+/// Adds the checkpoint table and the ledger's `snapshot` column if they are missing, as in metadata
+/// from older Sterna versions.
 async fn complete(books: &Books, session: &mut Session, current: &Current) -> Result<(), Failed> {
     let lacks = format!(
         "SELECT (to_regclass({}) IS NULL)::text, (NOT EXISTS (SELECT FROM pg_catalog.pg_attribute \
@@ -150,9 +154,9 @@ async fn complete(books: &Books, session: &mut Session, current: &Current) -> Re
     Ok(())
 }
 
-/// Drops the tables (and our schema) if no other job uses them.
+/// Drops the metadata tables and the `sterna` schema, unless another job uses them.
 pub async fn drop(session: &mut Session, books: &Books) -> Result<(), Failed> {
-    // Whoever waits for the lock holds up all that come after it: the jobs at work would stand still.
+    // Check before locking: a waiting exclusive lock would block all running jobs behind it.
     if !is_empty(session, &books.fence).await.unwrap_or(false) {
         return Ok(());
     }
@@ -165,7 +169,7 @@ pub async fn drop(session: &mut Session, books: &Books) -> Result<(), Failed> {
         "BEGIN; LOCK TABLE {} IN ACCESS EXCLUSIVE MODE",
         tables.join(", ")
     );
-    // Another job has begun just now and holds these tables: then it isn't ours to drop them.
+    // If the lock fails, another job has just started using the tables, so they are kept.
     let dropped = match session.run(&lock).await {
         Ok(_) => drop_if_empty(session, &tables).await,
         Err(_) => Ok(false),
@@ -175,14 +179,16 @@ pub async fn drop(session: &mut Session, books: &Books) -> Result<(), Failed> {
         _ => session.run("ROLLBACK").await?,
     };
     if dropped.is_ok_and(|dropped| dropped) && books.apart {
-        // It stays if anything else is in it, or it isn't ours to drop: nobody is hurt.
+        // A failure is harmless: the schema stays if it contains other objects or has another
+        // owner.
         let drop = format!("DROP SCHEMA IF EXISTS {}", ident(SCHEMA));
         let _ = session.run(&drop).await;
     }
     Ok(())
 }
 
-/// False: another job uses them. An error: we may not drop them.
+/// Drops the tables if all are empty. Returns `false` if another job uses them, and an error if the
+/// user cannot drop them.
 async fn drop_if_empty(session: &mut Session, tables: &[&str]) -> Result<bool, Failed> {
     for table in tables {
         if !is_empty(session, table).await? {

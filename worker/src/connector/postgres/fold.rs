@@ -1,10 +1,11 @@
-//! The rows of a range folded by the server itself: the sums of two hashes, of different seeds, of
-//! each row as a record. That costs half of what sending the rows does. A value whose type calls
-//! others equal to it (`1.0` and `1.00`), or numbers it by the database (enums), is hashed as text.
+//! Computes the checksum of a key range on the server, at half the cost of transferring the rows.
+//! The checksum consists of two sums of row hashes with different seeds. A value is hashed as text
+//! if its type treats distinct values as equal (`1.0` and `1.00`) or hashes database-specific OIDs
+//! (enums).
 //!
-//! A record's hash is a weighted sum of its cells' hashes. Were those summed as they are, two rows
-//! that have swapped a value would look as before: each is hashed once more. That takes 32 bits of
-//! each, so rows that differ look alike once in 2^64.
+//! A record's hash is a weighted sum of its column hashes, so a plain sum would not change if two
+//! rows swapped a value. Each record hash is therefore hashed again. That step uses 32 bits of each
+//! hash, so the collision probability is 1 in 2^64.
 
 use common::digest::Digest;
 use common::limits;
@@ -15,7 +16,8 @@ use super::reader::condition;
 use super::session::{Duty, Host};
 use crate::connector::{ReadRequest, Result, Role};
 
-/// See [`crate::connector::Connector::fold`].
+/// Returns the server-side checksum of the requested key ranges, or `None` if it is unavailable.
+/// Implements `Connector::fold`.
 pub async fn run(host: &Host, request: &ReadRequest) -> Result<Option<Digest>> {
     if request.table.copied_columns().next().is_none() {
         return Ok(None);
@@ -38,7 +40,7 @@ fn read(row: &[Option<String>]) -> Option<Digest> {
     let [rows, one, two] = row else {
         return None;
     };
-    // Each is summed modulo 2^64; the hashes are signed.
+    // The hashes are signed, and each sum is reduced modulo 2^64.
     let half = |cell: &Option<String>| {
         let sum: i128 = cell.as_deref()?.parse().ok()?;
         Some(u128::from(sum as u64))
@@ -77,7 +79,8 @@ fn statements(host: &Host, request: &ReadRequest) -> Vec<String> {
     }
 }
 
-/// A cell whose hash is the same only for the same bytes, on every server.
+/// Returns the SQL expression to hash for a column, chosen so that the hash depends only on the
+/// exact value and is the same on every server.
 fn hashed(column: &Column) -> String {
     const EXACT: [&str; 10] = [
         "smallint",
@@ -95,7 +98,7 @@ fn hashed(column: &Column) -> String {
     if EXACT.contains(&column.native_type.as_str()) {
         name
     } else {
-        // A collation may take different texts for equal.
+        // A nondeterministic collation can treat different strings as equal.
         format!("{name}::text COLLATE \"C\"")
     }
 }

@@ -1,4 +1,6 @@
-//! Following this engine as a source: what `secure` makes and removes, positions, the stream.
+//! The source-side entry points of CDC: prerequisites, creating and releasing the replication slot,
+//! WAL positions and lag, opening the change stream, and rereading state that logical decoding
+//! omits.
 
 use common::change::{LogFacts, LogState, Position, Secured};
 use common::code::Code;
@@ -15,7 +17,8 @@ use crate::connector::{
     ChangeStream, Error, Machine, Origin, Result, Role, SecureWork, StreamRequest,
 };
 
-/// A quiet server may keep its last record half written for a while: no stream can be beyond it.
+/// Margin subtracted from the flush LSN. An idle server can leave its last WAL record partly
+/// written for a while, and no stream can advance past that record.
 const HALF_WRITTEN: u64 = 16 << 10;
 
 pub async fn log_facts(host: &Host, tables: &[TableSchema], sets: bool) -> Result<LogFacts> {
@@ -38,7 +41,7 @@ pub async fn release(host: &Host, job: &JobUid) -> Result<()> {
 
 pub async fn machine(host: &Host) -> Result<Machine> {
     let mut session = host.open(Role::Source, Duty::Read).await?;
-    // The directory is a secret to most users.
+    // Most roles cannot read `data_directory`.
     let sql = "SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::bigint::text, CASE WHEN \
                pg_has_role('pg_read_all_settings', 'MEMBER') THEN current_setting('data_directory') \
                END";
@@ -72,7 +75,8 @@ pub async fn log_state(host: &Host, job: &JobUid, position: &Position) -> Result
     })
 }
 
-/// `slot@LSN`: a slot that is there, with a publication of its name.
+/// Parses a `--from` position of the form `slot@LSN`, and verifies that the replication slot and a
+/// publication with the same name exist.
 pub async fn log_position(host: &Host, wanted: &str) -> Result<Secured> {
     let usage = |why: String| {
         let mut error = Error::permanent(Code::Usage, format!("--from {wanted:?}: {why}"));
@@ -116,7 +120,8 @@ pub async fn changes(host: &Host, request: StreamRequest) -> Result<Box<dyn Chan
     stream::open(host, request).await
 }
 
-/// Keeps the catalog snapshot: with an older one, the DDL that caused a reload would be reported again.
+/// Moves a position back to `lsn` but keeps its catalog snapshot. With an older snapshot, the DDL
+/// that caused a reload would be reported again.
 pub fn rewind(position: &Position, lsn: u64) -> Position {
     place::with_known(lsn, &place::known(&position.text))
 }
@@ -125,10 +130,11 @@ pub fn is_in(origin: &Origin, snapshot: &str) -> Result<bool> {
     place::is_in(origin, snapshot)
 }
 
-/// What isn't in the log as changes of rows.
+/// Updates `objects` with the source's current enum and sequence values, which logical decoding
+/// does not deliver.
 pub async fn refresh(host: &Host, objects: &mut [SchemaObject], spec: &JobSpec) -> Result<()> {
     let mut session = catalog::open(host).await?;
-    // A right that was taken away since must not leave the value of then.
+    // Fail if a privilege has been revoked, instead of keeping a stale sequence value.
     let mut unreadable = sequences::unreadable(&mut session).await?;
     unreadable.retain(|one| {
         objects

@@ -1,10 +1,13 @@
-//! Stopping this database's writers. The guard of a table is a trigger for each statement, which costs
-//! next to nothing; the gate is the function that it calls, which is replaced to close it: no table is
-//! locked for that, and no snapshot is too old to see it. The function keeps the turn it was moved by.
+//! Blocks application writes to a database during cutover.
 //!
-//! Whoever locks a table after the replacement hears of it; whoever had locked one before may not. So
-//! these are waited for, as the server itself does for an index that is made CONCURRENTLY. LOCK TABLE
-//! would do too, but also waits for VACUUM, be it for hours.
+//! Each table gets a statement-level trigger with negligible overhead, and all triggers call one
+//! function. Writes are blocked by replacing that function, which locks no table and takes effect
+//! regardless of a transaction's snapshot. The function body records the fencing token of the last
+//! change.
+//!
+//! A transaction that locks a table after the replacement sees the new function, but one that
+//! already held its lock may not. Those transactions are awaited, as CREATE INDEX CONCURRENTLY
+//! does. LOCK TABLE would also work, but it could wait hours for VACUUM.
 
 mod children;
 mod columns;
@@ -36,20 +39,21 @@ use crate::connector::guard::{ChildTable, GUARDS, Gate, Gates};
 use crate::connector::{GuardWork, Guardable, Others, Place, Result, Role, WatchWork};
 use crate::faults;
 
-/// What the gate's own statement raises for a turn that is over.
+/// Custom SQLSTATE raised when the write block is changed with an outdated fencing token.
 const PASSED: &str = "SG001";
-/// How long making or removing a guard waits for a table: everybody who comes after it waits behind it.
+/// Lock timeout for creating or dropping a write-blocking trigger. It is short because other
+/// sessions queue behind the lock request.
 const LOCK_WAIT_MS: u64 = 100;
 const LOCK_PAUSE: Duration = Duration::from_millis(400);
-/// Between two looks at writers that are about to end.
+/// Interval between polls for writing transactions that are still open.
 const LOOK_AGAIN: Duration = Duration::from_millis(3);
 
-/// A lock that whoever writes to a table has.
+/// Condition on `pg_locks l` that matches the table locks of writing transactions.
 const WRITERS_LOCK: &str = "l.locktype = 'relation' AND l.granted AND l.mode IN ('RowExclusiveLock', \
      'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock') AND l.database = (SELECT oid FROM \
      pg_catalog.pg_database WHERE datname = current_database())";
 
-/// A table that is guarded.
+/// A table that needs a write-blocking trigger.
 #[derive(Debug, Deserialize)]
 struct Guarded {
     name: String,
@@ -57,7 +61,8 @@ struct Guarded {
     has_guard: bool,
 }
 
-/// See [`crate::connector::Followable::identify`].
+/// Sets REPLICA IDENTITY FULL on the tables that have no primary key. Implements
+/// `Followable::identify`.
 pub async fn identify(host: &Host, tables: &[TableSchema]) -> Result<()> {
     let mut session = host.open_new(Role::Source, Duty::Define).await?;
     for table in tables.iter().filter(|table| table.primary_key.is_empty()) {
@@ -76,7 +81,7 @@ async fn open(host: &Host, work: &GuardWork) -> Result<Session> {
     Ok(host.open_new(role, Duty::Define).await?)
 }
 
-/// The function's name, whatever schema it is in.
+/// Returns the unqualified name of the job's write block function.
 fn gate(work: &GuardWork) -> String {
     format!("sterna_gate_{}", work.job)
 }
@@ -85,7 +90,7 @@ fn guard(work: &GuardWork) -> String {
     format!("{GUARDS}{}", work.job)
 }
 
-/// The function, as SQL; None = the gate doesn't stand.
+/// Returns the qualified name of the write block function, or `None` if it is not installed.
 async fn find(session: &mut Session, work: &GuardWork) -> Result<Option<String>> {
     let sql = format!(
         "SELECT format('%I.%I', n.nspname, p.proname) FROM pg_catalog.pg_proc p JOIN \
@@ -95,7 +100,7 @@ async fn find(session: &mut Session, work: &GuardWork) -> Result<Option<String>>
     Ok(session.cell(&sql).await?)
 }
 
-/// The tables as an array of text.
+/// Returns the qualified table names as an SQL `text[]` expression.
 fn names(host: &Host, tables: &[TableSchema]) -> String {
     let name = |table: &TableSchema| {
         text(&qualified(
@@ -107,8 +112,9 @@ fn names(host: &Host, tables: &[TableSchema]) -> String {
     format!("ARRAY[{}]::text[]", names.join(", "))
 }
 
-/// The job's tables, their partitions, and whatever stands above them: a statement that names one of
-/// these writes to the others, and only the guard of the one that it names is asked.
+/// Returns the job's tables with their partitions and ancestors. All need a trigger: a statement
+/// can write to other tables in the hierarchy, but fires only the statement triggers of the table
+/// that it names.
 async fn guarded(session: &mut Session, host: &Host, work: &GuardWork) -> Result<Vec<Guarded>> {
     let sql = format!(
         "WITH RECURSIVE named AS MATERIALIZED (SELECT to_regclass(n)::oid AS oid FROM unnest({}) n), \
@@ -124,7 +130,8 @@ async fn guarded(session: &mut Session, host: &Host, work: &GuardWork) -> Result
     ask(session, &sql).await
 }
 
-/// What the function says of itself, and what it does to who isn't ours.
+/// Returns the state label of the write block function, and the PL/pgSQL that rejects writes from
+/// non-Sterna sessions (empty while writes are allowed).
 fn refusing(work: &GuardWork, closed: bool) -> (&'static str, String) {
     let refuse = format!(
         "IF pg_catalog.current_setting('sterna.pass', true) IS DISTINCT FROM 'on' THEN RAISE EXCEPTION \
@@ -139,9 +146,11 @@ fn refusing(work: &GuardWork, closed: bool) -> (&'static str, String) {
     }
 }
 
-/// The whole of it is one message: no worker can fall asleep between the look and the deed. `also` is done in
-/// the same transaction, and only where the gate stands: a later turn may have removed it, and nobody would take
-/// back what is done then.
+/// Returns a DO block that checks the fencing token and replaces the write block function. Both
+/// happen in one statement, so that a worker cannot stall between them.
+///
+/// `also` runs in the same transaction, and only if the function still exists: after a newer
+/// attempt has removed it, nothing would undo that statement.
 fn moving(function: &str, work: &GuardWork, (state, refuse): (&str, &str), also: &str) -> String {
     let turn = work.turn;
     let body = format!("-- {state} by turn {turn}\nBEGIN {refuse}RETURN NULL; END");
@@ -176,7 +185,8 @@ async fn move_to(
     turned(session, function, work, (state, &refuse), "").await
 }
 
-/// The gate's function as it is from this turn on, unless a later one has moved it; `also` is a statement.
+/// Replaces the write block function, and runs the optional statement `also` in the same
+/// transaction. Fails if the function already has a newer fencing token.
 async fn turned(
     session: &mut Session,
     function: &str,
@@ -200,7 +210,8 @@ async fn turned(
     }
 }
 
-/// Where the function is, or will be: our schema where the rights allow.
+/// Returns the qualified name under which the write block function exists or will be created.
+/// Prefers the `sterna` schema if privileges allow.
 async fn place(session: &mut Session, host: &Host, work: &GuardWork) -> Result<String> {
     if let Some(function) = find(session, work).await? {
         return Ok(function);
@@ -220,7 +231,8 @@ async fn place(session: &mut Session, host: &Host, work: &GuardWork) -> Result<S
     Ok(qualified(schema, &gate(work)))
 }
 
-/// Runs statements that lock a table each, in as many rounds as it takes.
+/// Runs statements that each lock one table, with a short lock timeout. Retries those that time
+/// out, and fails if none succeeds within the time limit.
 async fn patiently(
     session: &mut Session,
     work: &GuardWork,
@@ -237,7 +249,7 @@ async fn patiently(
             work.current.still_ours().await?;
             match session.run(&sql).await {
                 Err(failed) if failed.sqlstate == LOCK_NOT_AVAILABLE => again.push(sql),
-                // It was dropped meanwhile.
+                // The table was dropped concurrently.
                 Err(failed) if failed.sqlstate == UNDEFINED_TABLE => {}
                 done => {
                     done?;
@@ -262,7 +274,7 @@ async fn patiently(
     Ok(())
 }
 
-/// The transactions that have written to one of the tables, or could have.
+/// Returns the virtual IDs of the transactions that hold a write lock on one of the tables.
 async fn writers(session: &mut Session, oids: &str) -> Result<BTreeSet<String>> {
     let sql = format!(
         "SELECT DISTINCT l.virtualtransaction FROM pg_catalog.pg_locks l WHERE {WRITERS_LOCK} AND \
@@ -272,7 +284,7 @@ async fn writers(session: &mut Session, oids: &str) -> Result<BTreeSet<String>> 
     Ok(rows.into_iter().flatten().flatten().collect())
 }
 
-/// Waits until every transaction has ended that has a writer's lock now.
+/// Waits for the end of every transaction that currently holds a write lock on the tables.
 async fn wait_for_writers(
     session: &mut Session,
     work: &GuardWork,
@@ -327,12 +339,12 @@ async fn close(host: &Host, work: &GuardWork) -> Result<()> {
     wait_for_writers(&mut session, work, &tables).await
 }
 
-/// Has the guards refuse.
+/// Makes the installed triggers reject writes.
 async fn shut(session: &mut Session, work: &GuardWork, tables: &[Guarded]) -> Result<()> {
     let Some(function) = find(session, work).await? else {
         return Err(work.unguarded());
     };
-    // Before anybody is stopped: one that was removed is no reason to stop anybody.
+    // Check first, so that applications are not blocked for a cutover that cannot succeed.
     if let Some(bare) = tables.iter().find(|table| !table.has_guard) {
         let mut error = work.unguarded();
         error.failure.what = format!("the write-blocking trigger of table {} is missing or disabled", bare.name);
@@ -370,13 +382,13 @@ async fn disarm(host: &Host, work: &GuardWork) -> Result<()> {
     work.current.still_ours().await?;
     let drop = format!("DROP FUNCTION IF EXISTS {function}()");
     session.run(&drop).await?;
-    // It stays if anything else is in it, or it isn't ours to drop: nobody is hurt.
+    // A failure is harmless: the schema stays if it contains other objects or has another owner.
     let drop = format!("DROP SCHEMA IF EXISTS {}", ident(fence::SCHEMA));
     let _ = session.run(&drop).await;
     Ok(())
 }
 
-/// Every role can read the catalogs that this needs.
+/// Lists the write blocks of all jobs in this database. Requires no special privileges.
 async fn list_gates(host: &Host, role: Role) -> Result<Gates> {
     #[derive(Deserialize)]
     struct GateRow {

@@ -1,4 +1,5 @@
-//! How busy a server is, by its statistics.
+//! The load probe for throttling: measures active sessions, replica lag and the transaction rate of
+//! other sessions from the server's statistics.
 
 use std::collections::VecDeque;
 
@@ -14,38 +15,40 @@ use super::session::{Duty, Host, Session};
 use crate::connector::gauge::{Gauge, LOCK_WAIT, is_query, level};
 use crate::connector::{Error, Probed, Result, Role, own};
 
-/// Whoever works on a statement, but for the one who asks.
+/// Query for the number of other client sessions that are running a statement.
 const ACTIVE: &str = "SELECT count(*)::text FROM pg_catalog.pg_stat_activity WHERE state = 'active' \
      AND backend_type = 'client backend' AND pid <> pg_backend_pid()";
 
-/// See [`Standby`].
+/// Query for the fields of [`Standby`].
 const STANDBY: &str = "SELECT (SELECT (pg_last_wal_receive_lsn() - '0/0'::pg_lsn)::text FROM \
      pg_catalog.pg_stat_wal_receiver), (pg_last_wal_replay_lsn() - '0/0'::pg_lsn)::text, \
      (extract(epoch FROM coalesce(pg_last_xact_replay_timestamp(), pg_postmaster_start_time())) * 1000)::int8::text, \
      (extract(epoch FROM clock_timestamp()) * 1000)::int8::text, \
      pg_is_wal_replay_paused()::int::text";
 
-/// Of the log, as servers are built.
+/// WAL page size of a standard PostgreSQL build.
 const PAGE_BYTES: u64 = 8 << 10;
-/// Hardly a record is longer.
+/// Size that a WAL record rarely exceeds.
 const RECORD_BYTES: u64 = 4 * PAGE_BYTES;
-/// Ten minutes of looks; what is received later counts as received with the last of them.
+/// Maximum number of unreplayed samples kept, about ten minutes of polling. WAL received later is
+/// merged into the last sample.
 const UNREPLAYED_MAX: usize = 600;
 
-/// What its sessions have told of their transactions, about once a second each, and how many have written,
-/// which is known at once.
+/// Query for two transaction counters: all finished transactions, which each session reports about
+/// once a second, and the next transaction ID, which reflects writing transactions immediately.
 const TRANSACTIONS: &str = "SELECT sum(xact_commit + xact_rollback)::text, \
      txid_snapshot_xmax(txid_current_snapshot())::text FROM pg_catalog.pg_stat_database";
 
-/// What a replica has told of itself. A subscriber whose apply waits for a lock tells nothing: who has said
-/// nothing for longer than replicas do by themselves (10 s), and lacks something, is behind since then.
+/// Query for the lag of a named replica in `pg_stat_replication`. A subscriber that waits for a
+/// lock sends no feedback. A replica that is behind and has been silent for longer than the 10 s
+/// feedback interval is therefore treated as lagging since its last reply.
 const LISTED: &str = "SELECT count(*)::text, coalesce(max(extract(epoch FROM greatest(replay_lag, CASE \
      WHEN clock_timestamp() - reply_time > interval '12 s' AND replay_lsn < CASE WHEN pg_is_in_recovery() \
      THEN pg_last_wal_receive_lsn() ELSE pg_current_wal_lsn() END THEN clock_timestamp() - reply_time \
      END))), 0)::text, bool_or(state IS NULL)::text FROM pg_catalog.pg_stat_replication \
      WHERE application_name = ";
 
-/// To the microsecond: no other server was started then.
+/// Query for the server's start time, whose microsecond precision makes it a server identifier.
 const STARTED: &str = "SELECT extract(epoch FROM pg_postmaster_start_time())::text";
 
 pub struct Watcher {
@@ -55,20 +58,22 @@ pub struct Watcher {
     replay: Replay,
 }
 
-/// What a standby says of itself.
+/// One sample of a standby's WAL receive and replay progress.
 struct Standby {
-    /// Places in the log. None = it isn't connected to its primary, and doesn't know what it lacks.
+    /// The last received LSN, or `None` if the standby is disconnected from its primary.
     received: Option<u64>,
     replayed: u64,
-    /// Of the last transaction that it has replayed; of its start, if there was none since.
+    /// Commit time of the last replayed transaction, or the server's start time if there is none.
     committed_ms: u64,
     now_ms: u64,
     is_paused: bool,
 }
 
 impl Standby {
-    /// Up to where it has done all that it can. Between commits a primary sends whole pages, and the record that the
-    /// last one ends in waits for the next: the longer, the slower a job writes.
+    /// Returns the LSN up to which the standby has replayed everything that it can. Between
+    /// commits, a primary sends whole WAL pages, so a record that crosses the last page boundary
+    /// must wait for the next page. That wait grows as the job slows down, and must not count as
+    /// lag.
     fn done(&self) -> u64 {
         let is_cut = |place: &u64| {
             place.is_multiple_of(PAGE_BYTES) && place.saturating_sub(self.replayed) <= RECORD_BYTES
@@ -78,19 +83,21 @@ impl Standby {
     }
 }
 
-/// How far a standby is behind. The age of its last transaction says that only while new ones come: it also
-/// grows during a long transaction, as a partition's is, and while nobody writes.
+/// An estimator of standby lag from successive samples. The age of the last replayed commit is not
+/// enough, because it also grows during a long transaction, such as a partition load, and while the
+/// primary is idle.
 #[derive(Default)]
 struct Replay {
-    /// At the last look.
+    /// Commit time of the last replayed transaction in the previous sample.
     committed_ms: Option<u64>,
-    /// Up to where it had received the log at each look, and since when it lacks that.
+    /// For each sample that is not replayed yet, the received LSN and the time since which it has
+    /// been pending.
     unreplayed: VecDeque<(u64, u64)>,
 }
 
 impl Replay {
     fn behind_ms(&mut self, seen: &Standby) -> u64 {
-        // So it is at the first look: who was behind before is told at once.
+        // The first sample counts as a new commit, so existing lag is reported immediately.
         let is_news = self.committed_ms.replace(seen.committed_ms) != Some(seen.committed_ms);
         let Some(received) = seen.received else {
             return seen.now_ms.saturating_sub(seen.committed_ms);
@@ -112,22 +119,25 @@ impl Replay {
     }
 }
 
-/// Transactions up to now.
+/// A running estimate of the number of transactions run by sessions other than Sterna's.
 #[derive(Default)]
 struct Counted {
-    /// What is told.
+    /// The last transaction total reported by `pg_stat_database`.
     all: i64,
-    /// Others' by that. Ours are known before they are: only what is beyond the highest counts. Below 0
-    /// where the server began to count after us.
+    /// The highest value so far of the reported total minus Sterna's transactions. Sterna counts
+    /// its own before the server reports them, so only increases above this value count. Negative
+    /// if the server started counting after Sterna.
     told: i64,
     written: u64,
-    /// The most of `written` that may be ours.
+    /// Upper bound on the number of transaction IDs that Sterna has consumed.
     numbered: u64,
     others: u64,
 }
 
 impl Counted {
-    /// `ours`: transactions; `savepoints`: in them, each of which takes a number of its own if it writes.
+    /// Adds a sample and returns the cumulative number of transactions by other sessions. The last
+    /// two arguments count Sterna's transactions and their savepoints; each savepoint that writes
+    /// consumes a transaction ID.
     fn add(&mut self, told: u64, written: u64, ours: u64, savepoints: u64) -> u64 {
         let numbered = ours + savepoints;
         let all = told as i64;
@@ -141,7 +151,8 @@ impl Counted {
         let by_written = written.saturating_sub(self.written);
         let by_written = by_written.saturating_sub(numbered.saturating_sub(self.numbered));
         if self.written > 0 {
-            // What is told comes in heaps: where most others write, theirs is the better count.
+            // Statistics arrive in bursts, so transaction IDs are the better measure if most other
+            // transactions write.
             self.others += if by_written >= by_told / 2 {
                 by_written
             } else {
@@ -263,12 +274,12 @@ mod tests {
     fn others_are_told_from_us() {
         let mut counted = Counted::default();
         assert_eq!(counted.add(1_000, 500, 100, 0), 0);
-        // Ours are known before the server tells of them.
+        // Sterna counts its transactions before the server reports them.
         assert_eq!(counted.add(1_000, 500, 130, 0), 0);
         assert_eq!(counted.add(1_030, 501, 130, 0), 1);
-        // Others write, and nobody has told of it yet.
+        // Other sessions write, but their statistics are not reported yet.
         assert_eq!(counted.add(1_030, 901, 130, 0), 401);
-        // Others read.
+        // Other sessions only read.
         assert_eq!(counted.add(2_030, 901, 130, 0), 1_401);
     }
 
@@ -286,14 +297,16 @@ mod tests {
         let mut counted = Counted::default();
         let mut others = 0;
         for second in 0..=10 {
-            // 100 of ours with a savepoint each, and 50 of theirs.
+            // Per second: 100 Sterna transactions with one savepoint each, and 50 other
+            // transactions.
             let (told, written) = (1_000 + second * 150, 500 + second * 200);
             others = counted.add(told, written, second * 100, second * 100);
         }
         assert_eq!(others, 500);
     }
 
-    /// Seconds behind at each look, one a second from second 100 on: received, replayed, last commit's second.
+    /// Returns the lag in seconds for samples taken once a second from second 100. Each sample is
+    /// (received LSN, replayed LSN, second of the last commit).
     fn behind<const N: usize>(looks: [(Option<u64>, u64, u64); N]) -> [u64; N] {
         let (mut replay, mut now_ms) = (Replay::default(), 99_000);
         looks.map(|(received, replayed, committed)| {

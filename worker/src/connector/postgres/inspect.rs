@@ -1,4 +1,5 @@
-//! Looks at a server in either role: whether it can play it, and what it holds. Changes nothing.
+//! Inspects a source or target database: verifies that it can serve in that role, and reads its
+//! tables and other objects from the system catalogs. Inspection changes nothing.
 
 use std::collections::BTreeSet;
 
@@ -17,14 +18,16 @@ use super::unlogged;
 use super::wanting::{self, Wanting};
 use crate::connector::{Error, Inspection, Result, Role, listed};
 
-/// The oldest server whose catalogue is known.
+/// Oldest supported server version, as `server_version_num`.
 const VERSION_MIN: u32 = 140_000;
-/// Transactions that load at the same time. A server takes more; disks rarely do.
+/// Maximum number of concurrent load transactions. More would rarely help, because the disks are
+/// the limit.
 const WRITERS_MAX: u32 = 32;
-/// Connections and prepared transactions left to others.
+/// Number of connections and prepared transactions reserved for other applications.
 const SPARE: u32 = 5;
 
-/// See [`crate::connector::Connector::inspect`].
+/// Reads the server's properties, tables and schema objects for planning. Implements
+/// `Connector::inspect`.
 pub async fn inspect(host: &Host, role: Role, spec: &JobSpec) -> Result<Inspection> {
     let mut session = host.open(role, Duty::Read).await?;
     session.search_path(&[&host.schema]).await?;
@@ -54,11 +57,11 @@ fn facts(session: &Session, writers_max: u32) -> EndpointFacts {
 }
 
 async fn source(session: &mut Session, host: &Host, spec: &JobSpec) -> Result<Inspection> {
-    // Many drop it, and keep their tables in others.
+    // A missing `public` schema is normal: many databases drop it and use other schemas.
     if host.schema != "public" {
         check_schema(session, host).await?;
     }
-    // Before anything else is read.
+    // Take the write detection marker before reading anything else.
     let mark = evidence::mark(session).await?;
     let mut notes = Vec::new();
     let same_engine = spec.target.engine() == Some(Engine::Postgres);
@@ -109,7 +112,9 @@ async fn source(session: &mut Session, host: &Host, spec: &JobSpec) -> Result<In
     })
 }
 
-/// Refuses sequences that can't be read where the job needs their values; `carried` ones are named otherwise.
+/// Fails if the job needs the value of a sequence that the user cannot read. If `carried` is set,
+/// meaning that standalone sequences are migrated, adds a note about the other unreadable
+/// sequences.
 async fn admit_unreadable(
     session: &mut Session,
     found: &[Catalogued],
@@ -142,7 +147,8 @@ async fn admit_unreadable(
     sequences::refuse(&needed)
 }
 
-/// A schema that isn't there holds nothing: a wrong name must not look like an empty database.
+/// Fails if the default schema does not exist, so that a misspelled name is not mistaken for an
+/// empty database.
 async fn check_schema(session: &mut Session, host: &Host) -> Result<()> {
     let name = text(&host.schema);
     let there = format!("SELECT nspname::text FROM pg_catalog.pg_namespace WHERE nspname = {name}");
@@ -158,7 +164,7 @@ async fn check_schema(session: &mut Session, host: &Host) -> Result<()> {
     }
 }
 
-/// The tables that the job doesn't choose.
+/// Returns the OIDs of the tables that the job does not select.
 fn left_out(spec: &JobSpec, found: &[Catalogued]) -> Vec<u32> {
     let chosen = spec.choose(Engine::Postgres, found.iter().map(|found| &found.table));
     let left = { found.iter() }.filter(|found| !chosen.contains(&found.table.full_name()));
@@ -192,7 +198,8 @@ async fn target(session: &mut Session, host: &Host) -> Result<Inspection> {
 }
 
 async fn check_writable(session: &mut Session, host: &Host) -> Result<()> {
-    // The session itself was made read-only; what the role or database says is in pg_settings.
+    // This session was explicitly made read-only, so read the role or database default from
+    // `reset_val`.
     let read_only = "SELECT reset_val FROM pg_settings WHERE name = \
                      'default_transaction_read_only'";
     let read_only = session.cell(read_only).await?;
@@ -214,7 +221,8 @@ async fn check_writable(session: &mut Session, host: &Host) -> Result<()> {
     let cell = |at: usize| row.get(at).cloned().flatten();
     let (database, schema, user) = (cell(0), cell(1), cell(2).unwrap_or_default());
     let (what, fix) = match (database.as_deref(), schema.as_deref()) {
-        // The job's books have a place. Whether its tables have, the check `privileges` asks.
+        // The metadata tables can be created. Preflight checks the schemas of the job's tables
+        // separately.
         (_, Some("true")) | (Some("true"), _) => return Ok(()),
         (_, Some(_)) => (
             format!("role {user} lacks the privilege to create tables in schema {}", host.schema),
@@ -241,7 +249,7 @@ async fn check_writable(session: &mut Session, host: &Host) -> Result<()> {
     Err(error)
 }
 
-/// The tables that a target has.
+/// Returns the definitions of the tables that exist on a target.
 pub async fn there(session: &mut Session, default_schema: &str) -> Result<Vec<TableSchema>> {
     let mut notes = Vec::new();
     let found = inspect_tables::tables(session, default_schema, false, &mut notes).await?;

@@ -1,25 +1,26 @@
-//! The text that makes a table again on PostgreSQL, as `pg_dump` would: partitions are made as
-//! tables of their own and attached, so that the order of their columns survives. Several
-//! statements in one text, which the server runs as one transaction.
+//! Reconstructs a table's native DDL from catalog rows, as `pg_dump` does. Table partitions are
+//! created as standalone tables and then attached, which preserves their column order. The result
+//! is a script that the server runs as one transaction.
 
 use common::schema::ForeignKey;
 
 use super::inspect_rows::{ColumnRow, ConstraintRow, RelationRow};
 use super::quote::{ident, text};
 
-/// What one table's definition is made of.
+/// The catalog rows from which one table's DDL is built.
 pub struct Parts<'a> {
     pub relation: &'a RelationRow,
     pub columns: &'a [ColumnRow],
     pub constraints: &'a [ConstraintRow],
-    /// The tables it inherits from or is a partition of, as SQL.
+    /// SQL names of the table's inheritance parents, or of its partitioned table.
     pub parents: Vec<&'a str>,
-    /// 150020 for 15.20.
+    /// The server's `server_version_num`, such as 150020 for 15.20.
     pub version_num: u32,
 }
 
-/// The primary key, of a table that is filled faster without it. A partitioned family's keys hang
-/// together, and an heir's may be its parent's: these come with the table.
+/// Returns the DDL that adds the primary key after the load, which is faster than loading with it.
+/// Returns `None` for partitioned tables, table partitions and child tables, whose keys are
+/// interdependent and are created with the table.
 pub fn key(parts: &Parts<'_>) -> Option<String> {
     let key = parts.constraints.iter().find(|c| c.r#type == "p")?;
     if !is_alone(parts) {
@@ -46,7 +47,7 @@ fn key_options(parts: &Parts<'_>) -> Option<String> {
     Some(format!("ALTER INDEX {index} SET ({options})"))
 }
 
-/// CREATE TABLE and what belongs to it from the start.
+/// Returns CREATE TABLE and the related statements that must run before the table is loaded.
 pub fn create(parts: &Parts<'_>) -> String {
     let relation = parts.relation;
     let inherits = !relation.partition && !parts.parents.is_empty();
@@ -90,7 +91,8 @@ pub fn create(parts: &Parts<'_>) -> String {
     statements.join(";\n")
 }
 
-/// PostgreSQL 18 has foreign keys that it doesn't look after; another engine would refuse what the application writes.
+/// Returns whether a foreign key is enforced, and adds a note if it is not. PostgreSQL 18 allows
+/// NOT ENFORCED keys; another engine would enforce them and reject the application's writes.
 pub fn is_enforced(key: &ForeignKey, table: &str, notes: &mut Vec<String>) -> bool {
     let definition = key.native.as_deref().unwrap_or_default();
     let enforced = !definition.ends_with(" NOT ENFORCED");
@@ -112,7 +114,8 @@ fn column_item(column: &ColumnRow, parts: &Parts<'_>) -> String {
     if let Some(collation) = &column.collation {
         sql.push_str(&format!(" COLLATE {collation}"));
     }
-    // From 17 on a partition has the identity of its root, and may not bring its own.
+    // Since PostgreSQL 17, a table partition inherits its parent's identity column and cannot
+    // declare its own.
     let inherited = parts.relation.partition && parts.version_num >= 170_000;
     match (column.identity.as_str(), column.generated.as_str()) {
         ("", "") => {
@@ -132,7 +135,8 @@ fn column_item(column: &ColumnRow, parts: &Parts<'_>) -> String {
             sql.push_str(&format!(" GENERATED {when} AS IDENTITY ({options})"));
         }
     }
-    // Said again by an heir, it would outlive its parent's. A partition is made alone, and attached.
+    // A child table must not repeat an inherited NOT NULL, which would then outlive the parent's. A
+    // table partition needs it, because it is created standalone.
     if column.not_null && (parts.relation.partition || !column.not_null_inherited) {
         if let Some(name) = &column.not_null_name {
             sql.push_str(&format!(" CONSTRAINT {}", ident(name)));
@@ -161,7 +165,7 @@ fn identity_options(column: &ColumnRow) -> String {
     options.join(" ")
 }
 
-/// What CREATE TABLE can't say.
+/// Returns the statements for table properties that CREATE TABLE cannot express.
 fn after(parts: &Parts<'_>, inherits: bool) -> Vec<String> {
     let relation = parts.relation;
     let table = &relation.sql;

@@ -1,14 +1,14 @@
-//! What the catalogue answers about tables, row by row, before anything is made of it.
+//! The raw result rows of the catalog queries for tables, columns and constraints.
 
 use serde::Deserialize;
 
-/// A table, as the server answers.
+/// A catalog row that describes a table.
 #[derive(Debug, Deserialize)]
 pub struct RelationRow {
     pub oid: u32,
     pub schema: String,
     pub name: String,
-    /// Its name as SQL, relative to the search path.
+    /// The quoted table name, schema-qualified unless it is on the search path.
     pub sql: String,
     pub root: bool,
     pub partition: bool,
@@ -16,7 +16,7 @@ pub struct RelationRow {
     pub rows: u64,
     pub leaf_rows: u64,
     pub bytes: u64,
-    /// `relreplident`: d, n, f, i.
+    /// The replica identity (`relreplident`): `d` default, `n` nothing, `f` full or `i` index.
     pub identity: String,
     pub method: Option<String>,
     pub key: Option<String>,
@@ -27,16 +27,18 @@ pub struct RelationRow {
     pub comment: Option<String>,
 }
 
-/// A column, as the server answers.
+/// A catalog row that describes a column.
 #[derive(Debug, Deserialize)]
 pub struct ColumnRow {
     pub relation: u32,
     pub name: String,
     pub r#type: String,
     pub not_null: bool,
-    /// What the server wouldn't call it by itself.
+    /// The name of the NOT NULL constraint, if it differs from the name that the server would
+    /// generate.
     pub not_null_name: Option<String>,
-    /// From PostgreSQL 18 on: only a parent says NOT NULL, and it goes when the parent's does.
+    /// True if NOT NULL is only inherited, and is therefore dropped with the parent's constraint
+    /// (PostgreSQL 18 and newer).
     pub not_null_inherited: bool,
     pub expression: Option<String>,
     pub identity: String,
@@ -53,7 +55,7 @@ pub struct ColumnRow {
     pub base_type: String,
     pub builtin: bool,
     pub typmod: i64,
-    /// The sequence that belongs to it.
+    /// OID of the sequence that the column owns.
     pub sequence: Option<u32>,
     pub sequence_sql: Option<String>,
     pub seq_start: Option<String>,
@@ -70,12 +72,12 @@ impl ColumnRow {
     }
 }
 
-/// A primary key, check or foreign key, as the server answers.
+/// A catalog row that describes a primary key, CHECK constraint or foreign key.
 #[derive(Debug, Deserialize)]
 pub struct ConstraintRow {
     pub relation: u32,
     pub name: String,
-    /// `contype`: p, c, f.
+    /// The constraint type (`contype`): `p` primary key, `c` check or `f` foreign key.
     pub r#type: String,
     pub definition: String,
     pub valid: bool,
@@ -90,7 +92,7 @@ pub struct ConstraintRow {
 }
 
 impl ConstraintRow {
-    /// Its index as SQL: it is in its table's schema.
+    /// Returns the qualified name of the constraint's index, which is in the table's schema.
     pub fn index_sql(&self, relation: &RelationRow) -> String {
         super::quote::qualified(&relation.schema, &self.name)
     }

@@ -1,5 +1,6 @@
-//! The catalogue's queries about tables. Names relative to the search path come from the server's
-//! own `reg…` types; a row of each answer is one JSON object.
+//! Catalog queries for tables, columns, constraints and indexes, and the helper that runs catalog
+//! queries. Each result row is transferred as one JSON object. Names come from the server's `reg…`
+//! types and are relative to the search path.
 
 use serde::de::DeserializeOwned;
 
@@ -8,16 +9,17 @@ use crate::connector::{Error, Result};
 use common::code::Code;
 use common::limits;
 
-/// What jobs have noted, as SQL after FROM: `p` the publication, `noted` an array of table, identity and index.
-/// Others may comment on it too.
+/// FROM clause for the original replica identities that jobs record in publication comments. The
+/// alias p is the publication, and noted is a JSON array of table, identity and index. Comments in
+/// other formats are ignored.
 pub const NOTED: &str = "pg_catalog.pg_publication p CROSS JOIN LATERAL (SELECT \
     pg_catalog.obj_description(p.oid, 'pg_publication') AS comment) d CROSS JOIN LATERAL \
     pg_catalog.json_array_elements(CASE WHEN d.comment ~ '^\\[\\[' THEN d.comment::json ELSE '[]' END) noted";
 
-/// Of one question whose answer has gaps.
+/// Maximum number of attempts for a catalog query whose result has unexpected NULLs.
 const ATTEMPTS_MAX: u32 = 5;
 
-/// Asks and reads each row as a `T` by its columns' names.
+/// Runs a catalog query and deserializes each row into a `T` by column name.
 pub async fn ask<T: DeserializeOwned>(session: &mut Session, sql: &str) -> Result<Vec<T>> {
     let sql = format!("SELECT pg_catalog.row_to_json(answer)::text FROM ({sql}) AS answer");
     let mut attempt = 1;
@@ -27,7 +29,8 @@ pub async fn ask<T: DeserializeOwned>(session: &mut Session, sql: &str) -> Resul
         let read = texts.map(|json| serde_json::from_str(&json.unwrap_or_default()));
         match read.collect::<serde_json::Result<Vec<T>>>() {
             Ok(read) => return Ok(read),
-            // The server's functions say NULL of what was dropped since the statement began.
+            // Catalog functions return NULL for objects that were dropped after the statement
+            // started.
             Err(_) if attempt < ATTEMPTS_MAX => attempt += 1,
             Err(error) => {
                 let what = format!("unexpected result from a catalog query: {error}");
@@ -37,11 +40,12 @@ pub async fn ask<T: DeserializeOwned>(session: &mut Session, sql: &str) -> Resul
     }
 }
 
-/// Which schemas are looked at, as a condition on `n.nspname`.
+/// Condition on `n.nspname` that excludes system schemas and Sterna's own schema.
 pub const SCHEMAS: &str = "n.nspname !~ '^pg_' AND n.nspname <> 'information_schema' AND \
      n.nspname <> 'sterna'";
 
-/// A condition: `oid` of the catalogue table `class` isn't made by an extension.
+/// Returns an SQL condition that holds if the object `oid` in the catalog `class` does not belong
+/// to an extension.
 pub fn own(class: &str, oid: &str) -> String {
     format!(
         "NOT EXISTS (SELECT FROM pg_depend e WHERE e.classid = '{class}'::regclass AND e.objid = \
@@ -49,7 +53,8 @@ pub fn own(class: &str, oid: &str) -> String {
     )
 }
 
-/// `WITH (…)`'s inside for an array of options; NULL when there are none.
+/// Returns an SQL expression that formats an options array as the contents of `WITH (…)`, or NULL
+/// if it is empty.
 pub fn options(array: &str, prefix: &str) -> String {
     format!(
         "(SELECT string_agg(format('{prefix}%I=%L', o.option_name, o.option_value), ', ') FROM \
@@ -57,7 +62,8 @@ pub fn options(array: &str, prefix: &str) -> String {
     )
 }
 
-/// The names of the columns with the numbers in `array`, of relation `relation`.
+/// Returns an SQL expression that maps the attribute numbers in `array` to column names of
+/// `relation`.
 fn names(array: &str, relation: &str) -> String {
     format!(
         "(SELECT array_agg(a.attname::text ORDER BY k.n) FROM unnest({array}) WITH ORDINALITY \
@@ -65,7 +71,7 @@ fn names(array: &str, relation: &str) -> String {
     )
 }
 
-/// Every ordinary and partitioned table.
+/// Returns the query for all ordinary and partitioned user tables.
 pub fn relations() -> String {
     format!(
         "SELECT c.oid::int8, n.nspname AS schema, c.relname AS name, c.oid::regclass::text AS sql, \
@@ -96,8 +102,9 @@ pub fn relations() -> String {
     )
 }
 
-/// The columns of all relations, or of one. Since PostgreSQL 18 a NOT NULL is a constraint: it has a name, and old rows
-/// may break one that isn't validated.
+/// Returns the query for the columns of all tables, or of `only`. Since PostgreSQL 18, NOT NULL is
+/// a named constraint; one that is not validated is ignored here, because existing rows may violate
+/// it.
 pub fn columns(only: Option<&str>) -> String {
     let which = match only {
         Some(relation) => format!("a.attrelid = {relation}"),
@@ -141,11 +148,11 @@ pub fn columns(only: Option<&str>) -> String {
     )
 }
 
-/// The labels of every enum type, in order.
+/// Query for the values of every enum type, in sort order.
 pub const LABELS: &str = "SELECT enumtypid::int8 AS type, array_agg(enumlabel::text ORDER BY \
      enumsortorder) AS labels FROM pg_enum GROUP BY enumtypid";
 
-/// Primary keys, checks and foreign keys of all tables.
+/// Returns the query for the primary keys, CHECK constraints and foreign keys of all tables.
 pub fn constraints() -> String {
     format!(
         "SELECT c.conrelid::int8 AS relation, c.conname AS name, c.contype AS type, \
@@ -166,8 +173,9 @@ pub fn constraints() -> String {
     )
 }
 
-/// CREATE INDEX as the server prints it, with the table's name relative to the search path. `i`,
-/// `x`, `t`, `n` are the rows of pg_index, of the index, of its table and of the table's schema.
+/// Returns an SQL expression for an index's CREATE INDEX statement, with the table name relative to
+/// the search path. `i`, `x`, `t` and `n` are the aliases of the `pg_index` row, the index, the
+/// table and the table's schema.
 pub fn index_definition(i: &str, x: &str, t: &str, n: &str) -> String {
     let definition = format!("pg_get_indexdef({i}.indexrelid)");
     let start = format!(
@@ -181,7 +189,8 @@ pub fn index_definition(i: &str, x: &str, t: &str, n: &str) -> String {
     )
 }
 
-/// Every index but those of primary keys. `columns` only when they say everything.
+/// Returns the query for all indexes except primary keys. The column list is returned only if it
+/// fully describes the index key.
 pub fn indexes() -> String {
     format!(
         "SELECT i.indrelid::int8 AS relation, ic.relname AS name, ic.oid::regclass::text AS sql, \

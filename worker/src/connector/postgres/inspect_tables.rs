@@ -1,5 +1,5 @@
-//! Reads the catalogue into [`TableSchema`]s. Tables come in an order in which they can be made:
-//! what is inherited from, or is the root of a partition, first.
+//! Reads table definitions from the system catalogs into [`TableSchema`]s. Tables are returned in
+//! creation order: parents before their child tables and table partitions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,8 @@ use super::sequences::{self, Unreadable};
 use super::session::Session;
 use crate::connector::Result;
 
-/// Stands between an index and the statement that makes it a part of its parent's.
+/// Separator in native DDL between CREATE INDEX and the statement that attaches the index to its
+/// parent index.
 pub const ATTACH: &str = ";\n/* once both are there */ ";
 
 #[derive(Debug, Deserialize)]
@@ -32,7 +33,7 @@ struct IndexRow {
     options: Option<String>,
     parent: Option<String>,
     columns: Option<Vec<IndexPart>>,
-    /// Of the rows that are in it, if not all are.
+    /// The predicate of a partial index.
     condition: Option<String>,
 }
 
@@ -54,16 +55,17 @@ struct ValueRow {
     next: Option<i64>,
 }
 
-/// A table with what the catalogue knows it by.
+/// A table definition with its OID.
 #[derive(Debug)]
 pub struct Catalogued {
     pub oid: u32,
-    /// Its rows are not in the WAL.
+    /// True for an unlogged table, whose changes are not written to the WAL.
     pub unlogged: bool,
     pub table: TableSchema,
 }
 
-/// Every table. `whole` = a root's estimates are those of all its leaves.
+/// Reads all user tables. Set `whole` for a copy to another engine, where a partitioned table is
+/// one table whose size estimates include all its partitions.
 pub async fn tables(
     session: &mut Session,
     default_schema: &str,
@@ -135,7 +137,7 @@ pub async fn tables(
     Ok(found)
 }
 
-/// How many digits are behind the point of the database's money.
+/// Returns the number of fractional digits of `money` under the database's `lc_monetary`.
 pub async fn money_digits(session: &mut Session) -> Result<u8> {
     session.run("RESET lc_monetary").await?;
     let digits = session
@@ -145,7 +147,8 @@ pub async fn money_digits(session: &mut Session) -> Result<u8> {
     Ok(digits.and_then(|digits| digits.parse().ok()).unwrap_or(2))
 }
 
-/// Another engine's tables don't inherit: what its parents show of this one's rows is missing there.
+/// Returns a note for a child table: other engines have no inheritance, so queries on its parents
+/// will not include its rows.
 fn heirs(heir: &RelationRow, names: &BTreeMap<u32, String>) -> Option<String> {
     let parents = heir.parents.iter().filter_map(|oid| names.get(oid));
     let parents: Vec<&str> = parents.map(String::as_str).collect();
@@ -160,7 +163,8 @@ fn heirs(heir: &RelationRow, names: &BTreeMap<u32, String>) -> Option<String> {
     })
 }
 
-/// A column that a parent got later stands last in its heir. No statement makes an heir so.
+/// Returns a note if a child table's column order cannot be reproduced. A column added later to a
+/// parent comes last in existing children, but CREATE TABLE puts inherited columns first.
 fn reordered(heir: &RelationRow, columns: &BTreeMap<u32, Vec<ColumnRow>>) -> Option<String> {
     if heir.partition || heir.parents.is_empty() {
         return None;
@@ -191,7 +195,8 @@ fn cut(root: &RelationRow) -> String {
     )
 }
 
-/// Another engine counts by one.
+/// Returns a note for a serial or identity column whose increment is not 1, the increment that
+/// other engines use.
 fn steps(column: &ColumnRow, names: &BTreeMap<u32, String>) -> Option<String> {
     let step = column.seq_increment.as_deref()?;
     let counts = is_auto(column) && step != "1";
@@ -203,20 +208,21 @@ fn steps(column: &ColumnRow, names: &BTreeMap<u32, String>) -> Option<String> {
     ))
 }
 
-/// The columns of one table as the server has them, for comparison; none if there is no such table.
+/// Reads the columns of one table. Returns an empty list if the table does not exist.
 pub async fn columns_of(session: &mut Session, relation: &str) -> Result<Vec<ColumnRow>> {
     let relation = format!("to_regclass({})", super::quote::text(relation));
     ask(session, &inspect_sql::columns(Some(&relation))).await
 }
 
-/// See [`crate::connector::Connector::next_value`].
+/// Reads the next value of a table's first serial or identity column. Implements
+/// `Connector::next_value`.
 pub async fn next_value(session: &mut Session, relation: &str) -> Result<Option<u64>> {
     let columns = columns_of(session, relation).await?;
     let values = sequence_values(session, &columns, &[]).await?;
     Ok(next_of(&columns, &values))
 }
 
-/// What the first column that counts gives next.
+/// Looks up the next value of the first serial or identity column in `values`.
 fn next_of(columns: &[ColumnRow], values: &BTreeMap<u32, i64>) -> Option<u64> {
     let mut counting = columns.iter().filter(|column| is_auto(column));
     let sequence = counting.find_map(|column| column.sequence)?;
@@ -233,10 +239,10 @@ fn by_relation<T>(rows: Vec<T>, key: impl Fn(&T) -> u32) -> BTreeMap<u32, Vec<T>
     map
 }
 
-/// Parents before children, otherwise as they came.
+/// Sorts parents before their children, and otherwise preserves the order.
 fn in_order(relations: Vec<RelationRow>) -> Vec<RelationRow> {
     let mut depth: BTreeMap<u32, u32> = relations.iter().map(|r| (r.oid, 0)).collect();
-    // Inheritance has no cycles: as many passes as it has levels.
+    // Inheritance has no cycles, so the loop ends after one pass per level.
     loop {
         let mut moved = false;
         for relation in &relations {
@@ -290,7 +296,8 @@ fn table(parts: &Parts<'_>, labels: &Labels, default_schema: &str) -> TableSchem
     }
 }
 
-/// A table that was never analyzed says 0 rows: then its size and the width of its columns do.
+/// Sets a table's row and size estimates. For a table that was never analyzed, the row count is
+/// derived from its size and column count.
 fn estimate(table: &mut TableSchema, relation: &RelationRow, whole: bool) {
     if relation.root && !whole {
         return;
@@ -303,7 +310,7 @@ fn estimate(table: &mut TableSchema, relation: &RelationRow, whole: bool) {
     }
 }
 
-/// Values come from a sequence of its own: identity or serial.
+/// Returns whether the column is an identity or serial column.
 fn is_auto(column: &ColumnRow) -> bool {
     let expression = column.expression.as_deref().unwrap_or_default();
     let serial = column.sequence.is_some() && expression.starts_with("nextval(");
@@ -412,7 +419,7 @@ fn index_of(row: IndexRow) -> Index {
     }
 }
 
-/// Next values of the sequences that belong to columns, by the sequence's oid.
+/// Returns the next values of the sequences owned by `columns`, keyed by sequence OID.
 async fn sequence_values(
     session: &mut Session,
     columns: &[ColumnRow],

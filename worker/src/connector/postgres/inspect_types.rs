@@ -1,24 +1,28 @@
-//! Which canonical type a PostgreSQL type is, and which defaults mean the same everywhere.
+//! Maps PostgreSQL column types to canonical types, and parses column defaults into
+//! engine-independent values where possible.
 
 use common::schema::{CanonicalType, ColumnDefault, Engine};
 
-/// Behind the point of a money in most databases.
+/// Number of fractional digits of `money` in most locales.
 pub const MONEY_DIGITS: u16 = 2;
 
-/// A column's type without its domains.
+/// A column's base type, with domains resolved.
 #[derive(Clone, Copy, Debug)]
 pub struct RawType<'a> {
-    /// `typname`.
+    /// The type name (`pg_type.typname`).
     pub name: &'a str,
-    /// `typtype`: b, c, e, r, m, p.
+    /// The kind of type (`typtype`): `b` base, `c` composite, `e` enum, `r` range, `m` multirange
+    /// or `p` pseudo-type.
     pub kind: &'a str,
-    /// It is PostgreSQL's own, not one of the same name in another schema.
+    /// True for a type in `pg_catalog`, as opposed to a user type with the same name.
     pub builtin: bool,
-    /// Of a money, which has none: the digits that its database gives it.
+    /// The type modifier. For `money`, which has none, the number of fractional digits in this
+    /// database.
     pub typmod: i64,
 }
 
-/// Everything without a canonical type of its own travels as its text.
+/// Returns the canonical type of a PostgreSQL type. Types without a canonical equivalent are
+/// transferred as text.
 pub fn canonical(raw: &RawType<'_>, labels: Option<&Vec<String>>) -> CanonicalType {
     use CanonicalType as C;
     if raw.kind == "e" {
@@ -75,7 +79,8 @@ pub fn canonical(raw: &RawType<'_>, labels: Option<&Vec<String>>) -> CanonicalTy
     }
 }
 
-/// `numeric(p,s)`: the scale is signed since 15, in eleven bits.
+/// Decodes the type modifier of `numeric(p,s)`. Since PostgreSQL 15, the scale is a signed 11-bit
+/// value.
 fn numeric(typmod: i64) -> CanonicalType {
     let Ok(packed) = u32::try_from(typmod - 4) else {
         return CanonicalType::Numeric;
@@ -88,7 +93,7 @@ fn numeric(typmod: i64) -> CanonicalType {
     }
 }
 
-/// A default as `pg_get_expr` prints it.
+/// Parses a column default in the output format of `pg_get_expr`.
 pub fn default_of(expression: &str, canonical: &CanonicalType) -> ColumnDefault {
     use CanonicalType as C;
     if let (Some(fraction), C::DateTime { .. } | C::Timestamp { .. }) = (now(expression), canonical)
@@ -135,7 +140,8 @@ fn now(expression: &str) -> Option<u8> {
     }
 }
 
-/// The value of `'…'::type`, a bare number, or a truth value; None = more than that.
+/// Returns the value of a `'…'::type`, numeric or boolean literal, or `None` for any other
+/// expression.
 fn literal(expression: &str) -> Option<String> {
     if matches!(expression, "true" | "false") {
         return Some(expression.to_owned());
@@ -149,7 +155,7 @@ fn literal(expression: &str) -> Option<String> {
     (string.start == 0 && is_cast(&expression[string.end()..])).then(|| string.value())
 }
 
-/// Nothing, or `::some type(1,2)`.
+/// Returns whether the string is empty or a single cast, such as `::numeric(10,2)`.
 fn is_cast(text: &str) -> bool {
     let Some(name) = text.strip_prefix("::") else {
         return text.is_empty();

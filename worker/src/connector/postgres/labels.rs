@@ -1,11 +1,11 @@
-//! Enum types of a target that is followed into: labels that came at the source, or got other names,
-//! come or get them here too. A table that is copied again needs them, and rows that have a label
-//! change with its name, as they did there.
+//! Generates the ALTER TYPE statements that replicate added and renamed enum values to the target.
+//! Reloaded tables need the new values, and renaming a value changes existing rows as it did on the
+//! source.
 
 use common::sql::lexer::Syntax;
 
-/// The statements after which the type that `before` made is the one that `now` makes; None = it isn't
-/// a change of labels alone, or one that can't be told from another.
+/// Returns the ALTER TYPE statements that turn the enum defined by `before` into the one defined by
+/// `now`. Returns `None` unless the difference consists only of unambiguous additions and renames.
 pub fn change(before: &str, now: &str) -> Option<Vec<String>> {
     let ((name, old), (same, new)) = (labels(before)?, labels(now)?);
     if name != same || new.len() < old.len() || old.is_empty() {
@@ -26,7 +26,7 @@ pub fn change(before: &str, now: &str) -> Option<Vec<String>> {
     let renamed = old.iter().zip(&new).filter(|(old, new)| old != new);
     let mut statements = Vec::new();
     for (label, other) in renamed {
-        // An order can't be changed.
+        // Enum values cannot be reordered.
         if old.contains(other) || new.contains(label) {
             return None;
         }
@@ -39,7 +39,8 @@ pub fn change(before: &str, now: &str) -> Option<Vec<String>> {
     Some(statements)
 }
 
-/// Name and labels, as SQL, of `CREATE TYPE name AS ENUM ('a', 'b')`.
+/// Parses `CREATE TYPE name AS ENUM ('a', 'b')` into the type name and its values, both still
+/// quoted.
 fn labels(create: &str) -> Option<(&str, Vec<&str>)> {
     let (name, list) = create
         .strip_prefix("CREATE TYPE ")?

@@ -1,21 +1,8 @@
-//! PostgreSQL 14 and newer.
+//! The connector for PostgreSQL 14 and newer, as source and target.
 //!
-//! | file | what |
-//! |---|---|
-//! | `session`, `settings` | connections, pinned settings, deadlines; sessions kept for the next question |
-//! | `tls`, `pooler` | encryption; whether a session is ours |
-//! | `types`, `copytext`, `copybinary`, `quote` | selecting and storing cells; both formats of COPY; names and values as SQL |
-//! | `inspect*`, `objects*`, `sample` | catalogue, what isn't a table, key bounds |
-//! | `reader`, `rows`, `writer`, `copyin` | rows out, taken where they lie, and in, by COPY |
-//! | `fence`, `prepared` | where the bookkeeping is; prepared transactions and sessions |
-//! | `check/` | named checks of either end |
-//! | `follow`, `stream/` | its changes: slot, publication, logical replication |
-//! | `ddl`, `define*`, `beside` | text of definitions; tasks that run them; tables beside others |
-//! | `evidence` | what the server says of being written to |
-//! | `service` | what is different at a server that a service runs |
-//! | `error`, `waits`, `gauge` | what a SQLSTATE means; who is waited for; how busy the server is |
-//! | `gate` | stopping writers; sequences |
-//! | `accounts` | roles and their rights |
+//! Rows are read and loaded with COPY, partitions are committed with prepared transactions, and CDC
+//! uses logical replication with `pgoutput`. This file implements the connector traits by
+//! delegating to the submodules.
 
 mod accounts;
 mod activity;
@@ -100,7 +87,7 @@ use super::{
 };
 use crate::secret::Secrets;
 
-/// A PostgreSQL database.
+/// The connector for one PostgreSQL database.
 #[derive(Clone)]
 pub struct Postgres {
     host: Host,
@@ -301,7 +288,8 @@ impl Writable for Postgres {
 
     async fn resolve(&self, work: ResolveWork) -> Result<(u32, u32)> {
         let mut session = self.host.open(Role::Target, Duty::Load).await?;
-        // It may be about to make what is looked for next.
+        // Terminate any stale create task first, because it may be about to create the metadata
+        // tables.
         recovery::turn::evict(&mut session, &work.job).await?;
         let books = fence::find(&mut session, &self.host).await?;
         recovery::resolve::run(session, books, work).await

@@ -1,5 +1,5 @@
-//! What a database holds besides its tables, with the statements that make it. Read at the source
-//! to be carried, and at the target to know what is there.
+//! Reads a database's non-table schema objects with their DDL. On the source, these are the objects
+//! to migrate; on the target, the objects that already exist.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,7 @@ use super::session::Session;
 use super::wanting::{self, Wanting};
 use crate::connector::Result;
 
-/// Names of one kind that are shown.
+/// Maximum number of object names that a note lists per kind.
 const NAMES_SHOWN_MAX: i64 = 10;
 
 #[derive(Debug, Deserialize)]
@@ -34,22 +34,22 @@ struct ObjectRow {
     undo: Vec<String>,
 }
 
-/// An object with the relations it is about.
+/// A schema object with the OIDs of the relations on which it depends.
 #[derive(Debug)]
 pub struct Dependent {
     pub object: SchemaObject,
-    /// The table or view it belongs to.
+    /// OID of the table or view to which the object belongs.
     relation: Option<u32>,
-    /// The view it is.
+    /// The object's own OID, if it is a view.
     own: Option<u32>,
-    /// What the view reads.
+    /// For a view, the OIDs of the relations that it reads.
     needs: Vec<u32>,
-    /// Its number in its catalogue, which grows with the time it was made; 0 = it isn't told.
+    /// The object's OID, which reflects creation order, or 0 if the query does not return it.
     at: u32,
 }
 
 impl Dependent {
-    /// What the server's list of dependencies knows it by; 0 = it isn't told.
+    /// Returns the OID under which the object appears in `pg_depend`, or 0 if unknown.
     pub fn number(&self) -> u32 {
         self.own.unwrap_or(self.at)
     }
@@ -75,7 +75,8 @@ struct NoteRow {
     names: String,
 }
 
-/// All objects, in an order that mostly works; a few attempts find the rest of it.
+/// Reads all non-table objects in approximate dependency order. Retries during creation resolve the
+/// remaining dependencies.
 pub async fn read(session: &mut Session) -> Result<Vec<Dependent>> {
     let mut found = Vec::new();
     let mut groups = objects_sql::before_tables();
@@ -101,7 +102,8 @@ pub async fn read(session: &mut Session) -> Result<Vec<Dependent>> {
     Ok(found)
 }
 
-/// The [`Query::if_any`] of those that may have an answer.
+/// Evaluates the [`Query::if_any`] of all queries in one statement, and returns those that match a
+/// row.
 async fn which_are_there<'a>(
     session: &mut Session,
     queries: impl Iterator<Item = &'a Query>,
@@ -117,7 +119,8 @@ async fn which_are_there<'a>(
     Ok(there.map(|(rows, _)| rows).collect())
 }
 
-/// What changes without a row event, as [`read`] gives it: labels of enum types, values of sequences.
+/// Reads enum types and sequence values, which change without a row event, in the same format as
+/// during inspection.
 pub async fn current(session: &mut Session) -> Result<Vec<SchemaObject>> {
     let mut found = Vec::new();
     let enums = objects_sql::enums();
@@ -151,7 +154,8 @@ async fn read_into(
     Ok(())
 }
 
-/// The value of every sequence that may be read, identity columns' too.
+/// Appends the value of every readable sequence to `found`, including the sequences of identity
+/// columns.
 async fn values(found: &mut Vec<Dependent>, session: &mut Session) -> Result<()> {
     let sql = format!(
         "SELECT c.oid::regclass::text AS name, d.refobjid::int8 AS relation, coalesce(d.deptype = \
@@ -180,7 +184,8 @@ async fn values(found: &mut Vec<Dependent>, session: &mut Session) -> Result<()>
 fn value_of(sequence: &SequenceRow, value: &ValueRow) -> Dependent {
     let name = text(&sequence.name);
     let set = format!("{}, {}", value.last_value, value.is_called);
-    // A table that isn't made as it was may have another sequence: the index task sets that one.
+    // A table created without native DDL may have a differently named sequence, which the index
+    // task sets.
     let statement = if sequence.identity {
         format!(
             "SELECT pg_catalog.setval(s, {set}) FROM pg_catalog.to_regclass({name}) AS s WHERE s \
@@ -199,7 +204,7 @@ fn value_of(sequence: &SequenceRow, value: &ValueRow) -> Dependent {
             optional: false,
             needs: Vec::new(),
         },
-        // A sequence that isn't an identity's is made whether or not its table is.
+        // A non-identity sequence is created even if its table is excluded.
         relation: sequence.relation.filter(|_| sequence.identity),
         own: None,
         needs: Vec::new(),
@@ -207,7 +212,8 @@ fn value_of(sequence: &SequenceRow, value: &ValueRow) -> Dependent {
     }
 }
 
-/// Tells each object which of `tables`, and which view, it [needs](SchemaObject::needs).
+/// Sets [`SchemaObject::needs`] of each object to the names of the tables and views on which it
+/// depends.
 pub async fn name_needs(
     session: &mut Session,
     found: &mut [Dependent],
@@ -227,8 +233,9 @@ pub async fn name_needs(
     Ok(())
 }
 
-/// Takes out what is about tables that aren't copied, directly or through views, and says so.
-/// What is `wanting` anything else is tried: the target may have that.
+/// Removes the objects that depend on excluded tables, directly or through views, with a note for
+/// each. Objects with other unmigrated dependencies (`wanting`) become optional, because the target
+/// may already have those dependencies.
 pub fn without(
     found: Vec<Dependent>,
     left_out: &[u32],
@@ -274,7 +281,7 @@ pub fn without(
     kept
 }
 
-/// One line for each kind of thing that is there and isn't carried.
+/// Adds one note for each kind of object that exists on the source but is not migrated.
 pub async fn not_carried(
     session: &mut Session,
     spec: &JobSpec,
@@ -323,8 +330,9 @@ pub async fn not_carried(
     Ok(())
 }
 
-/// Some extensions keep rows for their user, as PostGIS its reference systems and pg_cron its jobs. At the target an
-/// extension is made anew.
+/// Returns a note about user data in extension configuration tables, such as PostGIS reference
+/// systems or pg_cron jobs. Those rows are not copied, because the extension is newly created on
+/// the target.
 async fn rows_of_extensions(session: &mut Session) -> Result<Option<String>> {
     let kept = "SELECT x.extname::text, k.id::regclass::text, k.condition FROM pg_extension x CROSS JOIN LATERAL \
                 unnest(x.extconfig, x.extcondition) AS k(id, condition) JOIN pg_class c ON c.oid = k.id AND \
@@ -335,7 +343,7 @@ async fn rows_of_extensions(session: &mut Session) -> Result<Option<String>> {
         let (extension, table) = (cell(0), cell(1));
         let any = format!("SELECT EXISTS (SELECT FROM {table} {})::text", cell(2));
         let any = match session.cell(&any).await {
-            // Nobody knows what isn't ours to read.
+            // Assume that an unreadable table contains rows.
             Err(_) if session.is_alive() => true,
             any => any?.as_deref() == Some("true"),
         };
@@ -388,7 +396,7 @@ fn kinds_not_carried() -> String {
     )
 }
 
-/// What belongs to no schema.
+/// Returns the queries for unmigrated object kinds that do not belong to a schema.
 fn global_kinds() -> Vec<String> {
     let global = |kind: &str, class: &str, name: &str, rest: &str| {
         let own = own(class, "x.oid");
@@ -417,7 +425,7 @@ fn global_kinds() -> Vec<String> {
             "publication",
             "pg_publication",
             "x.pubname::text",
-            // Ours.
+            // Exclude Sterna's own publications.
             " AND x.pubname !~ '^sterna_[0-9a-f]{32}$'",
         ),
         global(

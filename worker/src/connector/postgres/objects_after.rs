@@ -1,11 +1,13 @@
-//! The catalogue's queries about what needs the data or would act on it: views, rules, triggers,
-//! policies, …. They answer as those of `objects_sql` do.
+//! Catalog queries for the objects that are created after the copy, because they need the rows or
+//! would act on them: views, rules, triggers, policies and others. The result columns are the same
+//! as for pre-data objects.
 
 use super::inspect_sql::{index_definition, options};
 use super::objects_sql::{Query, USERS_FROM, comment, namespaced, object, relative};
 use crate::connector::guard::GUARDS;
 
-/// What needs the data or would act on it, in an order that mostly works.
+/// Returns the queries for objects that are created after the copy, in approximate dependency
+/// order.
 pub fn after_data() -> Vec<Query> {
     let of_indexes = |condition: &str, sql| Query {
         if_any: format!("pg_index WHERE {condition}"),
@@ -76,7 +78,8 @@ fn views() -> String {
     )
 }
 
-/// Materialised views that hold rows at the source.
+/// Returns the query that generates a REFRESH for each materialized view that is populated on the
+/// source.
 fn refreshes() -> String {
     let name = "c.oid::regclass::text";
     let refresh = format!("'REFRESH MATERIALIZED VIEW ' || {name}");
@@ -210,7 +213,7 @@ fn statistics() -> String {
     )
 }
 
-/// Checks that existing rows need not pass.
+/// Returns the query for NOT VALID check and NOT NULL constraints, which existing rows may violate.
 fn checks() -> String {
     let name = "format('%I on %s', k.conname, c.oid::regclass)";
     let create = "format('ALTER TABLE %s ADD CONSTRAINT %I %s', c.oid::regclass, k.conname, \
@@ -237,7 +240,7 @@ fn checks() -> String {
     )
 }
 
-/// Replica identities that need an index.
+/// Returns the query for REPLICA IDENTITY USING INDEX settings, which require the index to exist.
 fn identities() -> String {
     let sql = "format('ALTER TABLE ONLY %s REPLICA IDENTITY USING INDEX %I', c.oid::regclass, \
                x.relname)";
@@ -255,7 +258,7 @@ fn identities() -> String {
     )
 }
 
-/// Indexes by which CLUSTER orders.
+/// Returns the query for the CLUSTER ON index of each table.
 fn clustered() -> String {
     let sql = "format('ALTER TABLE %s CLUSTER ON %I', c.oid::regclass, x.relname)";
     format!(
@@ -272,7 +275,7 @@ fn clustered() -> String {
     )
 }
 
-/// Comments on what is made as a part of a table.
+/// Returns the queries for comments on indexes and constraints.
 fn comments() -> Vec<String> {
     let index = comment(
         "INDEX",

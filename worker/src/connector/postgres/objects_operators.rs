@@ -1,14 +1,17 @@
-//! The catalogue's queries about operators and casts of the user's own. They answer as those of `objects_sql` do.
+//! Catalog queries for user-defined operators and casts. The result columns are the same as for
+//! other pre-data objects.
 
 use super::inspect_sql::own;
 use super::objects_sql::{comment, namespaced, object};
 
-/// Casts that only a superuser makes: the user owns neither type, or values are taken as they lie.
+/// Condition on `pg_cast x` for casts that only a superuser can create: binary-coercible casts, and
+/// casts between built-in or extension types.
 pub const OF_OTHERS: &str = "(SELECT bool_and(t.oid < 16384 OR EXISTS (SELECT FROM pg_depend e WHERE e.classid = \
      'pg_type'::regclass AND e.objid = t.oid AND e.deptype = 'e')) FROM pg_type t WHERE t.oid IN (x.castsource, \
      x.casttarget)) OR x.castmethod = 'b'";
 
-/// But for those that another one has only named, as its commutator or negator.
+/// Returns the query for user-defined operators, except shell operators that are only named as a
+/// commutator or negator.
 pub fn operators() -> String {
     let name = "x.oid::regoperator::text";
     let part = |word: &str, column: &str, text: &str| {
@@ -43,7 +46,8 @@ pub fn operators() -> String {
     )
 }
 
-/// But for [`OF_OTHERS`], and those that come with a range type.
+/// Returns the query for user-defined casts, except those that require a superuser ([`OF_OTHERS`])
+/// or are created with a range type.
 pub fn casts() -> String {
     let name =
         "format('(%s AS %s)', format_type(x.castsource, NULL), format_type(x.casttarget, NULL))";

@@ -1,11 +1,14 @@
-//! The catalogue's queries about what tables may need: types, sequences, functions, …. Each answers with `kind`, `name`, `relation`
-//! (the table it belongs to), `own` (its own relation), `needs` (relations it reads), `statements`
-//! and `undo`. The statements are written by the server, so that its own quoting and its own
-//! printing of expressions are used throughout.
+//! Catalog queries for the objects that are created before the tables: schemas, extensions, types,
+//! sequences, functions, operators and others.
+//!
+//! Each query returns the columns "kind", "name", "relation" (the owning table), "statements" and
+//! "undo". Queries for views add "own" (the view's OID) and "needs" (the relations that it reads).
+//! The server generates the DDL, so its own quoting and expression formatting apply throughout.
 
 use super::inspect_sql::{SCHEMAS, own};
 
-/// Without the schema where that is the default one.
+/// Returns an SQL expression that removes the schema name after the prefix `start` from a DDL
+/// statement, if it is the default schema.
 pub fn relative(text: &str, start: &str, schema: &str) -> String {
     let prefix = format!("'{start}' || quote_ident({schema}) || '.'");
     format!(
@@ -14,7 +17,8 @@ pub fn relative(text: &str, start: &str, schema: &str) -> String {
     )
 }
 
-/// COMMENT ON, or NULL.
+/// Returns an SQL expression for an object's COMMENT ON statement, which is NULL if the object has
+/// no comment.
 pub fn comment(on: &str, name: &str, description: &str) -> String {
     format!(
         "CASE WHEN {description} IS NOT NULL THEN format('COMMENT ON {on} %s IS %L', {name}, \
@@ -22,7 +26,7 @@ pub fn comment(on: &str, name: &str, description: &str) -> String {
     )
 }
 
-/// One query of the usual form.
+/// Returns the standard select list of a schema object query.
 pub fn object(kind: &str, name: &str, relation: &str, statements: &[&str], undo: &str) -> String {
     let statements = statements.join(", ");
     let undo = match undo {
@@ -40,32 +44,34 @@ pub fn namespaced(class: &str, alias: &str, namespace: &str) -> String {
     format!("JOIN pg_namespace n ON n.oid = {alias}.{namespace} WHERE {SCHEMAS} AND {own}")
 }
 
-/// A query that is asked only of a database that may have what it asks for: to plan one takes the server longer than
-/// to find that out for all.
+/// A schema object query with a cheap precheck. Planning one such query takes the server longer
+/// than running all prechecks, so queries that cannot return rows are skipped.
 pub struct Query {
-    /// A catalogue, and a condition that some row of it meets if the query has an answer.
+    /// A catalog name with an optional WHERE clause that matches a row whenever the full query
+    /// would return one.
     pub if_any: String,
     pub sql: String,
 }
 
 impl Query {
-    /// It asks for what users have made, and stands in `catalogue` with a number of its own.
+    /// Creates a query that runs only if `catalogue` contains a user-created object.
     pub fn of(catalogue: &str, sql: String) -> Query {
         Query::of_those(catalogue, "true", sql)
     }
 
-    /// The same of those that meet a `condition`.
+    /// Creates a query that runs only if `catalogue` contains a user-created object that meets
+    /// `condition`.
     pub fn of_those(catalogue: &str, condition: &str, sql: String) -> Query {
         let if_any = format!("{catalogue} WHERE oid >= {USERS_FROM} AND {condition}");
         Query { if_any, sql }
     }
 }
 
-/// The first number that the server gives to what it hasn't come with.
+/// The lowest OID that the server assigns to user-created objects.
 pub const USERS_FROM: u32 = 16_384;
 
-/// What tables may need: group after group, within each by `at`, which is the order in which the
-/// source made them.
+/// Returns the queries for objects on which tables may depend, as groups in creation order. Within
+/// a group, objects are created in OID order, as they were on the source.
 pub fn before_tables() -> Vec<Vec<Query>> {
     let [enums, composites, ranges] = types();
     let made = vec![
@@ -77,7 +83,7 @@ pub fn before_tables() -> Vec<Vec<Query>> {
         Query::of("pg_proc", functions()),
         Query::of_those("pg_proc", "prokind = 'a'", aggregates()),
     ];
-    // `public` may have got another name.
+    // No OID filter: the built-in `public` schema may have been renamed.
     let schemas = Query {
         if_any: "pg_namespace".to_owned(),
         sql: schemas(),
@@ -92,7 +98,8 @@ pub fn before_tables() -> Vec<Vec<Query>> {
     ]
 }
 
-/// Text search dictionaries. Their files must be at the target, as an extension's must.
+/// Returns the query for text search dictionaries. Their files must already be installed on the
+/// target host.
 fn dictionaries() -> String {
     let name = "d.oid::regdictionary::text";
     let create = format!(
@@ -119,7 +126,7 @@ fn dictionaries() -> String {
     )
 }
 
-/// Text search configurations, with what they do to each kind of word.
+/// Returns the query for text search configurations and their token mappings.
 fn text_searches() -> String {
     let name = "c.oid::regconfig::text";
     let create = format!(
@@ -202,7 +209,7 @@ pub fn enums() -> String {
     enums
 }
 
-/// Enums, composite types and ranges.
+/// Returns the queries for enum, composite and range types.
 fn types() -> [String; 3] {
     let name = "format_type(t.oid, NULL)";
     let comment = comment("TYPE", name, "obj_description(t.oid, 'pg_type')");
@@ -275,7 +282,8 @@ fn domains() -> String {
     )
 }
 
-/// All but those of identity columns, which come with their tables.
+/// Returns the query for sequences, except those of identity columns, which are created with their
+/// tables.
 fn sequences() -> String {
     let name = "c.oid::regclass::text";
     let create = format!(
@@ -295,7 +303,8 @@ fn sequences() -> String {
     )
 }
 
-/// All but the constructors of range types, which come with their types.
+/// Returns the query for functions and procedures, except range constructors, which are created
+/// with their types.
 fn functions() -> String {
     let name = "p.oid::regprocedure::text";
     let word = "CASE p.prokind WHEN 'p' THEN 'PROCEDURE' ELSE 'FUNCTION' END";
@@ -332,7 +341,8 @@ fn functions() -> String {
     )
 }
 
-/// Those with plain arguments; the others are in [`not_carried`].
+/// Returns the query for ordinary aggregates. Ordered-set, moving and variadic aggregates, and
+/// those with a sort operator, are reported as not migrated.
 fn aggregates() -> String {
     let full = "p.oid::regprocedure::text";
     let start =

@@ -1,6 +1,8 @@
-//! Cells that are texts, as PostgreSQL's types receive them: in the binary format of COPY the server takes days and
-//! numbers in half the time (measured). Only what is plain is made so. Whatever else a type understands is left to
-//! the server, as text, and so is all that it has to refuse in its own words.
+//! Converts text values to PostgreSQL's binary input format, in which COPY loads dates and numbers
+//! in half the time (measured).
+//!
+//! Only values in the usual notation are converted. Any other value is left as text, so that the
+//! server parses it or rejects it with its own error message.
 
 use std::collections::BTreeMap;
 
@@ -15,12 +17,12 @@ use super::spelling::bytes;
 use super::types::Shape;
 use crate::connector::days::{day, time};
 
-/// Larger batches stay as they are: this makes a copy.
+/// Size of the largest batch that is converted, because conversion copies the data.
 pub const BATCH_BYTES_MAX: usize = 4 * limits::BATCH_BYTES;
-/// Days from 1970 to 2000, from where the server counts.
+/// Days from the Unix epoch to PostgreSQL's epoch, 2000-01-01.
 const EPOCH: i64 = 10_957;
 const DAY_US: i64 = 86_400_000_000;
-/// Digits of a numeric that are worth it.
+/// Maximum length of a numeric value that is converted.
 const DIGITS_MAX: usize = 1_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +45,8 @@ enum Type {
 }
 
 impl Type {
-    /// By its number, which is the same at every server.
+    /// Returns the type for a built-in type OID, which is the same on every server, or `None` if
+    /// the type is not supported.
     fn of(oid: &str) -> Option<Type> {
         Some(match oid {
             "16" => Type::Bool,
@@ -66,7 +69,8 @@ impl Type {
         })
     }
 
-    /// Appends the value; None = the server is to read the text.
+    /// Appends the binary form of a text value. Returns `None` if the server must parse the text
+    /// instead.
     #[inline(always)]
     fn write(self, cell: &[u8], out: &mut Vec<u8>) -> Option<()> {
         match self {
@@ -110,7 +114,7 @@ impl Type {
             Type::Text | Type::Jsonb => {
                 memchr::memchr(0, cell).is_none().then_some(())?;
                 if self == Type::Jsonb {
-                    // The version of what follows.
+                    // The jsonb binary format starts with a version byte.
                     out.push(1);
                 }
                 out.extend_from_slice(cell);
@@ -124,21 +128,21 @@ fn number<T: std::str::FromStr>(cell: &[u8]) -> Option<T> {
     std::str::from_utf8(cell).ok()?.parse().ok()
 }
 
-/// False: it is too large for the type, or too near to zero.
+/// Returns whether a float was parsed without overflow, or underflow to zero.
 fn is_held(cell: &[u8], float: f64) -> bool {
     let is_zero = || cell.iter().all(|byte| !matches!(byte, b'1'..=b'9'));
     float.is_finite() && (float != 0.0 || is_zero())
 }
 
-/// A day and a time of it, as microseconds since 2000.
+/// Parses a timestamp into microseconds since 2000-01-01.
 fn moment(cell: &[u8]) -> Option<i64> {
     let (date, rest) = cell.split_at_checked(10)?;
     let (us, _) = time(rest.strip_prefix(b" ")?)?;
     Some((day(date)? - EPOCH) * DAY_US + us)
 }
 
-/// How many groups of four digits there are and how many of them before the point, the sign, the digits written
-/// behind the point; then the groups.
+/// Appends a decimal in the binary numeric format: the number of base-10000 digits, the weight, the
+/// sign and the display scale, followed by the digits.
 fn numeric(cell: &[u8], out: &mut Vec<u8>) -> Option<()> {
     let (unsigned, sign) = match cell.strip_prefix(b"-") {
         Some(unsigned) => (unsigned, 0x4000),
@@ -172,19 +176,20 @@ fn numeric(cell: &[u8], out: &mut Vec<u8>) -> Option<()> {
     Some(())
 }
 
-/// How the rows of one table are made so.
+/// A converter of one table's rows from text to the binary COPY format.
 pub struct Packing {
     columns: Vec<(Type, Shape)>,
 }
 
 impl Packing {
-    /// By the types that the table has at the server; None = there are others among them, or no columns.
+    /// Creates a converter from the target table's column types. Returns `None` if a type is not
+    /// supported or the table has no columns.
     pub async fn find(session: &mut Session, relation: &str, fields: &[Field]) -> Option<Packing> {
         if fields.is_empty() {
             return None;
         }
-        // A domain receives what the type below it does, and an enum its label. What reads and receives texts as
-        // `text` does is one, whatever it is called: citext.
+        // A domain uses its base type's format. Enums, and types with the input functions of text,
+        // such as citext, are sent as text.
         let sql = format!(
             "WITH RECURSIVE based (name, type) AS (SELECT attname::text, atttypid FROM \
              pg_catalog.pg_attribute WHERE attrelid = {}::regclass AND attnum > 0 AND NOT attisdropped \
@@ -196,7 +201,7 @@ impl Packing {
              t.typtype <> 'd'",
             text(relation)
         );
-        // What is wrong with the table is said when rows are written.
+        // Ignore errors here: the load itself reports any problem with the table.
         let rows = session.rows(&sql).await.ok()?;
         let pair = |row: Vec<Option<String>>| {
             let mut cells = row.into_iter().flatten();
@@ -217,7 +222,7 @@ impl Packing {
         columns.map(|columns| Packing { columns })
     }
 
-    /// The same rows; None = the server is to read them as they are.
+    /// Converts a batch to binary values. Returns `None` if the batch must be sent as text.
     pub fn pack(&self, batch: &RowBatch) -> Option<RowBatch> {
         let mut packed = RowBatch::new(batch.columns());
         let (mut cells, mut spare) = (batch.cells(), Vec::new());
@@ -227,7 +232,8 @@ impl Packing {
                     packed.push_null();
                     continue;
                 };
-                // With a backslash no other is plain.
+                // Only these types need unescaping; for other types, a backslash makes the
+                // conversion fail anyway.
                 let is_free = matches!(r#type, Type::Text | Type::Jsonb | Type::Bytes);
                 if is_free && *shape == Shape::Escaped && memchr::memchr(b'\\', cell).is_some() {
                     spare.clear();

@@ -1,31 +1,35 @@
-//! The rows of a COPY, but only as many at a time as are asked for: those of a SELECT whose portal the server
-//! suspends in between. A COPY runs ahead by megabytes, into the buffers between both ends. Where others are
-//! to be spared the server mustn't do more at once than is wanted, nor hide from us how long it is at work.
+//! Reads a SELECT through a suspended portal, a limited number of rows at a time, and converts the
+//! rows to the COPY format.
+//!
+//! Throttled jobs use this instead of COPY, which runs megabytes ahead into the socket buffers. A
+//! portal limits how much work the server does at once and makes that work measurable.
 
 use super::copybinary;
 use super::copytext::escape;
 
-/// Ends the statement, if there is one; the server answers in any case.
+/// The Sync message, which ends any current statement. The server always responds to it.
 pub const SYNC: [u8; 5] = [b'S', 0, 0, 0, 4];
 
-/// The longest number in a row: so many bytes are always enough to go on with.
+/// Size of the largest integer field in a DataRow message. With this many bytes available, decoding
+/// always makes progress.
 pub const NUMBER_BYTES: usize = 4;
 
-/// One that is open.
+/// The state of an open portal whose rows are converted to the COPY format.
 pub struct Portal {
     binary: bool,
-    /// The binary format's header was given.
+    /// True once the binary COPY header has been emitted.
     begun: bool,
-    /// Of a row as text that has begun and isn't whole yet.
+    /// The progress within a partly converted text row.
     row: Option<Row>,
 }
 
-/// How far a row is: a number of cells, then each cell's length, -1 for NULL, and its bytes.
+/// The position within a DataRow message, which has a field count followed by each field's length
+/// (-1 for NULL) and bytes.
 struct Row {
     cells: u16,
-    /// Those whose length was read.
+    /// Number of fields whose length has been read.
     begun: u16,
-    /// Still to come of the last of them.
+    /// Bytes still to be read of the current field.
     bytes: usize,
 }
 
@@ -38,8 +42,9 @@ impl Portal {
         }
     }
 
-    /// Puts what COPY would say of a row, or of its next piece, in place of `out`. Returns how many bytes that was
-    /// made of: a number that isn't whole is left, as is what follows the row.
+    /// Converts a DataRow message, or its next chunk, to the COPY format, replacing the contents of
+    /// `out`. Returns the number of input bytes consumed, which excludes an incomplete length field
+    /// and anything after the row.
     pub fn copied(&mut self, piece: &[u8], out: &mut Vec<u8>) -> usize {
         out.clear();
         if !self.binary {
@@ -59,7 +64,8 @@ impl Portal {
         self.row.is_none()
     }
 
-    /// Takes a number, or bytes of a cell; None = the row has ended, or `rest`.
+    /// Consumes one count, length or run of field bytes. Returns `None` at the end of the row or of
+    /// the input.
     fn step(&mut self, rest: &mut &[u8], out: &mut Vec<u8>) -> Option<()> {
         match &mut self.row {
             None => {
@@ -100,7 +106,7 @@ impl Portal {
         Some(())
     }
 
-    /// What COPY says at the end.
+    /// Returns the COPY trailer, which is empty in the text format.
     pub fn end(self) -> Vec<u8> {
         let mut out = Vec::new();
         if self.begun {
@@ -110,7 +116,7 @@ impl Portal {
     }
 }
 
-/// Parse and Bind, of no name.
+/// Returns the Parse and Bind messages that open the unnamed portal.
 pub fn open(select: &str, binary: bool) -> Vec<u8> {
     let mut out = Vec::with_capacity(select.len() + 32);
     let parse = [&b"\0"[..], select.as_bytes(), b"\0\0\0"].concat();
@@ -121,7 +127,8 @@ pub fn open(select: &str, binary: bool) -> Vec<u8> {
     out
 }
 
-/// Execute and Flush: the next `rows`; 0 = all that are left.
+/// Returns the Execute and Flush messages that request the next `rows` rows, or all remaining rows
+/// for 0.
 pub fn more(rows: u32) -> Vec<u8> {
     let mut out = Vec::with_capacity(16);
     let [a, b, c, d] = rows.to_be_bytes();

@@ -1,8 +1,10 @@
-//! What recovery needs of PostgreSQL: prepared transactions and sessions of ours on the server.
+//! PostgreSQL's part of two-phase commit recovery: lists and ends prepared transactions, terminates
+//! stale sessions, and takes the job's advisory lock.
 //!
-//! An answer proves little: a failed transaction answers PREPARE and COMMIT with success (and the
-//! tag ROLLBACK, which the driver doesn't show), and an answer may get lost. What counts is the
-//! ledger, then the server's list, after the session that was at work is gone.
+//! A response does not prove the outcome. It can be lost, and a failed transaction answers PREPARE
+//! and COMMIT with success (and the command tag ROLLBACK, which the driver hides). The outcome is
+//! therefore read from the ledger and then from `pg_prepared_xacts`, after the original session has
+//! ended.
 
 use std::time::Instant;
 
@@ -24,18 +26,20 @@ use crate::connector::Error;
 use crate::connector::recovery::books::Books;
 use crate::connector::recovery::{self, LOOK_AGAIN, Refusal, Server, SessionId};
 
-/// The literal of T's name.
+/// Returns a transaction's global identifier as an SQL literal.
 pub fn gid(txn: &TxnId) -> String {
     text(&txn.to_string())
 }
 
-/// The number of a job's turn: 60 random bits of the uid, which begins with a time.
+/// Returns the key of a job's advisory lock: the last 60 bits of its UID, which are random, unlike
+/// the leading timestamp.
 fn turn(job: &JobUid) -> i64 {
     let digits = job.0.get(17..).unwrap_or_default();
     i64::from_str_radix(digits, 16).unwrap_or_default()
 }
 
-/// Every prepared transaction of Sterna in this database; others can be ended only from theirs.
+/// Lists Sterna's prepared transactions in the current database. Those of other databases cannot be
+/// ended from this session.
 pub async fn list(session: &mut Session) -> Result<Vec<TxnId>, Failed> {
     let sql = "SELECT gid FROM pg_catalog.pg_prepared_xacts WHERE database = current_database() \
                AND gid LIKE 'sterna/%' ORDER BY gid";
@@ -85,12 +89,14 @@ impl Server for Session {
 
     async fn kill(&mut self, id: SessionId, deadline: Instant) -> Result<(), recovery::Failed> {
         let SessionId { number, started } = id;
-        // The beginning of another user's session may be hidden: such a one is not ours to end.
+        // `backend_start` may be hidden for another user's session, which then does not match and
+        // is not terminated.
         let sql = format!(
             "SELECT pg_terminate_backend(pid)::text FROM pg_catalog.pg_stat_activity WHERE \
              pid = {number} AND (extract(epoch FROM backend_start) * 1000000)::int8 = {started}"
         );
-        // One that rests is gone in a moment, and a job's end has one for each slot.
+        // Start with short waits: a pooled session exits quickly, and a finishing job terminates
+        // one per worker slot.
         let mut wait = LOOK_AGAIN / 16;
         loop {
             match self.cell(&sql).await {

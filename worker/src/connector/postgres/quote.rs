@@ -1,22 +1,23 @@
-//! The one place where names and values become SQL for PostgreSQL.
+//! Quotes identifiers and string literals. All names and values in PostgreSQL statements go through
+//! this module.
 
-/// A quoted identifier.
+/// Quotes an identifier.
 pub fn ident(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
-/// Quoted identifiers with commas between.
+/// Quotes identifiers and joins them with commas.
 pub fn idents<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     names.into_iter().map(ident).collect::<Vec<_>>().join(", ")
 }
 
-/// A table (or anything else in a schema) with its schema.
+/// Returns the quoted, schema-qualified name of an object.
 pub fn qualified(schema: &str, name: &str) -> String {
     format!("{}.{}", ident(schema), ident(name))
 }
 
-/// A text literal: the same value under any `standard_conforming_strings`. PostgreSQL's text has no
-/// NUL; one is written so that the server refuses it.
+/// Quotes a string literal so that it is independent of `standard_conforming_strings`. PostgreSQL
+/// text cannot contain NUL, so a NUL is escaped in a form that the server rejects.
 pub fn text(value: &str) -> String {
     let doubled = value.replace('\'', "''");
     if doubled.contains(['\\', '\0']) {

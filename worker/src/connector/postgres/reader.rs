@@ -1,8 +1,9 @@
-//! Reads rows: `COPY (SELECT …) TO STDOUT` over key ranges, one after another on one connection; where others
-//! are to be spared the SELECT alone, whose rows come in portions.
-//! No snapshot outlasts a range (a long one keeps the source from vacuuming; where others are spared a range
-//! may take minutes) unless the read is pinned: then everything is read in one snapshot, whose place among the
-//! transactions is known.
+//! Reads a table's key ranges one after another on one connection, with
+//! `COPY (SELECT …) TO STDOUT`. A throttled job fetches the SELECT in small portions instead.
+//!
+//! Each range normally has its own snapshot, because a long-lived snapshot holds back vacuum on the
+//! source and a throttled range can take minutes. A pinned read uses one snapshot for all ranges
+//! and reports it, so that CDC can tell which transactions it includes.
 
 pub mod count;
 
@@ -24,67 +25,70 @@ use super::session::{Duty, Host, Session};
 use super::types;
 use crate::connector::{Error, Portion, ReadRequest, Result, Role, SourceReader, row_count};
 
-/// How many digits of a `money` are behind the point is the database's own matter.
+/// Statement that restores the database's `lc_monetary`, which determines the scale of `money`
+/// values.
 pub const OWN_LOCALE: &str = "RESET lc_monetary";
 pub const BEGIN_PINNED: &str = "BEGIN TRANSACTION ISOLATION LEVEL REPEATABLE READ READ ONLY";
-/// As the first statement it takes the snapshot of all.
+/// Query for the current snapshot. As the first statement of a transaction, it establishes the
+/// snapshot for all later reads.
 const SNAPSHOT: &str = "SELECT pg_catalog.pg_current_snapshot()::text";
-/// Of a row, until the first has come.
+/// Assumed row size until the first rows have been read.
 const ROW_BYTES: usize = 1 << 10;
-/// Where answers are under way for longer, more is asked for at once.
+/// Round-trip time per portion in a throttled transfer. Each multiple of this latency adds one more
+/// portion per request.
 pub const WAY: Duration = Duration::from_millis(2);
 
-/// See [`SourceReader`].
+/// The [`SourceReader`] for PostgreSQL tables.
 pub struct Reader {
     server_count: Option<u64>,
     in_transaction: bool,
-    /// None once everything is read.
+    /// The active read, or `None` once all rows have been returned.
     link: Option<Link>,
     snapshot: Option<String>,
 }
 
-/// What reads.
+/// The connection type through which rows are read.
 enum Link {
     Rows(Box<Copies>),
-    /// Where [`Rows`] can't sign in.
+    /// The SQL driver, used if a bulk connection cannot be opened.
     Driver(Pump),
 }
 
-/// Statements that are read one after the other.
+/// A sequence of SELECT statements read on a bulk connection.
 struct Copies {
     rows: Rows,
-    /// SELECTs that aren't started yet, last first.
+    /// SELECT statements that have not started, in reverse order.
     waiting: Vec<String>,
-    /// How far the one under way is.
+    /// The status of the current statement.
     read: Filled,
     lines: Lines,
     portion: Portion,
-    /// Of the last rows.
+    /// Average row size of the last batch.
     row_bytes: usize,
 }
 
-/// The driver's connection, which reads only while it is waited for.
+/// A read through the SQL driver. It makes progress only while the caller awaits a batch.
 struct Pump {
-    /// None = ended.
+    /// The future that reads the rows, or `None` once it has finished.
     pump: Option<Pin<Box<dyn Future<Output = Result<()>> + Send>>>,
     batches: mpsc::Receiver<RowBatch>,
 }
 
-/// What [`pump`] reads.
+/// The statements, decoder and batch size for a read through the SQL driver.
 struct Work {
     lines: Lines,
     selects: Vec<String>,
     portion: Portion,
 }
 
-/// Takes rows out of what COPY says. The server sends a row in each piece, as it happens; what it
-/// promises is bytes.
+/// Incremental decoder of COPY output. The server currently sends one row per message, but the
+/// decoder accepts rows split at any byte.
 struct Lines {
     table: String,
     fields: Vec<Field>,
-    /// The beginning of a row whose end is still to come.
+    /// The start of a row whose remaining bytes have not arrived yet.
     carried: Vec<u8>,
-    /// In place of lines: the binary format.
+    /// The decoder for the binary COPY format, or `None` for the text format.
     binary: Option<copybinary::Decoder>,
 }
 
@@ -97,7 +101,8 @@ impl Reader {
         Reader::on_session(Box::new(session), host, request, false).await
     }
 
-    /// `in_transaction`: the caller has begun the transaction to read in. The reader ends it.
+    /// Creates a reader on a bulk connection. If `in_transaction` is set, the caller has begun the
+    /// transaction and the reader commits it.
     pub async fn on_bulk(
         rows: Rows,
         host: &Host,
@@ -129,7 +134,8 @@ impl Reader {
         })
     }
 
-    /// The same through the driver. The transaction lasts as long as the session.
+    /// Creates a reader on a driver session. Any transaction stays open for the lifetime of the
+    /// session.
     pub async fn on_session(
         mut session: impl DerefMut<Target = Session> + Send + 'static,
         host: &Host,
@@ -180,7 +186,7 @@ fn conditions(request: &ReadRequest) -> Vec<Option<String>> {
         .collect()
 }
 
-/// The rows of which one of `conditions` is true, read on a session that is in a transaction.
+/// Reads the rows that match each of `conditions`, in the session's open transaction.
 pub async fn rows_on(
     session: &mut Session,
     host: &Host,
@@ -211,7 +217,7 @@ impl SourceReader for Reader {
         };
         if batch.is_none()
             && let Some(Link::Rows(mut copies)) = self.link.take()
-            // All rows are there, whatever becomes of the session.
+            // All rows have been read, so a failed COMMIT only prevents reuse of the connection.
             && (!self.in_transaction || copies.rows.run("COMMIT").await.is_ok())
         {
             copies.rows.rest();
@@ -249,7 +255,7 @@ impl Copies {
         })
     }
 
-    /// Takes the snapshot in which all is read from now on; which that is.
+    /// Begins the transaction for all following reads, and returns its snapshot.
     async fn pin(&mut self) -> Result<String> {
         let sql = format!("{BEGIN_PINNED}; COPY ({SNAPSHOT}) TO STDOUT");
         self.rows.ask(&sql).await?;
@@ -266,7 +272,7 @@ impl Copies {
         let mut batch = RowBatch::up_to(self.lines.fields.len(), self.portion.bytes());
         while !batch.is_full() {
             if self.read == Filled::Paused && !batch.is_empty() {
-                // Others have their turn before more is asked for.
+                // Return the batch, so that throttling can pause before more rows are requested.
                 break;
             }
             if self.read == Filled::Ended {
@@ -295,13 +301,13 @@ impl Copies {
                 .map_err(|error| about(&self.lines.table, error))?;
         }
         if let Some(bytes) = batch.bytes().checked_div(batch.rows()) {
-            // An empty cell fills a batch, too.
+            // Empty values also take space in a batch.
             self.row_bytes = bytes.max(batch.columns() * 8).max(1);
         }
         Ok((!batch.is_empty()).then_some(batch))
     }
 
-    /// How many are to come next; 0 = all.
+    /// Returns the number of rows to request next, or 0 for all remaining rows.
     fn rows_at_once(&self) -> u32 {
         if !self.portion.is_small() {
             return 0;
@@ -329,7 +335,7 @@ impl Pump {
 }
 
 impl Lines {
-    /// The statement that gives the rows of `select` in the format that is read here.
+    /// Wraps `select` in a COPY statement with this decoder's format.
     fn copy(&self, select: &str) -> String {
         let options = if self.binary.is_some() {
             " (FORMAT binary)"
@@ -368,7 +374,8 @@ fn about(table: &str, mut error: Error) -> Error {
     error
 }
 
-/// Runs the statements and sends their rows on. Dropped half way, it takes the connection with it.
+/// Runs the COPY statements and sends their rows to `full` in batches. Dropping the future before
+/// it completes makes the connection unusable.
 async fn pump(session: &mut Session, mut work: Work, full: mpsc::Sender<RowBatch>) -> Result<()> {
     let table = format!("table {}", work.lines.table);
     let named = |failed: super::error::Failed| failed.about(&table);
@@ -385,19 +392,19 @@ async fn pump(session: &mut Session, mut work: Work, full: mpsc::Sender<RowBatch
                 if full.send(ready).await.is_err() {
                     return Ok(());
                 }
-                // `next` takes it before more is read.
+                // Let the consumer take the batch before more rows are read.
                 tokio::task::yield_now().await;
             }
         }
     }
     if !batch.is_empty() {
-        // Nobody listens only when nobody wants it.
+        // A closed channel means that the reader was dropped.
         let _ = full.send(batch).await;
     }
     Ok(())
 }
 
-/// What decodes the rows, and the statements that give them.
+/// Returns the row decoder and the SELECT statements for a read request.
 fn prepared(
     host: &Host,
     request: &ReadRequest,
@@ -421,7 +428,7 @@ fn prepared(
     (lines, selects(host, request, &pairs, conditions))
 }
 
-/// One for each condition; None = all rows.
+/// Returns one SELECT per condition. A `None` condition selects all rows.
 fn selects(
     host: &Host,
     request: &ReadRequest,
@@ -433,8 +440,8 @@ fn selects(
         .iter()
         .map(|(column, rows)| types::select(column, &rows.canonical, request.form))
         .collect();
-    // A root is read through only where its partitions aren't tables of the job themselves;
-    // children by inheritance always are.
+    // Read through a partitioned table only if its partitions are not separate job tables.
+    // Inheritance children are always separate.
     let whole = request.form == CellForm::Canonical && table.member == Some(Member::Root);
     let select = format!(
         "SELECT {} FROM {}{}",
@@ -449,8 +456,8 @@ fn selects(
     conditions.into_iter().map(of).collect()
 }
 
-/// `from <= key < until`; None = everything. Literals have no type of their own: they take the
-/// column's, and with it the order of its own index.
+/// Returns the SQL condition `from <= key < until`, or `None` for an unbounded range. The literals
+/// are untyped, so they take the column's type and the sort order of its index.
 pub fn condition(key: &[String], range: &KeyRange) -> Option<String> {
     let sides = [(&range.from, ">="), (&range.until, "<")];
     let parts: Vec<String> = sides
@@ -460,14 +467,15 @@ pub fn condition(key: &[String], range: &KeyRange) -> Option<String> {
     (!parts.is_empty()).then(|| parts.join(" AND "))
 }
 
-/// `key <op> bound` over a prefix of the key's columns.
+/// Returns the comparison `key <op> bound` over a prefix of the key's columns.
 fn side(key: &[String], bound: &KeyBound, operator: &str) -> String {
     match (key, bound.0.as_slice()) {
         (_, []) | ([], _) => "TRUE".to_owned(),
         ([column, ..], [value]) => format!("{} {operator} {value}", ident(column)),
         (columns @ [column, ..], values @ [value, ..]) => {
-            // The planner sees no range in two comparisons of rows: it takes one in the middle for a quarter of the
-            // table, and may read all of it for each. What they say of the first column is therefore said again.
+            // The planner does not recognize two row comparisons as a range. It estimates a middle
+            // range at a quarter of the table and may choose a full scan, so the bound on the first
+            // column is repeated.
             let first = format!("{} {}= {value}", ident(column), &operator[..1]);
             let columns = columns.iter().take(values.len()).map(String::as_str);
             format!(

@@ -1,8 +1,9 @@
-//! Rows of a COPY TO STDOUT, taken out of the protocol where they lie ([`Wire`]), instead of as a
-//! message each; or of a SELECT, only as many at a time as are asked for ([`portal`]).
+//! A minimal protocol client for bulk reads. It parses COPY TO STDOUT data in the socket buffer
+//! ([`Wire`]) without allocating a message per row, and can fetch a SELECT in portions through a
+//! [`Portal`].
 //!
-//! Only what a bulk read needs: settings, and one COPY after another. If [`Rows::open`] fails, the caller opens a
-//! driver session, which reports the error.
+//! It supports only session settings and sequential reads. If [`Rows::open`] fails, the caller
+//! opens a driver session, which reports the error.
 
 use std::io;
 use std::time::Duration;
@@ -23,39 +24,41 @@ use crate::connector::instance::Sighting;
 use crate::connector::wire::Wire;
 use crate::connector::{Result, Role, Room, own};
 
-/// Kind and length of a message.
+/// Size of a protocol message header: one type byte and a four-byte length.
 const HEADER: usize = 5;
-/// The quickest of so many answers tells how far the server is.
+/// Number of round trips used to measure network latency. The fastest one counts.
 const ANSWERS: u32 = 3;
 
-/// See the module.
+/// A connection for bulk reads that bypasses the SQL driver.
 pub struct Rows {
     wire: Wire,
     name: String,
     role: Role,
     portal: Option<Portal>,
-    /// What an answer takes for which the server has nothing to do, once that was asked.
+    /// The network round-trip time, once it has been measured.
     way: Option<Duration>,
     ticket: Ticket,
-    /// The statements that pin what depends on the server.
+    /// The SET statements that depend on the server's version and encoding.
     pins: String,
 }
 
-/// How far [`Rows::fill`] came.
+/// The reason why [`Rows::fill`] returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Filled {
-    /// There are more rows, or will be.
+    /// The consumer has enough data; more rows may follow.
     Enough,
-    /// The server waits until more are asked for.
+    /// The portal is suspended until more rows are requested.
     Paused,
-    /// The statement has no more.
+    /// The statement has completed.
     Ended,
 }
 
 impl Rows {
-    /// A session that [rests](resting), or a new one, pinned as for [`Duty::Read`]; None = the driver must.
+    /// Takes a pooled connection or opens a new one, with the session settings of [`Duty::Read`].
+    /// Returns `None` if the caller must use the SQL driver instead.
     pub async fn open(host: &Host, role: Role) -> Option<Rows> {
-        // Nothing is set on a session that may be somebody else's next: the driver looks first.
+        // Settings must not leak to other clients of a transaction pooler, so the driver must first
+        // rule out such a pooler.
         if !pooler::is_known(&host.name) {
             return None;
         }
@@ -64,7 +67,7 @@ impl Rows {
             if let Ok(Some(rows)) = timeout(resting::ANSWER_WAIT, woken).await {
                 return Some(rows);
             }
-            // What has ended one has likely ended all.
+            // If one pooled connection is dead, the others probably are too.
             resting::close(host.whose);
         }
         let deadline = Duration::from_millis(limits::CONNECT_DEADLINE_MS);
@@ -73,7 +76,7 @@ impl Rows {
         let mut server = Server::default();
         established.parameters().for_each(|body| server.note(body));
         let wire = established.wire;
-        // The server begins each session with a transaction.
+        // The server counts session startup as a transaction.
         own::count(&host.name);
         let mut more = pinned_of(server.version_num, &server.encoding);
         more.push(OWN_PATH);
@@ -100,19 +103,19 @@ impl Rows {
         self.run(&pins).await.ok().map(|()| self)
     }
 
-    /// Long rows wait for this `room`.
+    /// Sets the memory budget from which large rows reserve space before they are read.
     pub fn within(mut self, room: Room) -> Rows {
         self.wire.room = room;
         self
     }
 
-    /// Runs statements whose answers don't matter.
+    /// Runs statements and discards their results.
     pub async fn run(&mut self, sql: &str) -> Result<()> {
         self.ask(sql).await?;
         self.end().await
     }
 
-    /// None unless this connection reached the job's server.
+    /// Returns `None` unless this connection reached the server instance that the job is pinned to.
     async fn confirm_instance(&mut self, host: &Host) -> Option<()> {
         let Some(pin) = host.instance.as_ref().filter(|pin| !pin.is_unidentified()) else {
             return Some(());
@@ -151,7 +154,7 @@ impl Rows {
         Ok(())
     }
 
-    /// Sends a COPY TO STDOUT; [`Rows::fill`] gives its rows.
+    /// Sends a query, usually COPY TO STDOUT, whose rows are then read with [`Rows::fill`].
     pub async fn ask(&mut self, sql: &str) -> Result<()> {
         own::count(&self.name);
         let mut query = Vec::with_capacity(sql.len() + 16);
@@ -162,7 +165,8 @@ impl Rows {
         Ok(sent.await.map_err(|error| self.broken(&error))?)
     }
 
-    /// Begins a SELECT whose rows [`Rows::fill`] gives as those of a COPY, as many as [`Rows::more`] asks for.
+    /// Opens a portal for a SELECT. [`Rows::more`] requests its rows, and [`Rows::fill`] returns
+    /// them in the COPY format.
     pub async fn open_portal(&mut self, select: &str, binary: bool) -> Result<()> {
         if self.way.is_none() {
             for _ in 0..ANSWERS {
@@ -178,12 +182,12 @@ impl Rows {
         self.send(&portal::open(select, binary)).await
     }
 
-    /// Asks for so many rows of the SELECT; 0 = for all.
+    /// Requests the next `rows` rows from the portal, or all remaining rows for 0.
     pub async fn more(&mut self, rows: u32) -> Result<()> {
         self.send(&portal::more(rows)).await
     }
 
-    /// What an answer takes for which the server has nothing to do.
+    /// Returns the measured network round-trip time.
     pub fn way(&self) -> Duration {
         self.way.unwrap_or_default()
     }
@@ -193,7 +197,8 @@ impl Rows {
         Ok(sent.map_err(|error| self.broken(&error))?)
     }
 
-    /// Gives `take` pieces of rows, until it says that it has enough.
+    /// Passes chunks of row data to the callback until it returns `true`, the portal is suspended
+    /// or the statement ends.
     pub async fn fill(&mut self, mut take: impl FnMut(&[u8]) -> Result<bool>) -> Result<Filled> {
         let mut copied = Vec::new();
         loop {
@@ -216,7 +221,7 @@ impl Rows {
                     (b'C', Some(_)) => is_over = true,
                     (b'E', _) => came = Some(Err(self.refused(body))),
                     (b'Z', _) => came = Some(Ok(Filled::Ended)),
-                    // What is told beside the rows.
+                    // Ignore notices and other messages without row data.
                     _ => {}
                 }
                 if enough || is_over || came.is_some() {
@@ -243,8 +248,8 @@ impl Rows {
         }
     }
 
-    /// Waits for a whole message, but gives `take` a long row as it arrives, so that it isn't held here too. True =
-    /// `take` has enough.
+    /// Waits for a complete message. A large row is instead streamed to the callback as it arrives,
+    /// so that it is not buffered twice. Returns `true` if the callback has enough data.
     async fn wait(&mut self, take: &mut impl FnMut(&[u8]) -> Result<bool>) -> Result<bool> {
         let waited = self.wire.wait_for(HEADER).await;
         waited.map_err(|error| self.broken(&error))?;
@@ -278,7 +283,7 @@ impl Rows {
         }
     }
 
-    /// For when every statement was read to its end.
+    /// Returns the connection to the pool. Every statement must have been read to its end.
     pub fn rest(mut self) {
         self.wire.room = Room::default();
         READERS.keep((self.wire, self.pins), self.ticket);
@@ -293,16 +298,16 @@ impl Rows {
     }
 }
 
-/// What the server says of itself while one signs in.
+/// The parameters that the server reports during connection startup.
 #[derive(Default)]
 struct Server {
-    /// 150000 for 15.20.
+    /// The major version in `server_version_num` format, such as 150000 for 15.20.
     version_num: u32,
     encoding: String,
 }
 
 impl Server {
-    /// A parameter's name and value, each ended by a NUL.
+    /// Records a ParameterStatus message, whose body is a NUL-terminated name and value.
     fn note(&mut self, body: &[u8]) {
         let text = String::from_utf8_lossy(body);
         let mut parts = text.split('\0');
@@ -324,13 +329,14 @@ async fn wait_for_message(wire: &mut Wire) -> io::Result<()> {
     wire.wait_for(HEADER + length).await
 }
 
-/// Kind and body of the first message in `bytes`, if it is there whole.
+/// Returns the type and body of the first message in `bytes`, if it is complete.
 fn message(bytes: &[u8]) -> Option<(u8, &[u8])> {
     let length = length_of(bytes.get(..HEADER)?)?;
     Some((bytes[0], bytes.get(HEADER..HEADER + length)?))
 }
 
-/// Of a message's body: the number in its header counts its own four bytes.
+/// Returns the length of a message body. The length field in the header includes its own four
+/// bytes.
 fn length_of(header: &[u8]) -> Option<usize> {
     let length = u32::from_be_bytes([header[1], header[2], header[3], header[4]]);
     (length as usize).checked_sub(4)

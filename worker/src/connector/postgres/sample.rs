@@ -1,6 +1,6 @@
-//! Cuts a table by its key: a sample of its pages is sorted by the server and cut into equal
-//! parts. Bounds are literals made and compared only by the server, under the column's own order:
-//! a client's idea of order has lost rows elsewhere.
+//! Splits a table into key ranges of similar size, from a page sample that the server sorts. Only
+//! the server creates and compares the bounds, in the column's own sort order, because a different
+//! order in the client would lose rows.
 
 use common::limits;
 use common::schema::{KeyBound, KeySample, Member, TableSchema};
@@ -9,12 +9,12 @@ use super::quote::{ident, idents, qualified, text};
 use super::session::{Host, Session, TextRow};
 use crate::connector::Result;
 
-/// Rows of the sample for each bucket.
+/// Number of rows sampled per bucket.
 const ROWS_PER_BUCKET: f64 = 60.0;
 const SAMPLE_ROWS_MIN: f64 = 10_000.0;
 const SAMPLE_ROWS_MAX: f64 = 400_000.0;
 
-/// About `buckets - 1` ascending bounds; none if the table has no key to cut by.
+/// Returns about `buckets - 1` ascending key bounds, or no bounds if the table has no usable key.
 pub async fn sample(
     session: &mut Session,
     host: &Host,
@@ -36,7 +36,7 @@ pub async fn sample(
         let rows = session
             .rows_within(&sql, limits::TRANSFER_DEADLINE_MS)
             .await?;
-        // The estimate was too high, or the pages drawn were empty.
+        // The row estimate was too high, or the sampled pages were empty.
         if rows.len() < buckets as usize / 2 && percent < 100.0 {
             percent *= 10.0;
             continue;
@@ -61,8 +61,9 @@ pub async fn sample(
     }
 }
 
-/// Bounds between equal runs of pages, of a table whose rows stay where they are: it takes no key, and reading one is a
-/// part of a plain scan. None before PostgreSQL 14, which would read all pages for each.
+/// Splits a table that is not being modified into equal `ctid` ranges, which need no key and are
+/// read sequentially. Returns no bounds before PostgreSQL 14, which would scan the whole table for
+/// each range.
 pub async fn pages(
     session: &mut Session,
     host: &Host,
@@ -89,8 +90,8 @@ pub async fn pages(
     })
 }
 
-/// Every n-th key of a sample, as literals: quoted by the server, so that nothing in them is read
-/// here, and untyped, so that they take the column's type where they are compared.
+/// Returns the query for every n-th key of a sample. The server quotes the keys, so the client
+/// never parses them. The literals are untyped and take the column's type in comparisons.
 fn statement(
     host: &Host,
     table: &TableSchema,
@@ -120,9 +121,10 @@ fn statement(
     )
 }
 
-/// The primary key, else a unique index over columns that can't be NULL, whole and checked at
-/// once; cut off before the first column whose type isn't compared by the server's own operators:
-/// those of an extension (citext) are found by name only where the search path leads to them.
+/// Returns the columns by which to split the table: the primary key, or else a non-partial,
+/// non-deferrable unique index on NOT NULL columns. The key is truncated before the first column
+/// without built-in comparison operators, because extension operators (citext) depend on
+/// `search_path`.
 async fn key(
     session: &mut Session,
     host: &Host,

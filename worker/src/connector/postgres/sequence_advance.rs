@@ -19,14 +19,14 @@ const ADVISORY_LOCK_CLASS: i32 = 0x5354_5351;
 /// A column and a sequence that it owns or takes its default from.
 #[derive(Debug, Deserialize)]
 pub struct SequenceColumn {
-    /// Quoted for SQL.
+    /// The sequence name, quoted for SQL.
     pub sequence: String,
     /// Zero-based position of the table in the list given to [`sequence_columns`].
     pub table_index: u32,
     pub column: String,
     pub is_indexed: bool,
     pub cycles: bool,
-    /// Quoted for SQL.
+    /// The table name, quoted for SQL.
     table: String,
     is_numeric: bool,
     increment: i64,
@@ -34,7 +34,7 @@ pub struct SequenceColumn {
     last_usable: i64,
 }
 
-/// The sequence-backed columns of `tables`, an SQL array of qualified table names.
+/// Returns the sequence-backed columns of `tables`, an SQL array of qualified table names.
 pub async fn sequence_columns(session: &mut Session, tables: &str) -> Result<Vec<SequenceColumn>> {
     let sql = format!(
         "WITH t AS MATERIALIZED (SELECT to_regclass(name)::oid AS oid, no FROM unnest({tables}) WITH ORDINALITY \
@@ -57,15 +57,16 @@ pub async fn sequence_columns(session: &mut Session, tables: &str) -> Result<Vec
     ask(session, &sql).await
 }
 
-/// SQL that makes `sequence` continue at `next`, the value of its counterpart on another PostgreSQL server.
-/// A sequence that is already further on stays there unless `may_rewind`.
+/// Returns SQL that makes `sequence` continue at `next`, the value of its counterpart on another
+/// PostgreSQL server. A sequence that is already ahead is unchanged unless `may_rewind` is set.
 pub fn continue_at(sequence: &str, next: i128, may_rewind: bool) -> String {
     set_next(sequence, &next.to_string(), may_rewind)
 }
 
 impl SequenceColumn {
-    /// SQL that advances the sequence to at least `counter`, the source's ascending counter, and, if `scan_rows`,
-    /// past the column's values. None if there is nothing to go by.
+    /// Returns SQL that advances the sequence to at least `counter`, the source's ascending
+    /// counter, and, if `scan_rows` is set, past the column's values. Returns `None` if neither
+    /// bound is available.
     pub fn advance(&self, counter: Option<u64>, scan_rows: bool) -> Option<String> {
         let (increment, last) = (i128::from(self.increment), i128::from(self.last_usable));
         let counter = counter.filter(|next| increment > 0 && i128::from(*next) <= last);
@@ -88,7 +89,8 @@ impl SequenceColumn {
     }
 }
 
-/// Two statements that must share a transaction. `next` may refer to `s.next`, the sequence's current next value.
+/// Returns two statements that lock the sequence and set its next value; they must run in one
+/// transaction. `next` may refer to `s.next`, the current next value.
 fn set_next(sequence: &str, next: &str, may_rewind: bool) -> String {
     let oid = format!("{}::regclass", text(sequence));
     let moves = if may_rewind { "<>" } else { ">" };

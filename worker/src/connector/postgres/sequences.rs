@@ -1,5 +1,6 @@
-//! Sequences whose values the job's user may not read. In a database that several applications share, most of them
-//! are none of the job's business; without the value of one that is, keys would be given a second time.
+//! Finds sequences that the job's user cannot read. In a shared database, most of them belong to
+//! other applications and are ignored. An unreadable sequence that the job needs is an error,
+//! because the target would generate duplicate keys.
 
 use std::collections::BTreeSet;
 
@@ -11,31 +12,32 @@ use super::quote::ident;
 use super::session::Session;
 use crate::connector::{Error, Result, listed};
 
-/// A condition on the sequence `c`.
+/// SQL condition that holds if the current role can read the sequence `pg_class c`.
 pub const READABLE: &str = "(has_table_privilege(c.oid, 'SELECT') AND has_schema_privilege(c.relnamespace, 'USAGE') \
      AND NOT (c.relpersistence = 'u' AND pg_is_in_recovery()))";
 
-/// One of them.
+/// A sequence whose value the current role cannot read.
 #[derive(Debug, Deserialize)]
 pub struct Unreadable {
     pub oid: u32,
-    /// As SQL has it.
+    /// The sequence name, quoted for SQL.
     pub name: String,
-    /// It is unlogged and the server is a standby, so no privilege helps.
+    /// True for an unlogged sequence on a standby, which no privilege makes readable.
     pub is_absent: bool,
     schema: String,
     schema_is_open: bool,
     user: String,
-    /// The table whose column it belongs to.
+    /// OID of the table whose column owns the sequence.
     owner: Option<u32>,
-    /// Tables with a default that asks it.
+    /// OIDs of the tables with a column default that uses the sequence.
     askers: Vec<u32>,
-    /// The tables of its schema, where it belongs to none.
+    /// For an unowned sequence, the OIDs of all tables in its schema.
     neighbours: Vec<u32>,
 }
 
 impl Unreadable {
-    /// Whether a job of these `tables` needs its value; `carried` is whether sequences of no table are copied.
+    /// Returns whether a job that copies `tables` needs this sequence's value. `carried` is true if
+    /// standalone sequences are migrated.
     pub fn is_needed(&self, tables: &BTreeSet<u32>, carried: bool) -> bool {
         let others = self.askers.iter().chain(&self.neighbours);
         let mut about = self.owner.iter().chain(others.filter(|_| carried));
@@ -60,9 +62,7 @@ pub async fn unreadable(session: &mut Session) -> Result<Vec<Unreadable>> {
     ask(session, &sql).await
 }
 
-/// # Errors
-///
-/// [`Code::Privileges`] with the rights that are lacking, if any is `needed`.
+/// Fails with [`Code::Privileges`] and the required GRANT statements unless `needed` is empty.
 pub fn refuse(needed: &[Unreadable]) -> Result<()> {
     let Some(first) = needed.first() else {
         return Ok(());

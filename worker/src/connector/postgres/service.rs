@@ -1,9 +1,10 @@
-//! Servers that a service runs. Nobody there is a superuser: what ALTER SYSTEM sets elsewhere is set in the service's
-//! own place.
+//! Adapts remedies to managed services (Amazon RDS, Cloud SQL and Azure). These have no superuser,
+//! so parameters are changed in the service's configuration instead of with ALTER SYSTEM.
 
 use super::session::Session;
 
-/// The role that tells a service, and what has its log hold rows.
+/// For each managed service, the role that identifies it and the parameter that enables logical
+/// decoding.
 const SERVICES: [(&str, &str); 3] = [
     (AMAZON, "rds.logical_replication = 1"),
     ("cloudsqlsuperuser", "cloudsql.logical_decoding = on"),
@@ -11,14 +12,14 @@ const SERVICES: [(&str, &str); 3] = [
 ];
 const AMAZON: &str = "rds_superuser";
 
-/// The role by which a server tells that a service runs it.
+/// Returns the role that identifies the server's managed service, or `None` if none is detected.
 pub async fn role(session: &mut Session) -> Option<String> {
     let roles = SERVICES.map(|(role, _)| format!("'{role}'")).join(", ");
     let sql = format!("SELECT rolname::text FROM pg_catalog.pg_roles WHERE rolname IN ({roles})");
     session.cell(&sql).await.ok().flatten()
 }
 
-/// Puts statements that mend something as they can be followed there.
+/// Rewrites remedies that require a superuser into their equivalents on the managed service.
 pub fn reword(fixes: &mut [String], role: &str) {
     for fix in fixes {
         *fix = reworded(fix, role);
@@ -34,7 +35,7 @@ fn reworded(fix: &str, role: &str) -> String {
     if let Some(setting) = fix.strip_prefix("ALTER SYSTEM SET ") {
         return format!("{place} {}", setting.replace("; --", ","));
     }
-    // It has a role in place of the attribute.
+    // RDS uses the `rds_replication` role instead of the REPLICATION attribute.
     let attribute = fix
         .strip_prefix("ALTER ROLE ")
         .and_then(|fix| fix.strip_suffix(" REPLICATION"));

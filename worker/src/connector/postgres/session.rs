@@ -1,6 +1,8 @@
-//! A connection with every setting pinned that could change what a statement means or how a value
-//! is printed, and a deadline on every answer. One that stopped in the middle of anything is closed
-//! hard; one whose work went well [rests](resting) when it is dropped.
+//! SQL sessions with fixed settings and a timeout on every response. Every setting that affects the
+//! meaning of a statement or the format of a value is set explicitly.
+//!
+//! A session that is dropped after successful work returns to the pool. After an error, or in the
+//! middle of a statement or transaction, it is closed instead.
 
 mod host;
 pub mod instance;
@@ -28,45 +30,47 @@ use crate::connector::own;
 use crate::connector::within::within;
 use crate::connector::{Error, Role};
 
-/// A row of a short answer: each cell's text, None = NULL.
+/// A result row of text values, with `None` for NULL.
 pub type TextRow = Vec<Option<String>>;
 
-/// The schemas that extensions are in.
+/// Query for the schemas that contain extensions.
 const EXTENSIONS: &str = "SELECT DISTINCT n.nspname::text FROM pg_catalog.pg_extension x JOIN \
     pg_catalog.pg_namespace n ON n.oid = x.extnamespace WHERE n.nspname <> 'pg_catalog' ORDER BY 1";
 
-/// What the server says about itself.
+/// Properties of the server and backend, read when a session is opened.
 #[derive(Clone, Debug, Default)]
 pub struct ServerFacts {
     pub version: String,
-    /// 150020 for 15.20.
+    /// The server's `server_version_num`, such as 150020 for 15.20.
     pub version_num: u32,
     pub server_encoding: String,
-    /// A standby.
+    /// True if the server is a standby.
     pub in_recovery: bool,
     pub max_prepared_transactions: u32,
-    /// Process id of this session, and when it began (microseconds since 1970): together they
-    /// name a session for ever.
+    /// The backend's process ID. Together with its start time (microseconds since 1970), it
+    /// identifies the session uniquely.
     pub pid: u64,
     pub started: u64,
-    /// The database has functions of its own in SQL.
+    /// True if the database has user-defined functions written in SQL.
     pub sql_functions: bool,
 }
 
-/// See the module.
+/// A configured connection to PostgreSQL, with a timeout on every statement.
 pub struct Session {
-    /// None once it broke.
+    /// The connection, or `None` if it is closed or lent to a COPY.
     conn: Option<Connection>,
     name: String,
     role: Role,
-    /// A statement is under way, or was cut off: nothing else can be sent.
+    /// True while a statement is running or after one was interrupted. No other statement can be
+    /// sent in this state.
     busy: bool,
     in_transaction: bool,
-    /// None = it is closed after this use.
+    /// The permission to return to the pool, or `None` if the session is closed after use.
     ticket: Option<Ticket>,
-    /// Somebody may come to end it, for work that it has left undone: it is closed after this use.
+    /// True if recovery may terminate this session because of unfinished work. Such a session is
+    /// not returned to the pool.
     pub is_sought: bool,
-    /// How long the server may be silent while rows are read.
+    /// Maximum time to wait for more data while reading rows.
     pub read_deadline_ms: u64,
     pub facts: ServerFacts,
 }
@@ -109,7 +113,8 @@ impl Session {
         Ok(session)
     }
 
-    /// A fence is about to name it, and whoever comes next there ends it: it does no other job's work from now on.
+    /// Prevents other jobs from reusing this session. Called before the session is recorded in a
+    /// fence row, because the next owner of that row terminates it.
     pub fn be_named(&mut self) {
         self.ticket.take_if(|ticket| ticket.job.is_none());
     }
@@ -126,7 +131,8 @@ impl Session {
         }
         self.run(&more.join("; ")).await?;
         if self.facts.version_num >= 140_000 {
-            // A server that can't notice it at once notices it at the next write.
+            // Not every platform supports this setting. Without it, the server detects a lost
+            // client on its next write.
             let _ = self
                 .run("SET client_connection_check_interval = 5000")
                 .await;
@@ -134,7 +140,7 @@ impl Session {
         match purpose {
             Duty::Define => self.search_path(&[schema]).await?,
             Duty::Load => {
-                // Operators of an extension's types are where the extension is.
+                // The operators of an extension's types are in the extension's schema.
                 let extensions = self.rows(EXTENSIONS).await?;
                 let extensions: Vec<String> = extensions.into_iter().flatten().flatten().collect();
                 let path = std::iter::once(schema).chain(extensions.iter().map(String::as_str));
@@ -146,7 +152,7 @@ impl Session {
     }
 
     async fn ask_facts(&mut self) -> Result<(), Failed> {
-        // The view pg_stat_activity would cost each new session more than all the rest.
+        // Querying the `pg_stat_activity` view would cost more than the rest of the session setup.
         let asked = format!(
             "SELECT current_setting('server_version'), \
             current_setting('server_version_num'), current_setting('server_encoding'), \
@@ -169,7 +175,7 @@ impl Session {
         Ok(())
     }
 
-    /// Where unqualified names are looked up, after `pg_catalog`.
+    /// Sets `search_path` to `schemas`, which are searched after `pg_catalog`.
     pub async fn search_path(&mut self, schemas: &[&str]) -> Result<(), Failed> {
         let path: Vec<String> = schemas.iter().map(|schema| ident(schema)).collect();
         let sql = format!(
@@ -180,12 +186,12 @@ impl Session {
         Ok(())
     }
 
-    /// A statement that gives no rows and should be quick. Returns the rows it affected.
+    /// Runs a statement with the default timeout, and returns the number of affected rows.
     pub async fn run(&mut self, sql: &str) -> Result<u64, Failed> {
         self.run_within(sql, limits::STATEMENT_DEADLINE_MS).await
     }
 
-    /// A statement that gives no rows. After a late answer the session is gone.
+    /// Runs a statement and returns the number of affected rows. A timeout closes the session.
     pub async fn run_within(&mut self, sql: &str, deadline_ms: u64) -> Result<u64, Failed> {
         self.count(sql);
         let conn = self.conn()?;
@@ -194,7 +200,8 @@ impl Session {
         Ok(self.answered(ran, sql)?.rows_affected())
     }
 
-    /// Several statements in one go; the rows each of them affected. The first that fails ends them.
+    /// Runs several statements in one round trip, and returns the affected rows of each. Stops at
+    /// the first error.
     pub async fn run_all(&mut self, sql: &str, deadline_ms: u64) -> Result<Vec<u64>, Failed> {
         self.count(sql);
         let conn = self.conn()?;
@@ -204,12 +211,12 @@ impl Session {
         self.answered(ran, sql)
     }
 
-    /// All rows of a short answer as text.
+    /// Runs a query with a small result under the default timeout, and returns all rows as text.
     pub async fn rows(&mut self, sql: &str) -> Result<Vec<TextRow>, Failed> {
         self.rows_within(sql, limits::STATEMENT_DEADLINE_MS).await
     }
 
-    /// All rows of a short answer that may take its time.
+    /// Runs a query with a small result under the given timeout, and returns all rows as text.
     pub async fn rows_within(
         &mut self,
         sql: &str,
@@ -223,18 +230,20 @@ impl Session {
         Ok(rows.iter().map(texts).collect())
     }
 
-    /// The first row of a short answer.
+    /// Runs a query and returns its first row.
     pub async fn row(&mut self, sql: &str) -> Result<Option<TextRow>, Failed> {
         Ok(self.rows(sql).await?.into_iter().next())
     }
 
-    /// The first cell of a short answer.
+    /// Runs a query and returns the first column of its first row, or `None` for NULL or an empty
+    /// result.
     pub async fn cell(&mut self, sql: &str) -> Result<Option<String>, Failed> {
         let row = self.row(sql).await?;
         Ok(row.and_then(|row| row.into_iter().next().flatten()))
     }
 
-    /// The connection, for a statement that keeps it until [`Session::regain`].
+    /// Takes the connection out of the session for a COPY FROM STDIN. [`Session::regain`] returns
+    /// it.
     pub fn lend(&mut self) -> Result<Connection, Failed> {
         self.count("COPY");
         self.conn()?;
@@ -244,7 +253,8 @@ impl Session {
             .ok_or_else(|| Failed::unreachable(self.name.clone()))
     }
 
-    /// Takes the connection back, unless what happened has ended it.
+    /// Returns the result of a COPY and puts its connection back, unless the error made the
+    /// connection unusable.
     pub fn regain<T>(
         &mut self,
         (conn, ended): (Connection, Result<T, Interrupted>),
@@ -264,13 +274,13 @@ impl Session {
         Err(failed.into())
     }
 
-    /// The error of an answer that didn't come.
+    /// Returns a timeout error for the operation `what`.
     pub fn late(&self, what: &str) -> Error {
         Failed::late(&self.name, what).into()
     }
 
-    /// COPY TO STDOUT: bytes as the server sends them. Until their end the session is good for
-    /// nothing else.
+    /// Starts COPY TO STDOUT and returns its raw output. The session cannot run other statements
+    /// until the output has been read to its end.
     pub async fn copy_out(&mut self, sql: &str) -> Result<Pieces<'_>, Failed> {
         self.count(sql);
         let (name, role) = (self.name.clone(), self.role);
@@ -292,7 +302,8 @@ impl Session {
         }
     }
 
-    /// The server counts transactions: a statement is one where none is open.
+    /// Tracks whether a transaction is open, and counts Sterna's transactions as the server does,
+    /// so that throttling can exclude them.
     fn count(&mut self, sql: &str) {
         if !self.in_transaction {
             own::count(&self.name);
@@ -303,12 +314,14 @@ impl Session {
         self.in_transaction = leaves_open(sql, self.in_transaction);
     }
 
-    /// False once a statement was cut off: nothing can be sent any more.
+    /// Returns whether the session can run another statement, which is false after a disconnect or
+    /// an interrupted statement.
     pub fn is_alive(&self) -> bool {
         self.conn.is_some() && !self.busy
     }
 
-    /// The connection, busy until [`Session::answered`] or the end of a copy says otherwise.
+    /// Returns the connection and marks it busy until [`Session::answered`] is called or a COPY
+    /// ends.
     fn conn(&mut self) -> Result<&mut PgConnection, Failed> {
         if self.busy {
             self.close();
@@ -325,7 +338,8 @@ impl Session {
         }
     }
 
-    /// Sorts an answer; anything but the server's own refusal ends the session.
+    /// Classifies a statement's result. Closes the session on any failure other than an ordinary
+    /// server error.
     fn answered<T>(
         &mut self,
         answer: Result<sqlx::Result<T>, tokio::time::error::Elapsed>,
@@ -351,14 +365,15 @@ impl Session {
         Err(failed)
     }
 
-    /// Closes the socket at once, whatever is under way on it.
+    /// Closes the socket immediately, even if a statement is running.
     pub fn close(&mut self) {
-        // The driver's own drop sends nothing and waits for nothing.
+        // Dropping the driver's connection neither sends nor waits for anything.
         self.conn = None;
     }
 }
 
-/// Whether a transaction is open after these statements of ours; `was`: before them.
+/// Returns whether a transaction is open after `sql`, given whether one `was` open before.
+/// Recognizes only the statement forms that Sterna generates.
 fn leaves_open(sql: &str, was: bool) -> bool {
     let ends = sql.ends_with("COMMIT") || sql.ends_with("ROLLBACK");
     (was || sql.starts_with("BEGIN")) && !ends && !sql.starts_with("PREPARE TRANSACTION")
@@ -369,12 +384,13 @@ fn sets_savepoint(sql: &str) -> bool {
     sql.starts_with("SAVEPOINT")
 }
 
-/// The one place that says that a text is SQL: names and values in it went through `quote`.
+/// Marks a string as safe SQL for the driver. This is the only place that does so; callers must
+/// have quoted all names and values.
 fn vouched(sql: &str) -> sqlx::RawSql {
     sqlx::raw_sql(AssertSqlSafe(sql))
 }
 
-/// See [`Session::copy_out`].
+/// The output stream of [`Session::copy_out`].
 pub struct Pieces<'a> {
     stream: BoxStream<'a, sqlx::Result<Bytes>>,
     busy: &'a mut bool,
@@ -384,7 +400,8 @@ pub struct Pieces<'a> {
 }
 
 impl Pieces<'_> {
-    /// None = the end, and the session is free again.
+    /// Returns the next chunk of data, or `None` at the end, after which the session is usable
+    /// again.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Failed> {
         match within(self.deadline, self.stream.next()).await {
             Err(_) => Err(Failed::late(&self.name, "COPY TO STDOUT")),

@@ -1,25 +1,25 @@
-//! What every session sets, so that no default of a server, database or user changes what a statement
-//! means or how a value is printed.
+//! The settings that every session applies, so that no server, database or role default changes the
+//! meaning of a statement or the format of a value.
 
 use common::limits;
 
 use super::types::VALUES_PINNED;
 use crate::connector::Role;
 
-/// What a session is for.
+/// The purpose of a session, which determines its settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Duty {
-    /// Reading rows, the catalogue, the log position. Can't write.
+    /// Read-only access to rows, catalogs and WAL positions.
     Read,
-    /// Loading rows, fence, ledger, prepared transactions.
+    /// Loading rows, updating the fence and ledger, and ending prepared transactions.
     Load,
-    /// DDL. Unqualified names are those of the default schema.
+    /// Running DDL. Unqualified names resolve to the default schema.
     Define,
 }
 
-/// The user's own search path, for a database with an index on a function in SQL: even to read its
-/// table the server looks at the function's body, and that may name others without their schemas.
-/// Costs a new session much: only where there are such functions ([`SQL_FUNCTIONS`]).
+/// Statement that restores the user's `search_path` if an index calls an SQL function. The planner
+/// parses that function's body even to read the table, and the body may use unqualified names. The
+/// statement is slow in a new session, so driver sessions run it only if [`SQL_FUNCTIONS`] is true.
 pub const OWN_PATH: &str = "SELECT pg_catalog.set_config('search_path', 'pg_catalog, ' || reset_val, \
     false) FROM pg_catalog.pg_settings WHERE name = 'search_path' AND reset_val <> '' AND EXISTS \
     (SELECT FROM pg_catalog.pg_depend d JOIN pg_catalog.pg_proc p ON p.oid = d.refobjid JOIN \
@@ -27,31 +27,34 @@ pub const OWN_PATH: &str = "SELECT pg_catalog.set_config('search_path', 'pg_cata
     ON i.indexrelid = d.objid WHERE d.classid = 'pg_catalog.pg_class'::regclass AND d.refclassid = \
     'pg_catalog.pg_proc'::regclass AND p.oid >= 16384 AND p.proconfig IS NULL)";
 
-/// Whether there are functions of the user's own in SQL (language 14 in every database).
+/// SQL expression that tests for user-defined functions in the SQL language, whose OID is always
+/// 14.
 pub const SQL_FUNCTIONS: &str = "EXISTS (SELECT FROM pg_catalog.pg_proc WHERE prolang = 14 AND oid >= \
     16384 AND proconfig IS NULL)::text";
 
-/// A database that is read-only because a cutover has closed it to others takes what we write. Where somebody
-/// else made it so it stays that for us too.
+/// Statement that makes the session writable if a Sterna cutover made the database read-only. A
+/// read-only default set by an administrator is respected.
 pub const PASS: &str = "SELECT pg_catalog.set_config('default_transaction_read_only', 'off', false) WHERE \
     current_setting('default_transaction_read_only') = 'on' AND EXISTS (SELECT FROM pg_catalog.pg_proc WHERE \
     proname LIKE 'sterna\\_gate\\_%' AND prosrc LIKE '-- read-only%')";
 
-/// The statements that pin every setting which could change what another statement means.
+/// Returns the SET statements that fix every setting that could change the meaning of a statement.
 pub fn pinned(purpose: Duty, role: Role) -> String {
     let (lock_wait_ms, read_only) = match (purpose, role) {
         (Duty::Read, _) => (limits::STATEMENT_DEADLINE_MS, "on"),
-        // A source that was made read-only for good still gets rid of what we made there.
+        // Sterna must be able to remove its objects from a source that was made permanently
+        // read-only.
         (_, Role::Source) => (limits::LOCK_WAIT_MS, "off"),
-        // A target that is read-only for a while isn't written to.
+        // A temporarily read-only target is not written to.
         (_, Role::Target) => (limits::LOCK_WAIT_MS, "DEFAULT"),
     };
-    // What is written by us passes the guards that stop others.
+    // Sterna's own writes bypass the write-blocking triggers.
     let pass = match purpose {
         Duty::Read => "",
         Duty::Load | Duty::Define => "; SET sterna.pass = 'on'",
     };
-    // Deadlines are this side's: a statement_timeout would count the time a COPY waits for us.
+    // Timeouts are enforced by the client, because `statement_timeout` would include the time that
+    // a COPY waits for the worker.
     format!(
         "{VALUES_PINNED}; SET statement_timeout = 0; \
          SET lock_timeout = {lock_wait_ms}; SET idle_in_transaction_session_timeout = 0; \
@@ -63,7 +66,8 @@ pub fn pinned(purpose: Duty, role: Role) -> String {
     )
 }
 
-/// As [`pinned`], what depends on the server.
+/// Returns the additional session settings that depend on the server's version, encoding and
+/// configuration.
 pub fn pinned_of(version_num: u32, encoding: &str) -> Vec<&'static str> {
     let mut more = Vec::new();
     if version_num >= 140_000 {
@@ -72,11 +76,11 @@ pub fn pinned_of(version_num: u32, encoding: &str) -> Vec<&'static str> {
     if version_num >= 170_000 {
         more.push("SET transaction_timeout = 0");
     }
-    // Bytes of no declared encoding travel as they are.
+    // Transfer SQL_ASCII text without conversion.
     if encoding == "SQL_ASCII" {
         more.push("SET client_encoding = 'SQL_ASCII'");
     }
-    // A commit that was answered must be there after a crash.
+    // An acknowledged commit must survive a crash.
     more.push(
         "SELECT set_config('synchronous_commit', 'on', false) \
          WHERE current_setting('synchronous_commit') = 'off'",

@@ -1,9 +1,11 @@
-//! An exported snapshot. One session per worker holds it and exports it again, so the snapshot outlives the worker that
-//! took it; each read imports it in a session of its own.
+//! Reads all tables in one exported snapshot. One session per worker holds the snapshot and exports
+//! it again, so that it outlives the worker that took it; each read imports it in a separate
+//! session.
 //!
-//! TRUNCATE and table rewrites are not MVCC-safe: afterwards an older snapshot sees an empty table. Locking every table
-//! for the whole copy would queue the application behind any DDL statement, so each read checks its table instead. Only
-//! protected tables are locked. The holding session reads those, because another would wait behind blocked DDL.
+//! TRUNCATE and table rewrites are not MVCC-safe: afterwards an older snapshot sees an empty table.
+//! Locking every table for the whole copy would queue the application behind any DDL statement, so
+//! each read checks its table instead. Only protected tables are locked. The holding session reads
+//! those, because another session would wait behind blocked DDL.
 
 use std::sync::Arc;
 
@@ -22,7 +24,7 @@ use crate::connector::snapshot::pool::Pool;
 use crate::connector::snapshot::{Snapshot, SnapshotRequest, invalidated, lost};
 use crate::connector::{Error, ReadRequest, Result, Role, SourceReader};
 
-/// See the module.
+/// An exported snapshot and the session that keeps it alive.
 pub struct Exported {
     host: Host,
     id: String,
@@ -68,7 +70,8 @@ impl Exported {
         self.protected.contains(&request.table.place())
     }
 
-    /// An import fails if the holding session is gone, which is then the error to report.
+    /// Returns the error to report for a failed snapshot import: the loss of the holding session if
+    /// that is the cause, and otherwise `error`.
     async fn import_failed(&self, error: Error) -> Error {
         self.keep_alive().await.err().unwrap_or(error)
     }
@@ -81,8 +84,9 @@ impl Exported {
         }
     }
 
-    /// A query that locks the table and its partitions, and compares the catalog rows that the snapshot sees with the
-    /// current catalog, which `regclass` and the functions see. [`is_covered`] reads its result.
+    /// Returns a query that locks the table and its partitions, and compares the catalog rows that
+    /// the snapshot sees with the current catalog, which `regclass` and the functions see.
+    /// [`is_covered`] interprets its result.
     fn table_check(&self, request: &ReadRequest) -> String {
         let table = &request.table;
         let name = name(&self.host, table);
@@ -116,7 +120,8 @@ impl Exported {
     }
 }
 
-/// False if some of the table's rows are on other servers; an error if the snapshot cannot see the table's rows.
+/// Returns whether the snapshot covers all rows of the table, which is false if some are in foreign
+/// tables. Fails if the table was truncated, rewritten or replaced after the snapshot.
 fn is_covered(request: &ReadRequest, checked: &[Option<String>]) -> Result<bool> {
     let is_true = |at: usize| checked.get(at).and_then(Option::as_deref) == Some("true");
     if !is_true(0) {

@@ -1,5 +1,6 @@
-//! PostgreSQL's cells as COPY writes them, and what the reader's SELECT would make of them for another
-//! engine: the same as of a cell of its log, see [`super::stream::cell`].
+//! Converts values between PostgreSQL's COPY text format and the canonical format without a server,
+//! for use with archives. The results match those of the reader's SELECT list and of the CDC
+//! stream.
 
 use common::schema::{CanonicalType, CellForm, Column, SchemaObject};
 
@@ -10,18 +11,19 @@ use super::types::{Kind, bit_width, kind};
 use crate::connector::scan;
 use crate::connector::spelling::{Spelling, Style};
 
-/// Digits of a money as it is printed where `lc_monetary` is C, which every reader sets.
+/// Number of fractional digits with which `money` is printed under `lc_monetary = 'C'`, the setting
+/// of every session.
 const PRINTED_DIGITS: usize = 2;
-/// How COPY begins a bytea.
+/// Prefix of a `bytea` value in the text COPY format.
 const BYTEA_PREFIX: &[u8] = b"\\\\x";
 
 struct Cells {
     render: Render,
-    /// Of `bit(n)` and `char(n)`.
+    /// The length n of a `bit(n)` or `char(n)` column.
     width: Option<usize>,
 }
 
-/// `objects` has the definitions of domains.
+/// Returns the value format converter for a column. `objects` supplies the definitions of domains.
 pub fn spelling(column: &Column, objects: &[SchemaObject]) -> Box<dyn Spelling> {
     let base = base(&column.native_type, objects);
     let form = CellForm::Canonical;
@@ -32,7 +34,7 @@ pub fn spelling(column: &Column, objects: &[SchemaObject]) -> Box<dyn Spelling> 
     let digits = u8::try_from(money_digits).unwrap_or(u8::MAX);
     let rendered = render(column, &column.canonical, form, Some(base), digits);
     Box::new(Cells {
-        // What can't be told without the server stays its text.
+        // A value that cannot be converted without a server is kept as text.
         render: rendered.unwrap_or(Render::Plain),
         width: match &column.canonical {
             CanonicalType::Bit { width } => {
@@ -44,7 +46,8 @@ pub fn spelling(column: &Column, objects: &[SchemaObject]) -> Box<dyn Spelling> 
     })
 }
 
-/// The name by which the catalogue knows a type, without its domains; empty where nothing depends on it.
+/// Returns the catalog name of a type after resolving domains, or an empty string if the type needs
+/// no special conversion.
 fn base(spelled: &str, objects: &[SchemaObject]) -> &'static str {
     let is_domain = |object: &&SchemaObject| object.kind == "domain" && object.name == spelled;
     let begin = format!("CREATE DOMAIN {spelled} AS ");
@@ -54,7 +57,7 @@ fn base(spelled: &str, objects: &[SchemaObject]) -> &'static str {
         let ends = [" COLLATE ", " DEFAULT ", " NOT NULL", " CONSTRAINT "];
         let end = ends.iter().filter_map(|word| type_and_more.find(word));
         let end = end.min().unwrap_or(type_and_more.len());
-        // Each is defined after the one it is of.
+        // A domain is defined after its base type, so the recursion ends.
         return if &type_and_more[..end] == spelled {
             ""
         } else {
@@ -88,7 +91,7 @@ impl Spelling for Cells {
     }
 
     fn is_same(&self, native: &[u8]) -> bool {
-        // Not even a single character that is escaped stands there as it is.
+        // A value with any escape sequence differs from its canonical form.
         self.render == Render::Plain && scan::position(native, |byte| byte == b'\\').is_none()
     }
 
@@ -141,7 +144,7 @@ impl Spelling for Cells {
         };
         self.render == Render::Hex
             && native.strip_prefix(BYTEA_PREFIX).is_some_and(is_printed)
-            // Without the backslash that COPY has added.
+            // Skip the extra backslash added by COPY.
             && bytes(&native[1..], out).is_some()
     }
 
@@ -200,7 +203,7 @@ impl Spelling for Cells {
     }
 }
 
-/// The bytes of `\x…`.
+/// Decodes a `bytea` value in the hex format (`\x…`) into `out`.
 pub fn bytes(text: &[u8], out: &mut Vec<u8>) -> Option<()> {
     let digit = |byte: u8| char::from(byte).to_digit(16).map(|digit| digit as u8);
     let digits = text.strip_prefix(b"\\x")?;
@@ -212,7 +215,8 @@ pub fn bytes(text: &[u8], out: &mut Vec<u8>) -> Option<()> {
     Some(())
 }
 
-/// `-1234.50` as `-$1,234.50`, and so is `-123450` of a database whose money has no digits behind the point.
+/// Formats a number as `money` in the C locale: `-1234.50` becomes `-$1,234.50`. So does `-123450`
+/// from a database whose currency has no fractional digits.
 fn printed_money(number: &str) -> String {
     let (sign, unsigned) = match number.strip_prefix('-') {
         Some(unsigned) => ("-", unsigned),

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use crate::connector::tls::{ClientCertificate, Roots, TlsConfig, Verify};
 
-/// Whether a security feature is used.
+/// The requirement level of a security feature: TLS or channel binding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Policy {
     Disable,
@@ -12,7 +12,7 @@ pub enum Policy {
     Require,
 }
 
-/// The options as the URL gives them.
+/// The TLS parameters as given in the URL.
 #[derive(Default)]
 pub struct TlsOptions {
     pub mode: Option<String>,
@@ -22,7 +22,7 @@ pub struct TlsOptions {
     pub key: Option<PathBuf>,
 }
 
-/// The resolved options.
+/// The validated TLS and channel binding settings of an endpoint.
 #[derive(Clone, Debug)]
 pub struct Tls {
     pub encryption: Policy,
@@ -31,7 +31,9 @@ pub struct Tls {
 }
 
 impl TlsOptions {
-    /// Files that the URL does not name may come from the worker's environment. The error describes an invalid option.
+    /// Validates the TLS parameters and applies defaults. Certificate files that the URL does not
+    /// name are taken from the worker's environment variables. The error describes the invalid
+    /// parameter.
     pub fn resolve(self) -> Result<Tls, String> {
         let variable = |name| {
             std::env::var_os(name)

@@ -1,20 +1,22 @@
-//! How a column's cells are selected and stored, between COPY's text and the canonical one.
+//! Chooses how each column is selected and how its values are converted between COPY text and the
+//! canonical format.
 //!
-//! In native form a cell is the text COPY gives, escapes and all, and goes back unchanged. In
-//! canonical form the SELECT list converts where SQL can, and what is left is a [`Shape`].
+//! In native form, a value is the COPY text including escapes, and is loaded unchanged. In
+//! canonical form, the SELECT list converts what SQL can, and a [`Shape`] describes the remaining
+//! client-side conversion.
 
 use common::schema::{CanonicalType, CellForm, Column};
 
 use super::quote::ident;
 
-/// Everything that decides how a value is printed.
+/// The SET statements that fix every setting that affects the text format of values.
 pub const VALUES_PINNED: &str = "SET standard_conforming_strings = on; SET search_path = \
      pg_catalog; SET client_encoding = 'UTF8'; SET TimeZone = 'UTC'; SET DateStyle = 'ISO, YMD'; \
      SET IntervalStyle = 'postgres'; SET extra_float_digits = 3; SET bytea_output = 'hex'; \
      SET xmloption = content; SET lc_monetary = 'C'; SET array_nulls = on; SET row_security = off; \
      SET quote_all_identifiers = off; SET xmlbinary = base64; SET client_min_messages = notice";
 
-/// What a column is on this server, by its type as DDL spells it.
+/// The category of a column type, derived from its name in DDL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Boolean,
@@ -25,13 +27,13 @@ pub enum Kind {
     Money,
     Timestamp,
     TimestampTz,
-    /// Prints as it is canonically: numbers, dates, uuid, json, …
+    /// A type whose output is already canonical, such as numeric, date, uuid or json.
     Plain,
-    /// Not one of the above by its spelling: a domain, an enum, any type of the user's.
+    /// Any other type name, including arrays, domains, enums and other user-defined types.
     Other,
 }
 
-/// See [`Kind`].
+/// Classifies a type name as written in DDL.
 pub fn kind(native_type: &str) -> Kind {
     let lower = native_type.trim().to_ascii_lowercase();
     let lower = lower.strip_prefix("pg_catalog.").unwrap_or(&lower);
@@ -61,19 +63,20 @@ pub fn kind(native_type: &str) -> Kind {
     }
 }
 
-/// What is left to do to a cell besides COPY's escapes.
+/// The client-side conversion between a value and its COPY text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shape {
-    /// Native form: not even the escapes are undone.
+    /// Native form: the COPY text is passed through with its escapes.
     Escaped,
     Text,
-    /// Canonical bytes are `\x…` here.
+    /// Raw bytes, written as `\x…` in COPY text.
     Hex,
-    /// A canonical number is this many bits here.
+    /// An integer, written in COPY text as a bit string of the given width.
     Bits(usize),
 }
 
-/// The shape of `column`'s cells when they are `canonical` to the outside.
+/// Returns the codec for a column whose values are exchanged in `form` with the given canonical
+/// type.
 pub fn shape(column: &Column, canonical: &CanonicalType, form: CellForm) -> Shape {
     if form == CellForm::Native {
         return Shape::Escaped;
@@ -87,7 +90,7 @@ pub fn shape(column: &Column, canonical: &CanonicalType, form: CellForm) -> Shap
     }
 }
 
-/// n of `bit(n)`; `bit` alone is one.
+/// Returns the length n of a `bit(n)` type, 1 for plain `bit`, or `None` for other types.
 pub fn bit_width(native_type: &str) -> Option<usize> {
     if kind(native_type) != Kind::Bit {
         return None;
@@ -98,7 +101,7 @@ pub fn bit_width(native_type: &str) -> Option<usize> {
     }
 }
 
-/// The expression that selects `column` of this server.
+/// Returns the SELECT expression that reads a column in the requested form.
 pub fn select(column: &Column, canonical: &CanonicalType, form: CellForm) -> String {
     let name = ident(&column.name);
     if form == CellForm::Native {
@@ -111,9 +114,9 @@ pub fn select(column: &Column, canonical: &CanonicalType, form: CellForm) -> Str
         | (CanonicalType::Int { .. } | CanonicalType::Bit { .. }, Kind::Boolean) => {
             format!("{name}::bool::int4")
         }
-        // Its text would have the declaration, with an encoding that this one isn't.
+        // Casting xml to text would keep the XML declaration, which may name the wrong encoding.
         (CanonicalType::Text { .. }, Kind::Other) if column.native_type == "xml" => name,
-        // `char(n)` is padded where it is shown, not as text; arrays and all the rest are the same.
+        // The cast removes the padding of `char(n)`, and does not change arrays or other types.
         (CanonicalType::Text { .. }, Kind::Other) => format!("{name}::text"),
         (CanonicalType::Bytes { .. }, Kind::Other) => format!("{name}::bytea"),
         (CanonicalType::Numeric | CanonicalType::Decimal { .. }, Kind::Money | Kind::Other) => {
@@ -121,7 +124,8 @@ pub fn select(column: &Column, canonical: &CanonicalType, form: CellForm) -> Str
         }
         (CanonicalType::Timestamp { .. }, Kind::TimestampTz | Kind::Other)
         | (CanonicalType::DateTime { .. }, Kind::TimestampTz) => zoned,
-        // A real's few digits, read as a double by another engine, may exceed its largest float.
+        // Another engine parses the short form of a real as a double, which can then exceed its
+        // largest float.
         (CanonicalType::Float32, Kind::Plain) => format!("{name}::float8"),
         (CanonicalType::Year, Kind::Integer) => format!("lpad({name}::text, 4, '0')"),
         _ => name,

@@ -1,7 +1,7 @@
-//! Unlogged tables on a standby, which has their definitions but none of their rows.
+//! Handles unlogged tables on a standby, which has their definitions but none of their rows.
 //!
-//! They are left out and reported, as `pg_dump` leaves out their data. They never count as empty: a
-//! repair would delete their rows at the target.
+//! They are excluded and reported, just as `pg_dump` omits their data. They never count as empty,
+//! because a repair would then delete their rows on the target.
 
 use common::code::Code;
 use common::job::{self, JobSpec};
@@ -14,12 +14,12 @@ use super::quote::text;
 use super::session::{Duty, Host};
 use crate::connector::{Error, Result, Role, Unknown, listed};
 
-/// Moves the selected unlogged tables of a standby from `tables` to `left_out`.
+/// Removes a standby's selected unlogged tables from `tables` and adds them to the excluded OIDs.
 ///
 /// # Errors
 ///
-/// If the job cannot do without one: it asks for it by name, selects nothing else, or reads it as a
-/// partition through its parent, as it does for another engine.
+/// Fails if the job requires such a table: it is selected by name, no other table is selected, or
+/// it is a table partition that is read through its parent for another engine.
 pub fn leave_out(
     tables: &mut Vec<Catalogued>,
     left_out: &mut Vec<u32>,
@@ -51,13 +51,15 @@ pub fn leave_out(
     Ok(())
 }
 
-/// See [`crate::connector::Connector::hidden`].
+/// Reports the selected unlogged tables whose rows a standby cannot provide. Implements
+/// `Connector::hidden`.
 pub async fn hidden(host: &Host, spec: &JobSpec) -> Result<Vec<Unknown>> {
     let mut session = host.open(Role::Source, Duty::Read).await?;
     if !session.facts.in_recovery {
         return Ok(Vec::new());
     }
-    // Each table with its partitioned ancestors, whose selection includes it.
+    // List each table with its partitioned ancestors, because selecting an ancestor selects the
+    // table.
     let sql = format!(
         "SELECT c.oid::text, concat_ws('.', nullif(an.nspname::text, {}), a.relname) FROM pg_class c JOIN \
          pg_namespace n ON n.oid = c.relnamespace LEFT JOIN LATERAL pg_partition_ancestors(c.oid) p ON true \

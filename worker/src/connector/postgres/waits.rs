@@ -1,31 +1,32 @@
-//! Whom sessions of ours wait for, as people know them: by number, user, program and time.
+//! Describes the sessions and prepared transactions that block Sterna, by process ID, user,
+//! application and start time.
 
 use super::session::{Duty, Host, Session};
 use crate::connector::{Result, Role, Waiting};
 
-/// As many are named as anybody reads.
+/// Maximum number of blockers listed in a status message.
 const NAMED_MAX: usize = 3;
 
-/// A row of `pg_stat_activity`.
+/// SQL expression that describes a `pg_stat_activity` row for messages.
 pub const SESSION: &str = "'session ' || pid || coalesce(' of ' || usename, '') || \
      coalesce(' on ' || datname, '') || ' (' || coalesce(nullif(application_name, '') || ', ', '') \
      || coalesce(state, 'in progress') || coalesce(', since ' || date_trunc('second', \
      xact_start)::text, '') || ')'";
 
-/// A row of `pg_prepared_xacts`.
+/// SQL expression that describes a `pg_prepared_xacts` row for messages.
 pub const PREPARED: &str = "'prepared transaction ' || quote_literal(gid) || ' of ' || owner || ' on ' \
      || database || ' (since ' || date_trunc('second', prepared)::text || ')'";
 
-/// A transaction that has written and isn't ended.
+/// An open or prepared transaction that has written data.
 pub struct Open {
     pub xid: String,
-    /// Whose it is.
+    /// A description of the session or prepared transaction.
     pub who: String,
-    /// The statement that ends it.
+    /// The statement that terminates or rolls back the transaction.
     pub fix: String,
 }
 
-/// Every open transaction of the server that has written, the oldest first.
+/// Lists all open and prepared transactions on the server that have written data, oldest first.
 pub async fn open(session: &mut Session) -> Result<Vec<Open>> {
     let sql = format!(
         "SELECT xid, who, fix FROM (SELECT backend_xid::text AS xid, {SESSION} AS who, 'SELECT \
@@ -47,7 +48,8 @@ pub async fn open(session: &mut Session) -> Result<Vec<Open>> {
     Ok(rows.into_iter().filter_map(open).collect())
 }
 
-/// See [`crate::connector::Connector::waits_for`].
+/// Describes the open transactions or lock holders for which the job is waiting, if any. Implements
+/// `Connector::waits_for`.
 pub async fn waits_for(host: &Host, waiting: Waiting) -> Result<Option<String>> {
     let mut session = host.open(Role::Source, Duty::Read).await?;
     let mut named: Vec<String> = match waiting {
@@ -61,11 +63,13 @@ pub async fn waits_for(host: &Host, waiting: Waiting) -> Result<Option<String>> 
     Ok((!named.is_empty()).then(|| named.join("; ")))
 }
 
-/// Whoever has a lock that a session of ours waits for, but for other sessions of ours.
+/// Describes the non-Sterna sessions and the prepared transactions that hold a lock for which a
+/// Sterna session is waiting.
 async fn holders(session: &mut Session) -> Result<Vec<String>> {
     let ours = "FROM pg_catalog.pg_stat_activity WHERE application_name = 'sterna' AND \
          wait_event_type = 'Lock'";
-    // A prepared transaction has no session; it is known by the lock on its own number.
+    // A prepared transaction has no session, so it is identified by the lock on its own transaction
+    // ID.
     let prepared = format!(
         "SELECT own.transactionid FROM pg_catalog.pg_locks wants JOIN pg_catalog.pg_locks holds ON \
          holds.granted AND holds.pid IS NULL AND holds.locktype = wants.locktype AND \

@@ -1,5 +1,6 @@
-//! What needs something that doesn't go to the target: a view over a foreign table, a function on the rows of a table
-//! that is left out, in a language of the user's own. The server knows what depends on what.
+//! Finds, through `pg_depend`, the objects that depend on something that is not migrated, such as a
+//! view on a foreign table, or a function that uses an excluded table's row type or a custom
+//! language.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,8 @@ use super::objects_sql::PLAIN;
 use super::session::Session;
 use crate::connector::Result;
 
-/// By the number of an object or a table: one thing that it needs, as the server calls it.
+/// For each affected object or table OID, the server's description of one dependency that is not
+/// migrated.
 pub type Wanting = BTreeMap<u32, String>;
 
 #[derive(Debug, Deserialize)]
@@ -19,7 +21,8 @@ struct Row {
     needs: String,
 }
 
-/// Everything that needs the tables `left_out` or what is of a kind that isn't carried, by however many steps.
+/// Finds all objects that depend, directly or indirectly, on the excluded tables or on an object
+/// kind that is not migrated.
 pub async fn read(session: &mut Session, left_out: &[u32]) -> Result<Wanting> {
     let roots = roots(left_out);
     if session
@@ -38,7 +41,7 @@ pub async fn read(session: &mut Session, left_out: &[u32]) -> Result<Wanting> {
     Ok(rows.into_iter().map(|row| (row.id, row.needs)).collect())
 }
 
-/// By the number of an object: the tables that it needs, by however many steps.
+/// Returns, for each object OID, the tables on which the object depends directly or indirectly.
 pub async fn tables(session: &mut Session) -> Result<BTreeMap<u32, Vec<u32>>> {
     #[derive(Deserialize)]
     struct Row {
@@ -54,8 +57,9 @@ pub async fn tables(session: &mut Session) -> Result<BTreeMap<u32, Vec<u32>>> {
     Ok(rows.into_iter().map(|row| (row.id, row.tables)).collect())
 }
 
-/// `g`: the `roots`, and what needs each. A view is its rule's, a composite type its relation's. A table is named, and
-/// leads no further: it is copied, or the job stops at it.
+/// Returns the recursive CTE `g`: the root objects and their dependents. A view is reached through
+/// its rule, and a composite type through its relation. Recursion stops at a dependent table,
+/// because that table is either copied or fails the job.
 fn reached(roots: &str) -> String {
     format!(
         "WITH RECURSIVE g(class, id, root_class, root, is_root) AS (SELECT class, id, class, id, true FROM ({roots}) \
@@ -69,7 +73,8 @@ fn reached(roots: &str) -> String {
     )
 }
 
-/// (catalogue, number) of what isn't carried and may be needed.
+/// Returns the query for the (catalog, OID) pairs of unmigrated objects on which other objects can
+/// depend.
 fn roots(left_out: &[u32]) -> String {
     let scoped = |class: &str, prefix: &str, which: &str| {
         format!(

@@ -1,10 +1,10 @@
-//! One partition's transaction T in the target, loaded by COPY. The order of its steps, and
-//! recovery: `recovery`.
+//! Loads one partition into the target with COPY, in a single transaction. The shared [`Writer`]
+//! handles step order and recovery.
 //!
-//! Where the server has prepared transactions T is prepared and anybody may commit it; where it has
-//! none (`max_prepared_transactions = 0`) T is held open until the decision, and lost with its
-//! session. Any error poisons the writer: a failed transaction would answer PREPARE and COMMIT
-//! with success.
+//! If the server allows prepared transactions, the transaction is prepared and any worker can
+//! commit it. With `max_prepared_transactions = 0`, it stays open until the commit decision and is
+//! lost with its session. Any error makes the writer unusable, because a failed transaction would
+//! answer PREPARE and COMMIT with success.
 
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ use crate::connector::recovery::writer::{Loader, Writer};
 use crate::connector::{Error, Portion, Result, Role};
 
 impl Load {
-    /// Rows as text, which changes are.
+    /// Creates a text-format COPY for a table. CDC changes always use this format.
     pub fn new(host: &Host, plan: &TablePlan) -> Load {
         let rows = plan.rows().copied_columns();
         let fields: Vec<Field> = plan
@@ -47,7 +47,7 @@ impl Load {
             host.schema_of(plan.target.schema.as_deref()),
             &plan.target.name,
         );
-        // An empty list of columns is no syntax.
+        // An empty column list is a syntax error.
         let list = if names.is_empty() {
             String::new()
         } else {
@@ -62,7 +62,7 @@ impl Load {
         }
     }
 
-    /// Rows as they are copied.
+    /// Creates the COPY for the bulk load, in the binary format if the plan selects it.
     fn copying(host: &Host, plan: &TablePlan) -> Load {
         let load = Load::new(host, plan);
         if plan.binary { load.packed() } else { load }
@@ -74,9 +74,10 @@ impl Load {
         self
     }
 
-    /// Turns the table's own triggers and foreign keys off for this session, if we may: a trigger
-    /// would change rows, a foreign key ask for an order of tables. Not where a unique key can be
-    /// deferred: it is checked by a trigger too, and would be off with them (measured). False = they are on.
+    /// Disables triggers and foreign key checks for this session, and returns whether it did.
+    /// Triggers could modify rows, and foreign keys would impose a table order. They stay enabled
+    /// if the table has a deferrable unique constraint, whose check is a trigger and would be
+    /// disabled too (measured).
     async fn quiet(&self, session: &mut Session) -> bool {
         let relation = text(&self.relation);
         let sql = format!(
@@ -85,7 +86,7 @@ impl Load {
              conrelid IN (SELECT relid FROM pg_partition_tree({relation}::regclass) UNION ALL \
              SELECT {relation}::regclass))"
         );
-        // Without the right to say so, they act as they are defined.
+        // Without the privilege to change the setting, triggers fire as defined.
         matches!(session.row(&sql).await, Ok(Some(_)))
     }
 
@@ -98,7 +99,7 @@ impl Load {
         Ok(session.row(&sql).await?.is_some())
     }
 
-    /// Begins to load the batch, or goes on with the COPY under way.
+    /// Sends a batch through the COPY in progress, or starts a new one.
     async fn add(
         self: &Arc<Load>,
         session: &mut Session,
@@ -117,7 +118,7 @@ impl Load {
         copy.add(session, batch).await
     }
 
-    /// Loads the batch, all of it or an error.
+    /// Loads one batch in its own COPY statement. Fails unless every row is inserted.
     pub async fn run(self: &Arc<Load>, session: &mut Session, batch: RowBatch) -> Result<()> {
         match self.add(session, None, batch).await? {
             Some(copy) => copy.end(session).await,
@@ -126,22 +127,25 @@ impl Load {
     }
 }
 
-/// Into which table of which server.
+/// The loader of one partition into a PostgreSQL target table.
 pub struct Copying {
     host: Host,
     job: JobUid,
     load: Arc<Load>,
-    /// For rows that are texts: the same in the binary format, until a cell comes that only the server can read.
+    /// The converter and statement for sending text rows in the binary format. Cleared at the first
+    /// value that only the server can parse.
     packed: Option<(Packing, Arc<Load>)>,
-    /// Under way, with the session's connection.
+    /// The COPY in progress, which owns the session's connection.
     copy: Option<CopyIn>,
     portion: Portion,
-    /// None where foreign keys are checked at each statement's end: a row may refer to a later one.
+    /// The policy for short statements under throttling. `None` if foreign keys are checked at the
+    /// end of each statement, because a row may reference a later one.
     short: Option<Short>,
 }
 
 impl Copying {
-    /// The rows in the form in which they are sent, and how that is loaded.
+    /// Converts a batch to the binary format if possible, and returns it with the matching COPY
+    /// statement.
     fn sent(&mut self, batch: RowBatch) -> (Arc<Load>, RowBatch) {
         let is_small = batch.bytes() <= packed::BATCH_BYTES_MAX;
         if let Some((packing, load)) = self.packed.as_ref().filter(|_| is_small) {
@@ -167,14 +171,14 @@ pub fn open(host: &Host, txn: TxnId, table: &TablePlan) -> Writer<Copying> {
     Writer::new(copying, txn)
 }
 
-/// A session for recovery, and the bookkeeping if it is there.
+/// Opens a target session for writing, and locates the metadata tables if they exist.
 pub async fn connect(host: &Host) -> Result<(Session, Option<Books>)> {
     let mut session = host.open(Role::Target, Duty::Load).await?;
     let books = fence::find(&mut session, host).await?;
     Ok((session, books))
 }
 
-/// The server has prepared transactions.
+/// Returns whether the server allows prepared transactions.
 fn durable(session: &Session) -> bool {
     session.facts.max_prepared_transactions > 0
 }
@@ -185,7 +189,8 @@ impl Loader for Copying {
 
     async fn connect(&mut self) -> Result<(Session, Option<Books>)> {
         let mut session = self.host.open_for(&self.job, Duty::Load).await?;
-        // The partition's next owner ends the session that the fence names, whatever that does by then.
+        // Do not pool this session: the partition's next owner terminates the session recorded in
+        // the fence, whatever it is doing by then.
         session.is_sought = true;
         let books = fence::find(&mut session, &self.host).await?;
         Ok((session, books))
@@ -232,7 +237,7 @@ impl Loader for Copying {
         if let Some(copy) = self.copy.take() {
             copy.end(session).await?;
         }
-        // What is deferred to the commit is checked while the answer still decides something.
+        // Check deferred constraints now, so that a violation is found before the commit decision.
         let check = "SET CONSTRAINTS ALL IMMEDIATE";
         session
             .run_within(check, limits::TRANSFER_DEADLINE_MS)

@@ -1,10 +1,11 @@
-//! Changes into a target, transaction by transaction: who may write, in what order, and how far it
-//! is. The engine's own `apply` knows how rows get in.
+//! The engine-independent part of applying CDC changes: fencing, call order and checkpoints. Each
+//! connector supplies the statements that write rows.
 //!
-//! Exactly once: rows and marks are one transaction, which ends with an update of the fence row
-//! that must still carry our epoch **and** our session. After any doubt the caller opens another
-//! applier; its `begin` raises the fence, waits until the session before it is gone, and only then
-//! reads the marks: nothing can be committed any more that they don't show.
+//! Changes are applied exactly once. Rows and checkpoints commit in one transaction, which also
+//! updates the fence row and requires it to still hold this applier's epoch **and** session. If a
+//! commit is in doubt, the caller opens a new applier. Its `begin` raises the fence and waits for
+//! the previous session to end before reading the checkpoints, so they reflect every transaction
+//! that can ever commit.
 
 use async_trait::async_trait;
 use common::code::Code;
@@ -21,24 +22,26 @@ use crate::connector::{Error, Result};
 use crate::faults;
 use common::change::net::NetChanges;
 
-/// Cells of the keys of rows that a patch didn't find.
+/// The key values of rows that partial updates did not find.
 pub type Keys = Vec<Vec<Vec<u8>>>;
 
-/// What an engine does with changes.
+/// The engine-specific operations for applying changes.
 #[async_trait]
 pub trait Engine: Send + Sync {
     type Session: Server;
 
-    /// Opens a transaction; also as the first of several statements.
+    /// The statement that starts a transaction. It must also work at the start of a multi-statement
+    /// query.
     const BEGIN: &'static str;
 
-    /// A new session, and the bookkeeping if it is there.
+    /// Opens a session and locates the metadata tables, if they exist.
     async fn connect(&self) -> Result<(Self::Session, Option<Books>)>;
 
-    /// Settles the session, once it is ours to write.
+    /// Configures the session for writing, after it has acquired the fence.
     async fn settle(&mut self, session: &mut Self::Session) -> Result<()>;
 
-    /// Applies the changes in the open transaction; `begin` goes before the first statement.
+    /// Applies the changes in the current transaction. The SQL text `begin` must be sent before the
+    /// first statement.
     async fn apply(
         &mut self,
         session: &mut Self::Session,
@@ -46,20 +49,21 @@ pub trait Engine: Send + Sync {
         changes: NetChanges,
     ) -> Result<Keys>;
 
-    /// See [`TargetApplier::search`].
+    /// Returns the matching target rows. See [`TargetApplier::search`].
     async fn search(&self, session: &mut Self::Session, search: &Search) -> Result<RowBatch>;
 
-    /// What the fence's count grows by at the end of a transaction, as SQL. A server that doesn't write a row
-    /// that stays as it was needs more than 0.
+    /// Returns the SQL expression added to the fence row's counter at commit. It must be positive
+    /// on servers that skip updates which leave a row unchanged.
     fn counted(&mut self, session: &Self::Session) -> String {
         let _ = session;
         "1".to_owned()
     }
 
-    /// Runs several statements in one go; the rows each of them matched or inserted.
+    /// Runs several statements in one round trip and returns the number of rows that each matched
+    /// or inserted.
     async fn run_all(&self, session: &mut Self::Session, sql: &str) -> Answer<Vec<u64>>;
 
-    /// See [`TargetApplier::alter`]. Gives the session back.
+    /// Alters a target table and returns the session. See [`TargetApplier::alter`].
     async fn alter(
         &mut self,
         session: Self::Session,
@@ -67,38 +71,38 @@ pub trait Engine: Send + Sync {
         table: &TablePlan,
     ) -> Result<Self::Session>;
 
-    /// See [`TargetApplier::exchange`]. Gives the session back.
+    /// Swaps in staging tables and returns the session. See [`TargetApplier::exchange`].
     async fn exchange(
         &mut self,
         session: Self::Session,
         tables: &[Exchange],
     ) -> Result<Self::Session>;
 
-    /// See [`TargetApplier::detach`].
+    /// Detaches a table partition. See [`TargetApplier::detach`].
     async fn detach(&mut self, session: &mut Self::Session, partition: &TablePlan) -> Result<()> {
         let _ = (session, partition);
         Ok(())
     }
 }
 
-/// How far the session is.
+/// The state of an applier's session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// Before `begin`.
+    /// The applier has not connected yet.
     Fresh,
     Ready,
     /// A transaction is open.
     Open,
-    /// Something failed, or was cut off half way.
+    /// An operation failed or was cancelled, so the applier is unusable.
     Poisoned,
 }
 
-/// See [`TargetApplier`].
+/// A [`TargetApplier`] that adds fencing and checkpoints to an engine's apply operations.
 pub struct Applier<E: Engine> {
     engine: E,
     work: ApplyWork,
     stage: Stage,
-    /// Session, bookkeeping and what stands in its fence row.
+    /// The session, the metadata tables, and the claim recorded in the fence row.
     at: Option<(E::Session, Books, Claim)>,
 }
 
@@ -112,8 +116,8 @@ impl<E: Engine> Applier<E> {
         }
     }
 
-    /// Takes the stage if it is one of these; until the step has passed all checks, the applier is
-    /// poisoned, also when its future is dropped half way.
+    /// Starts an operation if the applier is in one of the states `from`, and returns that state.
+    /// The applier stays poisoned until the operation succeeds, which also covers a dropped future.
     fn step(&mut self, from: &[Stage]) -> Result<Stage> {
         let stage = std::mem::replace(&mut self.stage, Stage::Poisoned);
         if from.contains(&stage) {
@@ -127,8 +131,8 @@ impl<E: Engine> Applier<E> {
     }
 }
 
-/// Makes the lane ours. Ends the older session first if it holds the row: the transaction that has
-/// modified it is about to commit, or hangs.
+/// Takes ownership of an apply lane. If the previous session has locked the fence row, its
+/// transaction is about to commit or is hung; that session is terminated and the claim is retried.
 async fn enroll<S: Server>(server: &mut S, books: &Books, work: &ApplyWork) -> Result<Claim> {
     let (deadline, unit) = (deadline(), work.unit());
     let claim = Claim {

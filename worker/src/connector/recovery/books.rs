@@ -1,10 +1,11 @@
-//! Fence, ledger and follow: the tables Sterna keeps in the target, where the engine's own `fence`
-//! file found or made them. The SQL here is every engine's.
+//! Engine-independent SQL for Sterna's metadata tables on the target: fence, ledger and CDC
+//! checkpoints. Each connector locates or creates the tables.
 //!
-//! The fence row says which epoch may write; it is raised only after everything older has ended,
-//! and *modified* by every transaction as it prepares: MariaDB releases share locks at XA PREPARE
-//! and forgets locks on unmodified rows in crash recovery (both measured). A partition's row is
-//! created only while the job has another one: after the job's end nobody can begin again.
+//! A fence row records the epoch that may write, and is raised only after all older transactions
+//! have ended. Every transaction *modifies* the row before it prepares, because MariaDB releases
+//! shared locks at XA PREPARE and loses locks on unmodified rows in crash recovery (both measured).
+//! A partition's fence row can be inserted only while the job has another one, so no worker can
+//! start writing after the job has ended.
 
 use common::change::Mark;
 use common::code::Code;
@@ -19,38 +20,39 @@ use crate::connector::changes::mark_of;
 use crate::connector::{Error, Result};
 use crate::faults;
 
-/// Where the tables are, as quoted names.
+/// The quoted names of Sterna's metadata tables on a target.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Books {
     pub fence: String,
     pub ledger: String,
-    /// How far changes are applied; missing in bookkeeping that an older version made.
+    /// The CDC checkpoint table. It does not exist in metadata created by older versions.
     pub follow: String,
-    /// They are in a database or schema of their own.
+    /// Whether the metadata tables are in a dedicated database or schema.
     pub apart: bool,
 }
 
-/// A fence row, or who wants to raise one.
+/// The epoch and session that own, or want to own, a fence row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Claim {
     pub epoch: Epoch,
     pub session: SessionId,
 }
 
-/// What came of raising a fence.
+/// The result of an attempt to raise a fence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Raised {
     Done,
-    /// It stands higher.
+    /// The fence already has this higher epoch.
     Higher(Epoch),
-    /// The job has no bookkeeping here any more.
+    /// The job's metadata no longer exists on the target.
     Gone,
-    /// A transaction that is still open or prepared has modified it.
+    /// An open or prepared transaction has locked the fence row.
     Waits,
 }
 
-/// The error of a writer whose job has no bookkeeping. A zombie's is nobody's business; an owner's
-/// means that somebody else removed it, and nothing can be written without.
+/// Returns the error for a job whose metadata is missing on the target. This is expected for a
+/// stale worker. For the current owner, it means that the metadata was removed externally and no
+/// write is possible.
 pub fn gone() -> Error {
     let what = "the job's metadata on the target (tables sterna.fence and sterna.ledger, or \
          sterna_fence and sterna_ledger) is missing or inaccessible: the job has ended, the \
@@ -65,7 +67,7 @@ pub fn gone() -> Error {
 }
 
 impl Books {
-    /// Whether the job has begun here.
+    /// Returns whether the fence table has any row for the job.
     pub async fn knows<S: Server>(&self, server: &mut S, job: &JobUid) -> Answer<bool> {
         let sql = format!(
             "SELECT unit FROM {} WHERE job = '{job}' LIMIT 1",
@@ -74,8 +76,8 @@ impl Books {
         Ok(!server.query(&sql).await?.is_empty())
     }
 
-    /// Whether a partition of the job has begun here: then its tables are no create task's any
-    /// more.
+    /// Returns whether the job has started copying any partition. From then on, a create task must
+    /// not touch its tables.
     pub async fn has_partitions<S: Server>(&self, server: &mut S, job: &JobUid) -> Answer<bool> {
         let sql = format!(
             "SELECT unit FROM {} WHERE job = '{job}' AND unit LIKE 'p%' LIMIT 1",
@@ -84,7 +86,7 @@ impl Books {
         Ok(!server.query(&sql).await?.is_empty())
     }
 
-    /// The fence row of a unit (`p7`, `t3`).
+    /// Returns the owner recorded in the fence row of a work unit, such as `p7` or `t3`.
     pub async fn holder<S: Server>(
         &self,
         server: &mut S,
@@ -99,7 +101,7 @@ impl Books {
         Ok(rows.first().map(|row| claim(row)))
     }
 
-    /// The recorded sessions of the job's tasks.
+    /// Returns the epochs and sessions in the fence rows of the job's tasks.
     pub async fn tasks<S: Server>(&self, server: &mut S, job: &JobUid) -> Answer<Vec<Claim>> {
         let sql = format!(
             "SELECT epoch, session, session_start FROM {} WHERE job = '{job}' AND unit LIKE 't%'",
@@ -109,7 +111,8 @@ impl Books {
         Ok(rows.iter().map(|row| claim(row)).collect())
     }
 
-    /// Raises a unit's fence, if it stands no higher. `first` may create the job's first row.
+    /// Raises a work unit's fence to `claim`, unless it is already higher. The job's first fence
+    /// row is created only if `first` is true.
     pub async fn raise<S: Server>(
         &self,
         server: &mut S,
@@ -165,7 +168,8 @@ impl Books {
         })
     }
 
-    /// The epoch of T's partition in the ledger.
+    /// Returns the epoch in which the transaction's partition was committed, according to the
+    /// ledger.
     pub async fn committed<S: Server>(&self, server: &mut S, txn: &TxnId) -> Answer<Option<Epoch>> {
         let sql = format!(
             "SELECT epoch FROM {} WHERE job = '{}' AND part = {}",
@@ -175,7 +179,7 @@ impl Books {
         Ok(rows.first().map(|row| Epoch(number(row, 0) as u32)))
     }
 
-    /// The number of committed partitions of a job. None if the ledger was dropped.
+    /// Returns the number of committed partitions of a job, or `None` if the ledger was dropped.
     pub async fn ledger_rows<S: Server>(
         &self,
         server: &mut S,
@@ -188,7 +192,8 @@ impl Books {
         }
     }
 
-    /// The last statements of T: the fence, which must still be ours, and the ledger.
+    /// Runs the last statements of a partition's transaction: updates the fence row, which must
+    /// still have this epoch, and inserts the ledger row.
     pub async fn write<S: Server>(
         &self,
         server: &mut S,
@@ -203,7 +208,7 @@ impl Books {
             self.fence, txn.epoch.0
         );
         let touched = match server.execute(&update).await {
-            // The bookkeeping was removed: the job has ended.
+            // The metadata tables were dropped, so the job has ended.
             Err(failed) if failed.refusal == Some(Refusal::NoSuchTable) => return Err(gone()),
             touched => touched?,
         };
@@ -211,7 +216,7 @@ impl Books {
             let holder = self.holder(server, job, &unit).await?;
             return Err(holder.map_or_else(gone, |held| Error::fenced(held.epoch, txn.epoch)));
         }
-        // Bookkeeping of an older version has no such column, and its jobs no snapshots.
+        // Ledgers of older versions lack this column, and their jobs never record a snapshot.
         let (column, value) = match snapshot {
             Some(snapshot) => (", snapshot", format!(", {}", S::text(snapshot))),
             None => ("", String::new()),
@@ -234,14 +239,14 @@ impl Books {
         faults::point(Fault::TargetAfterBooks).await
     }
 
-    /// What the target stands for by the job that follows into it; None = no such job's. Not
-    /// fenced: for those who only look.
+    /// Returns the job's CDC checkpoint, or `None` if it has none. The read is not fenced, so only
+    /// observers may use it.
     pub async fn mark<S: Server>(&self, server: &mut S, job: &JobUid) -> Result<Option<Mark>> {
         let mark = self.noted(server, job, 0).await?;
         mark.as_deref().map(mark_of).transpose()
     }
 
-    /// What is noted of the job in a lane.
+    /// Returns the text stored for one of the job's lanes in the checkpoint table.
     pub async fn noted<S: Server>(
         &self,
         server: &mut S,
@@ -259,9 +264,10 @@ impl Books {
         Ok(rows.into_iter().flatten().next().flatten())
     }
 
-    /// Removes everything of `job`, and the tables if no other job uses them.
+    /// Deletes the job's metadata rows, and drops the metadata tables if no other job uses them.
     pub async fn forget<S: Server>(&self, server: &mut S, job: &JobUid) -> Answer<()> {
-        // The fence before the marks: no transaction that writes one can commit after it.
+        // Delete the fence before the checkpoints, so that no transaction can commit a new
+        // checkpoint afterwards.
         for table in [&self.ledger, &self.fence, &self.follow] {
             let sql = format!("DELETE FROM {table} WHERE job = '{job}'");
             match server.execute(&sql).await {

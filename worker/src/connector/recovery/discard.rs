@@ -12,10 +12,10 @@ use super::Server;
 use super::books::Books;
 use crate::connector::{Error, ReadRequest, Result, row_count};
 
-/// Ledger rows or key ranges in one statement.
+/// Maximum number of ledger rows or key ranges in one statement.
 const TERMS_MAX: usize = 200;
 
-/// The statements that delete the partitions' ledger rows.
+/// Returns the statements that delete the partitions' ledger rows.
 pub fn retraction(ledger: &str, job: &JobUid, outdated: &Outdated) -> Vec<String> {
     let terms: Vec<String> = outdated
         .partitions
@@ -31,7 +31,7 @@ pub fn retraction(ledger: &str, job: &JobUid, outdated: &Outdated) -> Vec<String
     terms.chunks(TERMS_MAX).map(delete).collect()
 }
 
-/// Runs [`retraction`]; returns whether there were any such rows.
+/// Deletes the partitions' ledger rows and returns whether any existed.
 pub async fn retract<S: Server>(
     server: &mut S,
     books: &Books,
@@ -45,7 +45,7 @@ pub async fn retract<S: Server>(
     Ok(retracted > 0)
 }
 
-/// The statements that delete `rows` from `table`, a quoted name.
+/// Returns the statements that delete `rows` from `table`, a quoted name.
 pub fn deletes(
     table: &str,
     rows: &ReadRequest,
@@ -57,7 +57,8 @@ pub fn deletes(
     terms.chunks(TERMS_MAX).map(delete).collect()
 }
 
-/// The error for a table from which rows cannot be deleted without side effects.
+/// Returns the error for a table from which rows cannot be deleted without firing triggers or
+/// foreign key actions.
 pub fn would_fire_triggers(rows: &ReadRequest) -> Error {
     let what = format!(
         "the source snapshot was lost and table {} has changed since; its copied rows cannot be deleted from the \

@@ -1,8 +1,9 @@
-//! The end of a job at the target: nothing prepared, no session at work, nothing that could come
-//! late; then, if asked, no bookkeeping.
+//! Cleans up a target when a job ends: terminates the job's sessions, resolves its prepared
+//! transactions, fences out late writes, and optionally removes its metadata.
 //!
-//! A resolver may itself be a zombie, woken after the job was resumed. So it is registered like
-//! any task, to be killed by the next one, and leaves alone what is newer than its own fences.
+//! The resolve task may itself be stale and wake up after the job was resumed. It therefore
+//! registers in the fence like any task, so that its successor can terminate it, and never touches
+//! transactions newer than its own fences.
 
 use common::epoch::{Epoch, TxnId};
 use common::fault::Fault;
@@ -15,8 +16,8 @@ use super::{
 use crate::connector::{Error, ResolveWork, Result};
 use crate::faults;
 
-/// Runs a resolve task; repeatable, and content with nothing to do. Returns how many transactions
-/// it committed and rolled back.
+/// Runs a resolve task and returns the numbers of committed and rolled-back transactions.
+/// Idempotent.
 pub async fn run<S: Server>(
     mut server: S,
     books: Option<Books>,
@@ -41,7 +42,7 @@ pub async fn run<S: Server>(
     Ok((ended.committed, ended.rolled_back))
 }
 
-/// Ends every partition's transactions by the decision and raises its fence.
+/// Ends each partition's transactions according to the recorded decision and raises its fence.
 async fn settle<S: Server>(
     server: &mut S,
     books: &Books,
@@ -55,7 +56,7 @@ async fn settle<S: Server>(
             partition: unit.partition,
             epoch: unit.fence,
         };
-        // Nobody works on it from here on: there is no session to kill.
+        // The partition has no owner from now on, so the fence records no session.
         let claim = Claim {
             epoch: unit.fence,
             session: SessionId::default(),
@@ -74,8 +75,8 @@ async fn settle<S: Server>(
     Ok(())
 }
 
-/// Rolls back whatever of the job is still prepared: partitions that are committed, by another
-/// epoch. Those with a decision were ended above.
+/// Ends the job's remaining prepared transactions. These normally belong to partitions that another
+/// epoch committed, and are rolled back.
 async fn sweep<S: Server>(
     server: &mut S,
     books: Option<&Books>,
@@ -107,7 +108,8 @@ async fn sweep<S: Server>(
     }
 }
 
-/// An error if the transaction may be a newer owner's; else the decision about its partition.
+/// Fails if the transaction may belong to a newer owner. Otherwise returns the epoch, if any, in
+/// which its partition must be committed.
 async fn check_is_older<S: Server>(
     server: &mut S,
     books: Option<&Books>,
@@ -118,7 +120,7 @@ async fn check_is_older<S: Server>(
     match (units.find(|unit| unit.partition == txn.partition), books) {
         (Some(unit), _) if txn.epoch <= unit.fence => Ok(unit.decided),
         (Some(unit), _) => Err(Error::fenced(txn.epoch, unit.fence)),
-        // Nobody can be at work without bookkeeping.
+        // No worker can be writing if the metadata tables do not exist.
         (None, None) => Ok(None),
         (None, Some(books)) => match books.committed(server, txn).await? {
             Some(_) => Ok(None),

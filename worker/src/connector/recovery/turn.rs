@@ -1,8 +1,9 @@
-//! A job's turn at making its bookkeeping and tables: a lock of the server by name, held by the
-//! session of its create task from before the first look until the end. It makes that session
-//! known while the fence has no row of it yet: a later owner of the task, or the job's end, ends
-//! whoever holds it. A worker takes it and only then asks whether the task is still its own, so the
-//! end of a job either finds its session here or has happened before that question.
+//! The per-job advisory lock that a create task holds while it creates the metadata tables and
+//! target tables.
+//!
+//! The lock identifies the task's session before a fence row exists, so that a later owner of the
+//! task, or the job's cleanup, can terminate it. A worker checks its lease only after acquiring the
+//! lock. Cleanup therefore either finds the session or has already happened before that check.
 
 use std::time::Instant;
 
@@ -12,7 +13,7 @@ use common::id::JobUid;
 use super::{Server, deadline};
 use crate::connector::{Current, Error, Result};
 
-/// Takes the turn, from an older session of the same job if need be.
+/// Acquires the job's advisory lock, terminating an older session that holds it.
 pub async fn take<S: Server>(server: &mut S, job: &JobUid, current: &Current) -> Result<()> {
     let deadline = deadline();
     while !server.try_turn(job).await? {
@@ -21,14 +22,14 @@ pub async fn take<S: Server>(server: &mut S, job: &JobUid, current: &Current) ->
                  job's tables";
             return Err(Error::transient(Code::InDoubt, what));
         }
-        // A worker that was stopped meanwhile must not end its successor's.
+        // A stale worker must not terminate its successor's session.
         current.still_ours().await?;
         evict(server, job).await?;
     }
     current.still_ours().await
 }
 
-/// Ends the session that has the job's turn, if one has.
+/// Terminates the session that holds the job's advisory lock, if any.
 pub async fn evict<S: Server>(server: &mut S, job: &JobUid) -> Result<()> {
     match server.turn_holder(job).await? {
         Some(holder) => Ok(server.kill(holder, deadline()).await?),

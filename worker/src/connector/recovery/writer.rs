@@ -1,5 +1,5 @@
-//! A partition's transaction T, step by step: what may follow what, and what is done when an answer
-//! is an error or doesn't come. The engine's own `writer` knows the statements.
+//! The engine-independent state machine of a partition's two-phase commit, including the handling
+//! of errors and lost responses. Each connector supplies the statements through [`Loader`].
 
 use async_trait::async_trait;
 use common::code::Code;
@@ -13,58 +13,64 @@ use super::{Server, finish, take_over, undo};
 use crate::connector::{Error, Portion, Recovered, Result, TargetWriter};
 use crate::faults;
 
-/// What an engine does in T. Every step is all or an error.
+/// The engine-specific operations of a partition's transaction. Each operation succeeds completely
+/// or fails.
 #[async_trait]
 pub trait Loader: Send {
     type Session: Server;
 
-    /// A new session, and the bookkeeping if it is there.
+    /// Opens a session and locates the metadata tables, if they exist.
     async fn connect(&mut self) -> Result<(Self::Session, Option<Books>)>;
 
     async fn open(&mut self, session: &mut Self::Session, txn: &TxnId) -> Result<()>;
 
-    /// See [`TargetWriter::keep_to`].
+    /// Sets the throttled batch size. See [`TargetWriter::keep_to`].
     fn keep_to(&mut self, _portion: Portion) {}
 
-    /// What the engine refuses of it is said here or by `check`.
+    /// Loads a batch. A rejected row is reported either here or by [`Loader::check`].
     async fn load(&mut self, session: &mut Self::Session, batch: RowBatch) -> Result<()>;
 
-    /// The last moment for what the engine would only refuse at the end.
+    /// Reports any errors that the engine defers until the end of loading.
     async fn check(&mut self, session: &mut Self::Session) -> Result<()>;
 
-    /// Makes T durable; or leaves it open and complete, where the engine can't.
+    /// Prepares the transaction, or leaves it open if the server does not support prepared
+    /// transactions.
     async fn prepare(&mut self, session: &mut Self::Session, txn: &TxnId) -> Result<()>;
 
-    /// Commits on the session that prepared. False: what became of T must be looked up.
+    /// Commits the transaction on the session that prepared it. Returns false if the outcome is in
+    /// doubt.
     async fn commit(&mut self, session: &mut Self::Session, books: &Books, txn: &TxnId) -> bool;
 
-    /// Ends T on the session that opened it. False: that isn't possible.
+    /// Rolls back the transaction on the session that started it. Returns false if that is not
+    /// possible.
     async fn rollback(&mut self, session: &mut Self::Session, txn: &TxnId) -> bool;
 
-    /// T was complete and is neither committed nor prepared.
+    /// Returns the error for a fully loaded transaction that is neither committed nor prepared on
+    /// the server.
     fn lost(&self, session: &Self::Session, txn: &TxnId) -> Error;
 }
 
-/// How far T is.
+/// The state of a partition's transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// Nothing was done by this writer.
+    /// This writer has not started a transaction.
     Fresh,
     Open,
-    /// T was prepared, or is held complete on its session.
+    /// The transaction is prepared, or is fully loaded and held open on its session.
     Prepared,
-    /// Something failed: only rollback may follow.
+    /// An operation failed. Only rollback is allowed.
     Poisoned,
     Ended,
 }
 
-/// See [`TargetWriter`].
+/// A [`TargetWriter`] that adds fencing and commit recovery to an engine's load operations.
 pub struct Writer<L: Loader> {
     loader: L,
     txn: TxnId,
     stage: Stage,
     session: Option<L::Session>,
-    /// Our session as recorded in the fence: None before `begin`.
+    /// This writer's epoch and session as recorded in the fence, or `None` before the transaction
+    /// begins.
     claim: Option<Claim>,
     books: Option<Books>,
     rows: u64,
@@ -85,8 +91,8 @@ impl<L: Loader> Writer<L> {
         }
     }
 
-    /// A step of an open T: poisoned until the step has passed every check, also
-    /// when its future is dropped half way.
+    /// Starts an operation on the open transaction. The writer stays poisoned until the operation
+    /// succeeds, which also covers a dropped future.
     fn step(&mut self) -> Result<()> {
         if std::mem::replace(&mut self.stage, Stage::Poisoned) == Stage::Open {
             return Ok(());
@@ -95,7 +101,7 @@ impl<L: Loader> Writer<L> {
         Err(Error::transient(Code::Internal, what))
     }
 
-    /// Ends T from outside.
+    /// Rolls back the transaction from a new session.
     async fn undo(&mut self) -> Result<()> {
         let (mut session, books) = self.loader.connect().await?;
         let mut at_work = self.claim;

@@ -11,7 +11,7 @@ use crate::connector::error::Result;
 
 const ALL_ENDED: &str = "all sessions that held the snapshot were terminated";
 
-/// See the module.
+/// A pool of sessions that share one snapshot.
 pub struct Pool<S> {
     sessions: Mutex<Sessions<S>>,
     /// A permit for each idle session; closed when the last session breaks.
@@ -21,7 +21,7 @@ pub struct Pool<S> {
 
 struct Sessions<S> {
     idle: VecDeque<S>,
-    /// Idle or lent.
+    /// Number of usable sessions, whether idle or borrowed.
     intact: u32,
 }
 
@@ -32,7 +32,7 @@ pub struct Loan<S> {
 }
 
 impl<S> Pool<S> {
-    /// `sessions` must not be empty.
+    /// Creates a pool from `sessions`, which must not be empty.
     pub fn new(sessions: Vec<S>, is_intact: fn(&S) -> bool) -> Arc<Pool<S>> {
         Arc::new(Pool {
             available: Semaphore::new(sessions.len()),
@@ -62,7 +62,7 @@ impl<S> Pool<S> {
         Ok(self.lend(permit.map_err(|_| lost(ALL_ENDED))?))
     }
 
-    /// All sessions that are idle now.
+    /// Borrows all sessions that are currently idle.
     pub fn borrow_idle(self: &Arc<Self>) -> Vec<Loan<S>> {
         std::iter::from_fn(|| Some(self.lend(self.available.try_acquire().ok()?))).collect()
     }

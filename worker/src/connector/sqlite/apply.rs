@@ -1,6 +1,6 @@
-//! Changes into an SQLite file. One write transaction holds the rows and the marks, behind the fence;
-//! what a dead process left open is gone with it. Foreign keys and triggers don't act here: the
-//! session has them off.
+//! Applies CDC changes to a SQLite target. Rows and checkpoints are written in one fenced
+//! transaction, which SQLite rolls back if the process dies. The session disables foreign keys and
+//! triggers.
 
 mod alter;
 mod exchange;
@@ -29,7 +29,7 @@ use crate::connector::search::Search;
 use crate::connector::{ApplyWork, Error, Exchange, Result, Role, TargetApplier};
 use crate::faults;
 
-/// Opens a session; touches nothing.
+/// Opens an applier session without modifying the database.
 pub async fn open(path: &Path, work: ApplyWork) -> Result<Box<dyn TargetApplier>> {
     let mut session = Session::open(path, Role::Target, Access::Write, 2).await?;
     let tables = work.tables.iter().map(|plan| plan.target.name.as_str());
@@ -46,17 +46,19 @@ pub async fn open(path: &Path, work: ApplyWork) -> Result<Box<dyn TargetApplier>
     }))
 }
 
-/// See [`TargetApplier`]. Dropping it closes its connection, and with that ends the transaction.
+/// The [`TargetApplier`] for SQLite. Dropping it closes the connection and rolls back the open
+/// transaction.
 struct Applier {
     path: PathBuf,
     work: ApplyWork,
     shapes: Vec<Shape>,
     session: Session,
-    /// The open transaction was let through a gate.
+    /// Whether the open transaction bypasses a write block.
     passes: bool,
-    /// A transaction is.
+    /// Whether a write transaction is open.
     is_open: bool,
-    /// What comes after would be without what failed.
+    /// Whether an operation failed. Further writes are rejected because they would skip the
+    /// rolled-back changes.
     has_failed: bool,
 }
 
@@ -71,7 +73,7 @@ impl Applier {
             let wait = limits::BEGIN_DEADLINE_MS;
             self.session.begin_write(wait).await?;
             self.is_open = true;
-            // One may have been made since the last transaction.
+            // A write block may have been installed since the last transaction.
             self.passes = gate::pass(&mut self.session).await?;
         }
         Ok(())
@@ -86,8 +88,8 @@ impl Applier {
         Ok(())
     }
 
-    /// The write lock is ours, so no older owner has a transaction; none of its later ones passes
-    /// the raised fence.
+    /// Raises the fence and returns the stored checkpoints. The caller holds the write lock, so no
+    /// older applier has an open transaction, and the fence rejects its later ones.
     async fn register(&mut self) -> Result<Marks> {
         let job = &self.work.job;
         let known =
@@ -103,15 +105,15 @@ impl Applier {
         faults::point(Fault::TargetBeforeFence).await?;
         let (unit, epoch) = (self.work.unit(), self.work.fence());
         fence::raise(&mut self.session, job, &unit, epoch).await?;
-        // A target that an older version made.
+        // A target set up by an older Sterna version may lack some metadata tables.
         fence::create(&mut self.session).await?;
         fence::marks(&mut self.session, job).await
     }
 
-    /// After an error nothing is kept, least of all the write lock.
+    /// Rolls back and releases the write lock if `done` is an error. Returns `done`.
     async fn or_end<T>(&mut self, done: Result<T>) -> Result<T> {
         if done.is_err() {
-            // Closing does it as well, so the answer doesn't matter.
+            // Ignore a failure here, because closing the connection also rolls back.
             let _ = self.session.rollback().await;
             self.is_open = false;
             self.has_failed = true;
@@ -163,7 +165,7 @@ impl Applier {
         Ok(missing)
     }
 
-    /// Whether its row was there.
+    /// Applies a partial update and returns whether the row existed.
     async fn patch(&mut self, table: usize, patch: &Patch, strict: bool) -> Result<bool> {
         let shape = &self.shapes[table];
         let changed = if patch.cells.is_empty() {
@@ -258,7 +260,7 @@ impl TargetApplier for Applier {
         self.rollback().await?;
         self.begin_write().await?;
         let altered = async {
-            // The fence stands between this and a worker that was stopped for a while.
+            // The fence prevents a stalled worker with an old epoch from running the DDL.
             let (unit, epoch) = (self.work.unit(), self.work.fence());
             fence::count(&mut self.session, &self.work.job, &unit, epoch).await?;
             self.work.current.still_ours().await?;

@@ -1,5 +1,6 @@
-//! Rows of SQLite that lie in an archive, on their way to another engine or through a rule: what the file's
-//! own survey and reader would make of them. Cells are native there, each with its storage class.
+//! Applies type inference and canonical conversion to SQLite rows stored in a backup, with the same
+//! results as reading the database file. Used for restores to another engine or with transformation
+//! rules. Backup cells are in native form, tagged with their storage class.
 
 use common::code::Code;
 use common::job::JobSpec;
@@ -16,7 +17,7 @@ use super::survey::judge;
 use crate::connector::spelling::Reshape;
 use crate::connector::{Error, ReadRequest, Result};
 
-/// A row of a batch.
+/// One row of native cells, borrowed from a batch.
 struct Row<'a>(Vec<Option<&'a [u8]>>);
 
 impl Columns for Row<'_> {
@@ -29,19 +30,21 @@ impl Columns for Row<'_> {
     }
 }
 
-/// Reads a row as a file's reader selects it, with SQLite's own conversions behind its cells.
+/// Evaluates the reader's `SELECT` list on a backup row to obtain the results of SQLite's type
+/// conversions.
 struct Converter {
-    /// A database in memory.
+    /// An in-memory database that evaluates the expressions.
     conn: Connection,
     select: String,
 }
 
 impl Converter {
-    /// `list` is about the columns of `table`.
+    /// Creates an evaluator for the given `SELECT` expressions, which refer to the columns of
+    /// `table`.
     fn new(table: &TableSchema, list: &[String]) -> rusqlite::Result<Converter> {
         let bound = |column: &Column| format!("? AS {}", derived_name(&column.name));
         let mut row: Vec<String> = table.copied_columns().map(bound).collect();
-        // It would name the row in an error.
+        // Supply a placeholder rowid, which is used only to identify the row in errors.
         row.extend(rowid_name(table).map(|name| format!("'?' AS {}", derived_name(&name))));
         Ok(Converter {
             conn: Connection::open_in_memory()?,
@@ -72,7 +75,7 @@ fn unconverted(why: impl std::fmt::Display) -> Error {
     )
 }
 
-/// Hands every row to `visit`.
+/// Calls `visit` for each row of `batch`.
 fn each<E>(
     batch: &RowBatch,
     mut visit: impl FnMut(&Row<'_>) -> std::result::Result<(), E>,
@@ -85,7 +88,7 @@ fn each<E>(
     Ok(())
 }
 
-/// What makes canonical batches of native ones.
+/// Returns a function that converts batches of native cells to canonical cells.
 pub fn canonical(request: &ReadRequest) -> Result<Reshape> {
     let (layout, list) = Layout::derived(request, false, 0)?;
     let converter = Converter::new(&request.table, &list).map_err(unconverted)?;
@@ -102,8 +105,8 @@ pub fn canonical(request: &ReadRequest) -> Result<Reshape> {
     }))
 }
 
-/// Gives a table the types that the job needs, by some of its rows, and for another engine a key that holds no NULL.
-/// Returns what there is to say.
+/// Infers column types from sample `rows` and returns notes for the user. For another target
+/// engine, a primary key that contains NULL becomes a unique index.
 pub fn survey(table: &mut TableSchema, rows: &[RowBatch], spec: &JobSpec) -> Vec<String> {
     let mut notes = judge(table, |take| {
         for batch in rows {

@@ -1,5 +1,5 @@
-//! Values and cells: SQLite's five storage classes on one side, [`CanonicalType`]'s texts on the
-//! other. A value that has no exact cell is refused with the reason; nothing is rounded, padded or
+//! Converts between values of SQLite's five storage classes and native or canonical cells. A value
+//! without an exact representation is rejected with a reason; nothing is rounded, padded or
 //! guessed.
 
 use common::schema::CanonicalType;
@@ -8,7 +8,8 @@ use super::row::{Stored, Value};
 use super::shapes;
 use super::types::Affinity;
 
-/// Appends the cell of [`CanonicalType::Any`]; the value isn't NULL.
+/// Appends a non-NULL value as a storage class tag and a payload, the cell format of
+/// [`CanonicalType::Any`].
 pub fn write_any(stored: Stored<'_>, out: &mut Vec<u8>) {
     match stored {
         Stored::Null => debug_assert!(false, "NULL cannot be encoded as a tagged cell"),
@@ -31,7 +32,7 @@ pub fn write_any(stored: Stored<'_>, out: &mut Vec<u8>) {
     }
 }
 
-/// Reads what [`write_any`] wrote.
+/// Decodes a cell written by [`write_any`].
 pub fn read_any(cell: &[u8]) -> Result<Stored<'_>, String> {
     let (class, payload) = cell.split_first().ok_or("the cell has no storage class tag")?;
     match class {
@@ -46,7 +47,8 @@ pub fn read_any(cell: &[u8]) -> Result<Stored<'_>, String> {
     }
 }
 
-/// Appends the canonical text of a value, which isn't NULL, from a column of `affinity`.
+/// Appends the canonical text of a non-NULL value from a column with `affinity`. Fails if the value
+/// is not of the given type.
 pub fn write_canonical(
     canonical: &CanonicalType,
     affinity: Affinity,
@@ -71,7 +73,8 @@ pub fn write_canonical(
         (T::Json, Stored::Real(real)) if real.is_finite() => {
             out.extend_from_slice(float_text(real).as_bytes());
         }
-        // There, the number's text would have become the number: it is exact.
+        // With numeric affinity, SQLite stores numeric text as a number, so converting back to text
+        // loses nothing.
         (T::Text { .. }, Stored::Int(int)) if affinity.is_numeric() => {
             write_int(int, out);
         }
@@ -91,7 +94,8 @@ pub fn write_canonical(
     Ok(())
 }
 
-/// A number with more digits than SQLite's have, as [`read_canonical`] writes it.
+/// Returns whether `digits` is a number too large or precise for SQLite, which [`read_canonical`]
+/// stores as a BLOB.
 fn is_long(canonical: &CanonicalType, digits: &[u8]) -> bool {
     match canonical {
         CanonicalType::Int { .. } => parse::<u64>(digits).is_ok_and(|n| i64::try_from(n).is_err()),
@@ -109,14 +113,14 @@ fn takes_int(canonical: &CanonicalType, int: i64) -> bool {
         T::Bool => matches!(int, 0 | 1),
         T::Year => (0..=9999).contains(&int),
         T::Bit { .. } => int >= 0,
-        // Beyond 2^53 a double doesn't hold every integer.
+        // A double cannot represent every integer above 2^53.
         T::Float32 | T::Float64 => int.unsigned_abs() <= 1 << 53,
         T::Int { .. } | T::Decimal { .. } | T::Numeric | T::Json => true,
         _ => false,
     }
 }
 
-/// As PostgreSQL spells what isn't finite.
+/// Formats a float, using PostgreSQL's notation for infinities.
 fn float_text(real: f64) -> String {
     match real.is_infinite() {
         true if real < 0.0 => "-Infinity".to_owned(),
@@ -125,7 +129,8 @@ fn float_text(real: f64) -> String {
     }
 }
 
-/// What SQLite's own conversion to a type is, around a quoted column.
+/// Returns a SQL expression that converts the quoted `column` to the given type, or `None` if the
+/// type accepts any value.
 pub fn cast(canonical: &CanonicalType, column: &str) -> Option<String> {
     use CanonicalType as T;
     let class = match canonical {
@@ -143,7 +148,7 @@ pub fn cast(canonical: &CanonicalType, column: &str) -> Option<String> {
     Some(format!("CAST({column} AS {class})"))
 }
 
-/// The beginning of a small value, to find it by.
+/// Formats the start of a value in parentheses, so that an error message can identify it.
 pub fn excerpt(stored: Stored<'_>) -> String {
     match stored {
         Stored::Int(int) => format!(" ({int})"),
@@ -161,7 +166,7 @@ pub fn excerpt(stored: Stored<'_>) -> String {
     }
 }
 
-/// A value that is to be found, as an error has it.
+/// Formats the start of a value for an error message, without parentheses.
 pub fn excerpt_value(value: &Value) -> String {
     match value {
         Value::Null => "NULL".to_owned(),
@@ -171,7 +176,8 @@ pub fn excerpt_value(value: &Value) -> String {
     }
 }
 
-/// The value to write for a canonical text, in a column of `affinity` that was made for `canonical`.
+/// Converts a canonical cell to the value to store in a column with `affinity`. Fails if SQLite
+/// would alter the value.
 pub fn read_canonical<'c>(
     canonical: &CanonicalType,
     affinity: Affinity,
@@ -185,9 +191,10 @@ pub fn read_canonical<'c>(
             Ok(Stored::Text(shapes::strip_fraction(cell)))
         }
         T::Float32 | T::Float64 => read_float(canonical, cell),
-        // A column that keeps every digit.
+        // TEXT affinity preserves every digit.
         _ if affinity == Affinity::Text => Ok(Stored::Text(cell)),
-        // As bytes it stays exact, and counts as more than any number. SQLite would round it else.
+        // SQLite would round a number above `i64::MAX`. A BLOB stays exact and sorts after all
+        // numbers.
         T::Int { unsigned: true, .. } if parse::<i64>(cell).is_err() => {
             parse::<u64>(cell).map(|_| Stored::Blob(cell))
         }
@@ -204,10 +211,11 @@ pub fn read_canonical<'c>(
     }
 }
 
-/// SQLite keeps NaN as NULL and drops the sign of zero. The first becomes text, as which it stays.
+/// Converts a float. NaN is stored as text because SQLite would turn it into NULL, and -0 is
+/// rejected because SQLite would drop the sign.
 fn read_float<'c>(canonical: &CanonicalType, cell: &'c [u8]) -> Result<Stored<'c>, String> {
     let real: f64 = match canonical {
-        // The single's exact value, so that its bits come back.
+        // Widen the exact `f32` value so that it round-trips bit for bit.
         CanonicalType::Float32 => f64::from(parse::<f32>(cell)?),
         _ => parse(cell)?,
     };
@@ -220,7 +228,7 @@ fn read_float<'c>(canonical: &CanonicalType, cell: &'c [u8]) -> Result<Stored<'c
     }
 }
 
-/// A number for a column in which SQLite makes an integer or a double of it.
+/// Converts a decimal to an INTEGER or REAL. Fails if neither represents it exactly.
 fn read_number(cell: &[u8]) -> Result<Stored<'_>, String> {
     if let Ok(int) = parse::<i64>(cell) {
         return Ok(Stored::Int(int));
@@ -234,7 +242,8 @@ fn read_number(cell: &[u8]) -> Result<Stored<'_>, String> {
     }
 }
 
-/// A text for a column in which SQLite makes a number of what looks like one.
+/// Converts text for a column with numeric affinity. Fails if SQLite's conversion to a number would
+/// change it, as with `007`.
 fn read_other(cell: &[u8]) -> Result<Stored<'_>, String> {
     let text = std::str::from_utf8(cell).unwrap_or_default();
     let Ok(real) = text.trim().parse::<f64>() else {

@@ -1,4 +1,4 @@
-//! Values to cells and back.
+//! Tests conversions between SQLite values and cells.
 
 use super::super::types::canonical_type;
 use super::*;

@@ -1,6 +1,6 @@
-//! Named checks of a file in either role, see [`crate::connector::Connector::check`]. Every check is
-//! a function of its own that gives exactly one [`Check`]. The source is opened for reading only;
-//! of the target the write lock is taken and given back.
+//! Preflight checks of a SQLite source or target. Each check is a function that returns one
+//! [`Check`]. The source is opened read-only. On the target, the write lock is acquired briefly and
+//! released.
 
 mod left;
 pub mod rows;
@@ -18,14 +18,14 @@ use super::{Sqlite, file_bytes};
 use crate::connector::answers::{in_the_way, unasked};
 use crate::connector::{CheckRequest, Error, Result, Role};
 
-/// What is read through to find damage; a larger file is believed.
+/// Largest database on which the integrity and foreign key checks run.
 const LOOKED_THROUGH_BYTES: u64 = 64 << 20;
-/// What a check lists before it counts.
+/// Maximum number of findings that a check lists. The rest are only counted.
 const NAMED_MAX: usize = 10;
-/// Space beside the rows: the journal, and pages that are not full.
+/// Ratio of required disk space to data size, which allows for the journal and partly filled pages.
 const SPACE_FACTOR: u64 = 2;
 
-/// File systems of other machines, by the kernel's number: SQLite's locks are not to be trusted there.
+/// The `statfs` magic numbers of network file systems, on which SQLite's locking is unreliable.
 const REMOTE: &[(u64, &str)] = &[
     (0x6969, "NFS"),
     (0x517b, "SMB"),
@@ -44,7 +44,7 @@ struct Asker<'a> {
     end: End,
 }
 
-/// See [`crate::connector::Connector::check`].
+/// Runs all preflight checks for the role given in `request`.
 pub async fn run(file: &Sqlite, request: &CheckRequest) -> Vec<Check> {
     let end = match request.role {
         Role::Source => End::Source,
@@ -93,7 +93,7 @@ impl Asker<'_> {
         &self.file.path
     }
 
-    /// The directory, in which SQLite makes its journal.
+    /// Returns the database's directory, where SQLite creates its journal.
     fn directory(&self) -> &Path {
         self.path().parent().unwrap_or(Path::new("/"))
     }
@@ -104,7 +104,8 @@ impl Asker<'_> {
             && matches!(follow, FollowMode::PointInTime | FollowMode::Live)
     }
 
-    /// For reading; a target that isn't there yet stands for an empty file.
+    /// Opens the database for reading. An empty in-memory database replaces a target that does not
+    /// exist yet.
     async fn open(&self) -> Result<Session> {
         let role = self.request.role;
         match (role, self.file.exists().await?) {
@@ -162,7 +163,7 @@ impl Asker<'_> {
         let name = "file-system";
         let shown = self.directory().display();
         let found = rustix::fs::statfs(self.directory()).map_err(|error| self.unread(&error))?;
-        // The kernel's numbers have 32 bits, whatever the width and sign of the field.
+        // File system magic numbers have 32 bits, regardless of the field's width and signedness.
         let kind = found.f_type as u64 & 0xffff_ffff;
         Ok(match remote(kind) {
             None => self.passed(name, format!("{shown} is on a local file system")),
@@ -225,7 +226,7 @@ impl Asker<'_> {
         })
     }
 
-    /// Damage ends a job somewhere in the middle, or hides rows.
+    /// Runs `PRAGMA quick_check`, because corruption can abort a job midway or hide rows.
     async fn integrity(&self, session: &mut Session) -> Result<Check> {
         let name = "integrity";
         let bytes = file_bytes(session).await?;
@@ -289,7 +290,8 @@ impl Asker<'_> {
             .fix("-- then use the recovered file as the source")
     }
 
-    /// SQLite enforces foreign keys only for those who ask; other engines do always.
+    /// Checks for foreign key violations. Unlike other engines, SQLite enforces foreign keys only
+    /// if a connection enables them.
     async fn foreign_keys(&self, session: &mut Session) -> Result<Check> {
         let name = "foreign-keys";
         if file_bytes(session).await? > LOOKED_THROUGH_BYTES {
@@ -441,7 +443,7 @@ async fn text(session: &mut Session, sql: &str) -> Result<String> {
     }
 }
 
-/// A path as a word of the shell.
+/// Quotes a path as a single shell argument.
 fn shell(path: &Path) -> String {
     format!("'{}'", path.display().to_string().replace('\'', "'\\''"))
 }
@@ -451,12 +453,13 @@ fn remote(kind: u64) -> Option<&'static str> {
     found.map(|(_, name)| *name)
 }
 
-/// SQLite met pages that can't be.
+/// Returns whether SQLite reported a corrupt database.
 fn is_damage(error: &Error) -> bool {
     error.server_message().contains("malformed")
 }
 
-/// Lines of `PRAGMA quick_check` about constraints, where the pages are sound.
+/// Returns whether a line of `PRAGMA quick_check` output reports a constraint violation rather than
+/// corruption.
 fn is_about_values(line: &str) -> bool {
     line.starts_with("NULL value in ")
         || line.starts_with("CHECK constraint failed in ")

@@ -1,10 +1,10 @@
-//! What stands between the parentheses of a CREATE TABLE.
+//! Builds column definitions, foreign key clauses and `DROP` statements for SQLite.
 
 use common::schema::{CanonicalType, Column, ColumnDefault, ForeignKey};
 
 use super::session::{literal, quote};
 
-/// A column, as it stands in CREATE TABLE or after ADD COLUMN.
+/// Builds a column definition for `CREATE TABLE` or `ADD COLUMN`.
 pub fn column_clause(column: &Column, rowid_key: bool) -> String {
     let mut clause = format!("{} {}", quote(&column.name), column.native_type);
     if !column.nullable {
@@ -93,7 +93,7 @@ pub fn list(names: &[String]) -> String {
     quoted.join(", ")
 }
 
-/// What takes an object away again.
+/// Builds the `DROP … IF EXISTS` statement for an object.
 pub fn undo(kind: &str, name: &str) -> String {
     let kind = kind.trim_start_matches("virtual ");
     format!("DROP {kind} IF EXISTS {}", quote(name))

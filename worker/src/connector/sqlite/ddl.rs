@@ -1,6 +1,6 @@
-//! DDL at an SQLite target. Each task is one fenced write transaction, so it happened or it didn't:
-//! a repeated one sees in the fence that it is done. One engine on both ends uses the source's own
-//! statements, so that every clause survives.
+//! Runs the DDL tasks of a job on a SQLite target. Each task is one fenced write transaction, so it
+//! is atomic, and a retry sees in the fence table whether it has completed. If the source is also
+//! SQLite, its original statements are used to preserve every clause.
 
 use common::code::{Code, ErrorClass, Failure};
 use common::engine::spelling::mentions;
@@ -21,10 +21,11 @@ use super::session::{Session, args, bind, quote};
 use crate::connector::{DefineWork, Error, Result};
 use crate::faults;
 
-/// Does the work, or leaves everything as it was.
+/// Runs a DDL task in one transaction and rolls back on error.
 pub async fn define(session: &mut Session, work: &DefineWork) -> Result<()> {
     session.begin_write(limits::BEGIN_DEADLINE_MS).await?;
-    // The wait for the lock may have been long; while it is held nobody can end the job.
+    // Recheck the lease, because the lock wait may have been long. The job cannot end while this
+    // session holds the lock.
     let done = async {
         work.current.still_ours().await?;
         fenced(session, work).await?;
@@ -53,7 +54,7 @@ async fn fenced(session: &mut Session, work: &DefineWork) -> Result<()> {
                 });
             }
         }
-        // The job has ended here, and this is a worker that doesn't know.
+        // The job has ended on this target, so this worker is stale.
         _ if !fence::exists(session).await? || !fence::knows(session, &work.job).await? => {
             let what = "the job's fence entry no longer exists, which means that the job has already \
                  ended on this target";
@@ -68,7 +69,8 @@ async fn fenced(session: &mut Session, work: &DefineWork) -> Result<()> {
     match &work.kind {
         TaskKind::Create => {
             faults::point(Fault::CreateAfterBooks).await?;
-            // Under the source's names first: SQLite then renames in foreign keys too.
+            // Create all tables under their source names and rename afterwards, so that SQLite also
+            // updates the foreign keys.
             let mut changes = Vec::new();
             for table in &work.tables {
                 changes.extend(make_table(session, table, work).await?);
@@ -78,7 +80,7 @@ async fn fenced(session: &mut Session, work: &DefineWork) -> Result<()> {
                 change(session, work, &sql).await?;
             }
         }
-        // Their names are taken until the table is in its place.
+        // During a reload, the old table holds the index names until the table swap.
         TaskKind::Index { .. } if work.spec.reload.is_some() => {}
         TaskKind::Index { table } => {
             let place = (table.0 as usize).min(work.tables.len().saturating_sub(1));
@@ -87,7 +89,7 @@ async fn fenced(session: &mut Session, work: &DefineWork) -> Result<()> {
                 set_next_value(session, &table.target).await?;
             }
         }
-        // They are part of the table's own statement: SQLite can't add them later.
+        // Foreign keys are part of `CREATE TABLE`, because SQLite cannot add them later.
         TaskKind::ForeignKeys { .. } => {}
         TaskKind::Drop { table } => {
             if let Some(table) = work.tables.get(table.0 as usize) {
@@ -103,8 +105,9 @@ async fn fenced(session: &mut Session, work: &DefineWork) -> Result<()> {
     fence::count(session, &work.job, &unit, work.epoch).await
 }
 
-/// Drops a table that the source has dropped. Not one that others refer to: their keys can't be taken from them
-/// here, and with a key to nowhere they take no row. A source of SQLite has them so itself.
+/// Drops a table that was dropped on the source. Fails if another table references it, because
+/// SQLite cannot drop that foreign key and a dangling one rejects all inserts. A SQLite source is
+/// exempt, since it has the same dangling key.
 async fn drop_dropped(session: &mut Session, work: &DefineWork, name: &str) -> Result<()> {
     let sql = "SELECT m.name FROM sqlite_master AS m, pragma_foreign_key_list(m.name) AS k \
                WHERE m.type = 'table' AND k.\"table\" = ?1 COLLATE NOCASE \
@@ -121,7 +124,8 @@ async fn drop_dropped(session: &mut Session, work: &DefineWork, name: &str) -> R
     change(session, work, &drop).await
 }
 
-/// Whether an earlier task of the job has made the table, which is empty: it failed beside that, at its source.
+/// Returns whether the table is empty and an earlier task of this job completed here. This happens
+/// when the job failed on the source side after creating the tables.
 async fn was_made_before(session: &mut Session, work: &DefineWork, name: &str) -> Result<bool> {
     let sql = format!(
         "SELECT EXISTS (SELECT 1 FROM sterna_fence WHERE job = ? AND unit LIKE 't%' AND n > 0) AND NOT EXISTS \
@@ -131,7 +135,8 @@ async fn was_made_before(session: &mut Session, work: &DefineWork, name: &str) -
     Ok(session.number(&sql, args([&work.job.0])).await? == Some(1))
 }
 
-/// Makes a table. Returns what is to be changed of it once all are there.
+/// Creates or prepares a table according to the target mode. Returns the `ALTER TABLE` statements
+/// to run after all tables exist.
 async fn make_table(
     session: &mut Session,
     plan: &TablePlan,
@@ -171,11 +176,11 @@ async fn make_table(
     Ok(changes)
 }
 
-/// The statements of a whole plan, as `define` runs them on an empty target.
+/// Returns the DDL statements that the job would run for `plan` on an empty target.
 pub fn statements(plan: &Plan) -> Vec<String> {
     let same_engine = plan.source.engine == Engine::Sqlite;
     let tables = plan.tables.iter();
-    // What can't be made is said when it is to be made.
+    // Skip tables that cannot be created. The create task reports the error.
     let (mut all, changes): (Vec<String>, Vec<Vec<String>>) = tables
         .filter_map(|table| table_statements(table, &plan.tables, same_engine).ok())
         .unzip();
@@ -189,15 +194,15 @@ pub fn statements(plan: &Plan) -> Vec<String> {
     all
 }
 
-/// What makes a table: the source's own statement where that is SQLite too, and then what a rule
-/// changes of it, so that no clause is lost.
+/// Returns the `CREATE TABLE` statement and any `ALTER TABLE` statements for a table. For a SQLite
+/// source, prefers altering the original definition so that no clause is lost.
 fn table_statements(
     plan: &TablePlan,
     all: &[TablePlan],
     same_engine: bool,
 ) -> Result<(String, Vec<String>)> {
-    // A foreign key that the rules leave out is a clause of that statement; one whose other end is
-    // renamed follows if that is done by ALTER, not if the other table is made anew.
+    // The original statement is unusable if the rules remove one of its foreign keys. A foreign key
+    // follows a rename of its parent only if the parent is renamed with `ALTER TABLE`.
     let same_keys = plan.source.foreign_keys.len() == plan.target.foreign_keys.len();
     let follows = |key: &ForeignKey| {
         let other = all.iter().find(|other| {
@@ -238,14 +243,16 @@ fn table_statements(
     }
 }
 
-/// Another table gets the name that this one has at the source: it can't be made under that.
+/// Returns whether another table is renamed to this table's source name, so that this table cannot
+/// be created under that name first.
 fn is_taken(plan: &TablePlan, all: &[TablePlan]) -> bool {
     let (name, own) = (&plan.source.name, &plan.target.name);
     let mut others = all.iter().map(|other| &other.target.name);
     !own.eq_ignore_ascii_case(name) && others.any(|other| other.eq_ignore_ascii_case(name))
 }
 
-/// From the source's table to the target's; None = that can't be altered.
+/// Returns the `ALTER TABLE` statements that turn the source definition into the target definition,
+/// or `None` if SQLite cannot do so.
 fn alterations(plan: &TablePlan) -> Option<Vec<String>> {
     let (source, target) = (&plan.source, &plan.target);
     let rules = plan.rule.iter().flat_map(|rule| &rule.columns);
@@ -292,7 +299,8 @@ fn alterations(plan: &TablePlan) -> Option<Vec<String>> {
     Some(changes)
 }
 
-/// SQLite drops no column that a constraint of its table names.
+/// Returns whether a primary key, unique or check constraint uses `column`. SQLite cannot drop such
+/// a column.
 fn is_held(table: &TableSchema, column: &String) -> bool {
     let unique = table.indexes.iter().filter(|index| !is_own(index));
     let mut unique = unique.flat_map(|index| &index.columns);
@@ -311,8 +319,8 @@ async fn object_type(session: &mut Session, name: &str) -> Result<Option<String>
     }
 }
 
-/// Whether rows can be added to a table that is there: the same columns, and nothing that would
-/// change them on the way or act on them.
+/// Checks that an existing table can receive the rows: its columns must match, and it must be
+/// possible to disable its triggers.
 async fn check_fitting(session: &mut Session, table: &TableSchema) -> Result<()> {
     let sql = "SELECT name FROM pragma_table_xinfo(?) WHERE hidden = 0";
     let mut there = Vec::new();
@@ -338,7 +346,8 @@ async fn check_fitting(session: &mut Session, table: &TableSchema) -> Result<()>
     super::triggers::quiet(session, &[&table.name]).await
 }
 
-/// CREATE TABLE for a table that comes from another engine.
+/// Generates `CREATE TABLE` from a table definition, for use when no original SQLite statement
+/// applies.
 pub fn create_table(table: &TableSchema) -> String {
     let mut clauses = Vec::new();
     let rowid_key = match table.primary_key.as_slice() {
@@ -354,7 +363,7 @@ pub fn create_table(table: &TableSchema) -> String {
     if rowid_key.is_none() && !table.primary_key.is_empty() {
         clauses.push(format!("PRIMARY KEY ({})", list(&table.primary_key)));
     }
-    // Indexes that SQLite makes for such clauses.
+    // Automatic indexes correspond to `UNIQUE` constraints.
     let unique = table.indexes.iter().filter(|index| !is_own(index));
     clauses.extend(unique.map(|index| {
         let columns: Vec<String> = { index.columns.iter() }
@@ -375,13 +384,13 @@ pub fn create_table(table: &TableSchema) -> String {
     )
 }
 
-/// Not a part of the table's own statement.
+/// Returns whether `index` is created by `CREATE INDEX` rather than by a table constraint.
 pub fn is_own(index: &Index) -> bool {
     !index.name.starts_with(AUTO_INDEX)
 }
 
-/// An index's own statement names the table as its rule calls it; None = nothing else says what one on expressions
-/// is.
+/// Returns the `CREATE INDEX` statement, preferring the native one if it names the target table.
+/// Returns `None` for an expression index without a usable native statement.
 fn index_statement(plan: &TablePlan, index: &Index) -> Option<String> {
     let renamed = plan.rule.as_ref().and_then(|rule| rule.rename.as_ref());
     let same = plan.target.name == *renamed.unwrap_or(&plan.source.name);
@@ -392,7 +401,8 @@ fn index_statement(plan: &TablePlan, index: &Index) -> Option<String> {
     }
 }
 
-/// What makes a table's indexes, by name; None = nothing says how.
+/// Returns the name and `CREATE INDEX` statement of each explicit index. The statement is `None` if
+/// it cannot be generated.
 pub fn index_statements(plan: &TablePlan) -> Vec<(String, Option<String>)> {
     let own = plan.target.indexes.iter().filter(|index| is_own(index));
     own.map(|index| (index.name.clone(), index_statement(plan, index)))
@@ -429,7 +439,8 @@ async fn make_indexes(session: &mut Session, plan: &TablePlan, work: &DefineWork
     Ok(())
 }
 
-/// Whether the table has the index, in whichever words it was made.
+/// Returns whether `table` has an index with the same name, uniqueness and columns, regardless of
+/// its SQL text.
 async fn has(session: &mut Session, table: &str, index: &Index) -> Result<bool> {
     let made = made(session).await?;
     let (there, _) = indexes(session, table, &made).await?;
@@ -449,7 +460,8 @@ fn create_index(table: &TableSchema, index: &Index) -> String {
         .iter()
         .map(|column| {
             let name = quote(&column.name);
-            // SQLite has no prefixes; for a unique index the prefix is what is unique.
+            // SQLite has no prefix indexes. Use `substr` in a unique index, where the prefix
+            // defines uniqueness.
             let term = match (index.unique, column.prefix) {
                 (true, Some(prefix)) => format!("substr({name}, 1, {prefix})"),
                 _ => name,
@@ -470,7 +482,7 @@ fn create_index(table: &TableSchema, index: &Index) -> String {
     )
 }
 
-/// AUTOINCREMENT goes on where the source's would have.
+/// Advances the table's `AUTOINCREMENT` counter to the source's value. Never lowers it.
 pub async fn set_next_value(session: &mut Session, table: &TableSchema) -> Result<()> {
     let counts = table.columns.iter().any(|column| column.auto_increment);
     let (true, Some(next)) = (counts, table.auto_increment) else {

@@ -1,5 +1,5 @@
-//! Sample data for `sterna demo`, the same at every run, and a proof of its copy that shares no
-//! code with the copier: another reader, another order, another algorithm.
+//! Generates deterministic sample data for `sterna demo` and checksums it. The checksum shares no
+//! code with the copy path: it uses a separate reader, row order and hash algorithm.
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use rusqlite::{Connection, OpenFlags};
 
 use crate::connector::{Error, Result, Role};
 
-/// What one database holds.
+/// The row count and checksum of one demo table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TableProof {
     pub table: String,
@@ -45,12 +45,13 @@ CREATE TABLE order_items (
 CREATE INDEX orders_by_customer ON orders (customer_id);
 CREATE INDEX order_items_by_sku ON order_items (sku);";
 
-/// Makes the sample database with about `rows` rows in four related tables; `path` must not exist.
+/// Creates the sample database with about `rows` rows in four related tables. `path` must not
+/// exist.
 pub async fn create(path: &Path, rows: u32) -> Result<()> {
     aside(path, move |path| create_now(path, rows)).await
 }
 
-/// Runs `work` off the async threads.
+/// Runs `work` on a blocking thread and classifies its error.
 async fn aside<T: Send + 'static>(
     path: &Path,
     work: impl FnOnce(&Path) -> rusqlite::Result<T> + Send + 'static,
@@ -102,7 +103,7 @@ fn create_now(path: &Path, rows: u32) -> rusqlite::Result<()> {
     conn.execute_batch(&script)
 }
 
-/// One INSERT of rows i = 1, 2, … n.
+/// Builds an `INSERT` that generates one row for each `i` from 1 to `n`.
 fn fill(table: &str, n: u32, values: &str) -> String {
     format!(
         "INSERT INTO {table} WITH RECURSIVE n(i) AS \
@@ -110,7 +111,7 @@ fn fill(table: &str, n: u32, values: &str) -> String {
     )
 }
 
-/// Reads everything in the database that isn't Sterna's or SQLite's own, table by table.
+/// Returns the row count and checksum of every table except SQLite's internal tables.
 pub async fn proof(path: &Path) -> Result<Vec<TableProof>> {
     aside(path, proof_now).await
 }

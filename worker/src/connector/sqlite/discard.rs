@@ -1,4 +1,5 @@
-//! Deletes committed partitions from the target: see [`crate::connector::Writable::discard_partitions`].
+//! Deletes outdated partitions from the target, in the same transaction as their ledger rows, so
+//! that they can be copied again.
 
 use common::id::JobUid;
 use common::limits;

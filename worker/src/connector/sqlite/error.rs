@@ -1,4 +1,4 @@
-//! SQLite's result codes, classified once: what may be tried again, and what a user is told.
+//! Classifies SQLite result codes as transient or permanent and builds the error messages.
 
 use std::path::Path;
 
@@ -17,7 +17,7 @@ const IOERR: u32 = 10;
 const CORRUPT: u32 = 11;
 const FULL: u32 = 13;
 const CANTOPEN: u32 = 14;
-/// The lock could not be taken for too long (WAL).
+/// A WAL locking race was lost repeatedly until SQLite stopped retrying.
 const PROTOCOL: u32 = 15;
 const NOTADB: u32 = 26;
 const PERM: u32 = 3;
@@ -28,12 +28,13 @@ fn primary_code(error: &Driver) -> Option<u32> {
     u32::try_from(code & 0xff).ok()
 }
 
-/// Somebody else holds a lock: the same statement may succeed later.
+/// Returns whether another connection holds a conflicting lock, so that a retry may succeed.
 pub fn is_busy(error: &Driver) -> bool {
     matches!(primary_code(error), Some(BUSY | LOCKED))
 }
 
-/// Whether a statement needs a function or collation that only the file's own program has.
+/// Returns whether a statement failed because it needs an application-defined function or
+/// collation.
 pub fn lacks_program(error: &Error) -> bool {
     let lacks = ["no such collation", "no such function", "unknown function"];
     lacks
@@ -41,7 +42,8 @@ pub fn lacks_program(error: &Error) -> bool {
         .any(|words| error.server_message().contains(words))
 }
 
-/// Names the file, what was being done, and SQLite's own words.
+/// Converts a driver error to a connector error that gives the file, the operation and SQLite's
+/// message.
 pub fn classify(role: Role, path: &Path, doing: &str, error: &Driver) -> Error {
     let words = match error {
         Driver::SqliteFailure(_, Some(words)) => words.clone(),
@@ -62,8 +64,8 @@ pub fn classify(role: Role, path: &Path, doing: &str, error: &Driver) -> Error {
             Code::NoSuchDatabase,
             format!("{} is not an SQLite database", path.display()),
         ),
-        // For a moment, as while a disk is cleared up or mounted anew: patience ends, not the first
-        // refusal.
+        // A full or read-only disk can be temporary, for example during cleanup or a remount, so
+        // retry.
         Some(FULL) if role == Role::Target => Error::transient(Code::TargetFull, what),
         Some(FULL) => Error::transient(failed, what),
         Some(READONLY) if role == Role::Target => Error::transient(Code::TargetReadOnly, what),

@@ -1,6 +1,6 @@
-//! Where an SQLite file stands: its change counter, and what the write-ahead log looks like. Equal
-//! marks mean that nothing was committed in between; different ones may mean nothing (a checkpoint
-//! moves rows without changing any).
+//! Detects writes to a SQLite database from its change counter, file metadata and WAL state. Equal
+//! markers prove that nothing was committed in between. Different markers do not prove a change,
+//! because a WAL checkpoint also alters them.
 
 use std::collections::BTreeMap;
 use std::fs::{File, Metadata};
@@ -15,18 +15,19 @@ use common::schema::SourceMark;
 
 use crate::connector::{Error, Result};
 
-/// Files whose header was read, by device and inode. They stay open until they are deleted:
-/// closing one would drop all POSIX locks the process holds on the file, so that another program
-/// could write in the middle of our transaction. One descriptor per file, so the number is small.
+/// Open descriptors for reading file headers, one per device and inode. Each stays open until its
+/// file is deleted: closing it would release all POSIX locks that this process holds on the file,
+/// and let another process write during a Sterna transaction.
 static HEADERS: Mutex<BTreeMap<(u64, u64), File>> = Mutex::new(BTreeMap::new());
 
-/// A file's clock has ticks of some milliseconds: a write in the same tick as the one before leaves
-/// the same time, so a time that young isn't trusted yet.
+/// Minimum age of a trustworthy modification time. File timestamps advance in steps of several
+/// milliseconds, so a second write within one step leaves them unchanged.
 const TICK: Duration = Duration::from_millis(50);
-/// A source that never rests that long is marked all the same.
+/// Maximum number of waits for a stable modification time. After that, the last observation is
+/// used.
 const ATTEMPTS: u32 = 10;
 
-/// The mark of the file at `path`.
+/// Returns a marker that changes whenever a transaction commits in the database at `path`.
 pub async fn mark(path: &Path) -> Result<SourceMark> {
     let path = path.to_owned();
     let shown = path.display().to_string();
@@ -42,7 +43,7 @@ pub async fn mark(path: &Path) -> Result<SourceMark> {
 }
 
 fn settle(path: &Path) -> io::Result<String> {
-    // SQLite keeps the WAL beside the file, not beside a symbolic link to it.
+    // SQLite creates the WAL next to the real file, not next to a symbolic link to it.
     let path = &std::fs::canonicalize(path)?;
     let mut text = String::new();
     for _ in 0..ATTEMPTS {
@@ -62,11 +63,11 @@ fn observe(path: &Path) -> io::Result<(String, SystemTime)> {
     let header = header_of(path, &main)?;
     let mut newest = main.modified()?;
     let wal_path = with_suffix(path, "-wal");
-    // An empty log is as good as none: merely reading a file in WAL mode may make one.
+    // Treat an empty WAL as absent, because merely reading the database can create one.
     let wal = match std::fs::metadata(&wal_path) {
         Ok(wal) if wal.len() > 0 => {
             newest = newest.max(wal.modified()?);
-            // SQLite keeps its locks elsewhere (-shm), so this file may be opened and closed.
+            // SQLite's WAL locks are on the `-shm` file, so closing this file is safe.
             let mut salts = [0; 32];
             let read = File::open(&wal_path).and_then(|file| file.read_at(&mut salts, 0))?;
             format!(
@@ -94,7 +95,8 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     name.into()
 }
 
-/// `mxFrame` of the WAL index. A commit becomes visible when this changes, which is a sync later than its write.
+/// Returns `mxFrame` from the WAL index. A commit becomes visible when this value changes, which
+/// happens after the WAL is written and synced.
 fn visible_frames(path: &Path) -> io::Result<String> {
     let index = with_suffix(path, "-shm");
     match std::fs::metadata(&index).and_then(|known| header_of(&index, &known)) {

@@ -1,10 +1,11 @@
-//! Fence and ledger in the target file. SQLite has one writer at a time, so whatever is looked at
-//! between `BEGIN IMMEDIATE` and `COMMIT` stays as it was seen.
+//! Sterna's metadata tables in a SQLite target. SQLite has a single writer, so data read between
+//! `BEGIN IMMEDIATE` and `COMMIT` cannot change concurrently.
 //!
-//! fence(job, unit): the newest epoch that may write; `n` counts the work finished under the unit.
-//! ledger(job, part): the committed transaction of a partition, and the source's snapshot it was read
-//! in, where that matters.
-//! follow(job, lane): how far the source's changes are applied.
+//! - `sterna_fence`: the highest epoch allowed to write for each work unit, and the number `n` of
+//!   its completed transactions.
+//! - `sterna_ledger`: the committed transaction of each partition and, where needed, the source
+//!   snapshot that it was read in.
+//! - `sterna_follow`: the CDC checkpoint of each apply lane.
 
 use std::collections::BTreeMap;
 
@@ -22,13 +23,13 @@ pub const FENCE: &str = "sterna_fence";
 pub const LEDGER: &str = "sterna_ledger";
 pub const FOLLOW: &str = "sterna_follow";
 
-/// Whether a table is one of ours or of SQLite's, and so never copied.
+/// Returns whether the name belongs to Sterna or SQLite. Such objects are never copied.
 pub fn is_bookkeeping(table: &str) -> bool {
     let name = table.to_ascii_lowercase();
     name.starts_with("sqlite_") || name.starts_with("sterna_")
 }
 
-/// Makes the tables, or adds what they lack.
+/// Creates the metadata tables, or upgrades existing ones.
 pub async fn create(session: &mut Session) -> Result<()> {
     for sql in [
         "CREATE TABLE IF NOT EXISTS sterna_fence (job CHAR(32) NOT NULL, unit VARCHAR(24) NOT NULL, \
@@ -42,7 +43,7 @@ pub async fn create(session: &mut Session) -> Result<()> {
     ] {
         session.quick(sql, args([])).await?;
     }
-    // Of a version that followed nothing.
+    // Upgrade a ledger created by a Sterna version without CDC.
     let sql = "SELECT count(*) FROM pragma_table_info('sterna_ledger') WHERE name = 'snapshot'";
     if session.number(sql, args([])).await? == Some(0) {
         let sql = "ALTER TABLE sterna_ledger ADD COLUMN snapshot TEXT";
@@ -51,30 +52,31 @@ pub async fn create(session: &mut Session) -> Result<()> {
     Ok(())
 }
 
-/// Whether fence and ledger are there.
+/// Returns whether the fence and ledger tables exist.
 pub async fn exists(session: &mut Session) -> Result<bool> {
     let sql = "SELECT count(*) FROM sqlite_master WHERE type = 'table' AND name IN (?, ?)";
     let found = session.number(sql, args([FENCE, LEDGER])).await?;
     Ok(found == Some(2))
 }
 
-/// Whether the job has begun here and has not been cleaned up: a worker that comes after that must
-/// not begin anew.
+/// Returns whether the job has started on this target and has not been cleaned up. A worker that
+/// arrives after cleanup must not write.
 pub async fn knows(session: &mut Session, job: &JobUid) -> Result<bool> {
     let sql = "SELECT count(*) FROM sterna_fence WHERE job = ?";
     let rows = session.number(sql, args([&job.0])).await?;
     Ok(rows.unwrap_or(0) > 0)
 }
 
-/// Whether a partition of the job has begun here: then its tables are no create task's any more.
+/// Returns whether any partition of the job has started. From then on, a create task must not touch
+/// the tables.
 pub async fn has_partitions(session: &mut Session, job: &JobUid) -> Result<bool> {
     let sql = "SELECT count(*) FROM sterna_fence WHERE job = ? AND unit LIKE 'p%'";
     let rows = session.number(sql, args([&job.0])).await?;
     Ok(rows.unwrap_or(0) > 0)
 }
 
-/// Raises the fence of `unit` to `epoch` inside the open write transaction, unless it stands
-/// higher. Returns how much work was finished under the unit before.
+/// Raises the fence of `unit` to `epoch` in the open write transaction, and fails if it is already
+/// higher. Returns the number of transactions that the work unit has completed.
 pub async fn raise(session: &mut Session, job: &JobUid, unit: &str, epoch: Epoch) -> Result<i64> {
     let sql = "SELECT epoch, n FROM sterna_fence WHERE job = ? AND unit = ?";
     let found = session.row(sql, args([&job.0, unit])).await?;
@@ -97,7 +99,8 @@ pub async fn raise(session: &mut Session, job: &JobUid, unit: &str, epoch: Epoch
     Ok(finished)
 }
 
-/// The last statement but one of a transaction: counts the work, if the fence still is ours.
+/// Verifies that the fence is still at `epoch` and counts a completed transaction. Call this within
+/// the transaction that it protects.
 pub async fn count(session: &mut Session, job: &JobUid, unit: &str, epoch: Epoch) -> Result<()> {
     let sql = "UPDATE sterna_fence SET n = n + 1 WHERE job = ? AND unit = ? AND epoch = ?";
     let mut arguments = args([&job.0, unit]);
@@ -108,7 +111,7 @@ pub async fn count(session: &mut Session, job: &JobUid, unit: &str, epoch: Epoch
     }
 }
 
-/// The epoch that committed the partition, if any did.
+/// Returns the epoch that committed the partition, if any.
 pub async fn committed(session: &mut Session, txn: &TxnId) -> Result<Option<Epoch>> {
     let sql = "SELECT epoch FROM sterna_ledger WHERE job = ? AND part = ?";
     let mut arguments = args([&txn.job.0]);
@@ -121,7 +124,7 @@ pub async fn committed(session: &mut Session, txn: &TxnId) -> Result<Option<Epoc
     }
 }
 
-/// The last statement of a transaction.
+/// Inserts the partition's ledger row. This must be the last statement of its transaction.
 pub async fn record(
     session: &mut Session,
     txn: &TxnId,
@@ -151,7 +154,8 @@ pub async fn record(
     }
 }
 
-/// How far the job's changes are applied here, and which snapshots its rows are from.
+/// Returns the job's checkpoint for each apply lane and the source snapshots recorded for its
+/// partitions.
 pub async fn marks(session: &mut Session, job: &JobUid) -> Result<Marks> {
     let sql = "SELECT lane, mark FROM sterna_follow WHERE job = ?";
     let mut lanes = BTreeMap::new();
@@ -166,7 +170,7 @@ pub async fn marks(session: &mut Session, job: &JobUid) -> Result<Marks> {
     Ok(Marks { lanes, snapshots })
 }
 
-/// What the file stands for by the job that follows into it; None = no such job's.
+/// Returns the job's CDC checkpoint, or `None` if the target has none.
 pub async fn mark(session: &mut Session, job: &JobUid) -> Result<Option<Mark>> {
     let sql = "SELECT 1 FROM sqlite_master WHERE type = 'table' AND name = ?";
     if session.number(sql, args([FOLLOW])).await?.is_none() {
@@ -180,7 +184,7 @@ pub async fn mark(session: &mut Session, job: &JobUid) -> Result<Option<Mark>> {
     text.map(|text| mark_of(&text)).transpose()
 }
 
-/// Notes how far a lane is, in the transaction of its rows.
+/// Saves the checkpoint of an apply lane in the transaction that applies its changes.
 pub async fn note(session: &mut Session, job: &JobUid, lane: u32, mark: &str) -> Result<()> {
     let sql = "INSERT INTO sterna_follow (job, lane, mark) VALUES (?, ?, ?) \
                ON CONFLICT (job, lane) DO UPDATE SET mark = excluded.mark";
@@ -190,7 +194,7 @@ pub async fn note(session: &mut Session, job: &JobUid, lane: u32, mark: &str) ->
     session.quick(sql, arguments).await.map(drop)
 }
 
-/// Removes the job's rows, and the tables when no other job has any.
+/// Deletes the job's metadata rows, and drops the tables if no other job uses them.
 pub async fn forget(session: &mut Session, job: &JobUid) -> Result<()> {
     let mut tables = vec![FENCE, LEDGER];
     let there = "SELECT count(*) FROM sqlite_master WHERE type = 'table' AND name = ?";
@@ -214,7 +218,7 @@ pub async fn forget(session: &mut Session, job: &JobUid) -> Result<()> {
     Ok(())
 }
 
-/// Runs a statement that makes or destroys something, if the task is still this worker's.
+/// Runs a DDL or destructive statement after checking that the worker still holds the task's lease.
 pub async fn change(session: &mut Session, work: &DefineWork, sql: &str) -> Result<()> {
     work.current.still_ours().await?;
     session.run(sql, args([])).await.map(drop)

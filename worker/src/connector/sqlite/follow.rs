@@ -1,11 +1,13 @@
-//! Following an SQLite file: triggers on the job's tables write a change table beside them, in the
-//! writers' own transactions. The file must be in WAL mode, so that its writers don't wait for us.
+//! Trigger-based change data capture (CDC) for SQLite. Triggers on the job's tables write to a
+//! change table within the application's transactions. The database must be in WAL mode so that
+//! Sterna's reads do not block writers.
 //!
-//! `sterna_log` has a row for each job that follows the file, `sterna_numbered` one that tells of
-//! VACUUM; `sterna_changes` what was logged (see `watch`). Its last row is never removed, so that
-//! numbers grow whatever else is removed.
+//! - `sterna_changes` is the change table. Its last row is never deleted, so that IDs always
+//!   increase.
+//! - `sterna_log` has one row per CDC job.
+//! - `sterna_numbered` has one row per job, used to detect `VACUUM`.
 //!
-//! Not seen: writers that have switched triggers off (SQLITE_DBCONFIG_ENABLE_TRIGGER).
+//! Writes by connections that disable triggers (`SQLITE_DBCONFIG_ENABLE_TRIGGER`) are not captured.
 
 mod keyless;
 mod look;
@@ -34,9 +36,10 @@ use super::{inspect, objects};
 use crate::connector::obstacles::Obstacles;
 use crate::connector::{ChangeStream, Error, Origin, Result, Role, SecureWork, StreamRequest};
 
-/// Columns of the change table beside a row's own: SQLite allows 2,000 in all.
+/// Limit on the value columns of the change table, which leaves room for its metadata within
+/// SQLite's limit of 2,000 columns.
 const CELLS_MAX: usize = 1_990;
-/// What an entry of the log is taken for, in bytes.
+/// Assumed size of a change table entry, used to report lag in bytes.
 const ENTRY_BYTES: u64 = 100;
 
 async fn open(path: &Path, access: Access) -> Result<Session> {
@@ -47,7 +50,8 @@ fn lost(path: &Path, why: &str) -> Error {
     Error::permanent(Code::LogLost, format!("{}: {why}", path.display()))
 }
 
-/// Triggers change the source's schema, so following is for those who ask for it.
+/// Checks whether the database and `tables` support CDC. Because the triggers modify the source
+/// schema, CDC is used only on explicit request.
 pub async fn log_facts(path: &Path, tables: &[TableSchema]) -> Result<LogFacts> {
     let unusable = |failure: Failure| Ok(LogFacts::Unusable(failure));
     let shown = path.display();
@@ -92,8 +96,9 @@ pub async fn log_facts(path: &Path, tables: &[TableSchema]) -> Result<LogFacts> 
         .map_or(LogFacts::OnRequest, LogFacts::Unusable))
 }
 
-/// Makes change table and triggers in one transaction. It holds the write lock, so no transaction
-/// of another is open: what commits later is logged, what committed before can be read.
+/// Creates the change table and triggers in one transaction and returns the start position. The
+/// transaction holds the write lock, so every other write is either visible to the copy or
+/// captured.
 pub async fn secure(path: &Path, work: SecureWork) -> Result<Secured> {
     let mut session = open(path, Access::Write).await?;
     let secured = async {
@@ -129,7 +134,7 @@ async fn secure_within(session: &mut Session, work: &SecureWork) -> Result<Secur
         session.quick(&sql, args([])).await?;
     }
     let (no, identity) = register(session, &work.job).await?;
-    // Made by an earlier try, after which nothing was copied.
+    // Remove the triggers of an earlier attempt, which copied nothing.
     drop_triggers(session, &work.job, &[]).await?;
     for (table, watch) in (0u32..).zip(&watches) {
         for sql in watch.triggers(session, &work.job.0, no, table).await? {
@@ -141,8 +146,9 @@ async fn secure_within(session: &mut Session, work: &SecureWork) -> Result<Secur
     let sql = format!("INSERT INTO {CHANGES} (job, tbl, op, at) VALUES ({no}, -1, 0, 0)");
     session.quick(&sql, args([])).await?;
     let id = last(session).await?;
-    // Of that try, or of a job that had this number. Not before there is a newer entry: ids go on from the highest
-    // that is there, and other jobs have positions among them.
+    // Delete entries of an earlier attempt, or of an earlier job with this number. The new entry
+    // must be inserted first, because IDs continue from the highest existing one and other jobs'
+    // positions refer to them.
     let sql = format!("DELETE FROM {CHANGES} WHERE job = {no} AND id < {id}");
     session.run(&sql, args([])).await?;
     let sql = format!("UPDATE {LOG} SET purged = {id} WHERE no = {no}");
@@ -158,7 +164,7 @@ async fn secure_within(session: &mut Session, work: &SecureWork) -> Result<Secur
     })
 }
 
-/// The watches of a plan's tables, by their numbers.
+/// Returns the capture settings of each table, indexed by table number.
 fn watches(tables: &[TablePlan]) -> Result<Vec<Watch>> {
     tables.iter().map(watch_of).collect()
 }
@@ -171,8 +177,8 @@ fn watch_of(plan: &TablePlan) -> Result<Watch> {
     })
 }
 
-/// See [`crate::connector::Followable::watch`]: triggers are made in one transaction, in which nobody else
-/// writes.
+/// Recreates the capture triggers of the tables in `copied`, in one transaction that holds the
+/// write lock.
 pub async fn watch(
     path: &Path,
     job: &JobUid,
@@ -198,10 +204,11 @@ pub async fn watch(
     made
 }
 
-/// A broken trigger would stop the source's writers: SQLite compiles them here, or this fails.
+/// Compiles the table's triggers with `EXPLAIN`, because an invalid trigger would make application
+/// writes fail.
 async fn prove(session: &mut Session, table: &TableSchema) -> Result<()> {
     let name = quote(&table.name);
-    // Not by the plan: for another engine it has generated columns as ordinary ones.
+    // Query the catalog: a cross-engine plan lists generated columns as ordinary columns.
     let first = "SELECT name FROM pragma_table_info(?) LIMIT 1";
     let written = session.row(first, args([&table.name])).await?;
     let mut statements = vec![
@@ -214,7 +221,7 @@ async fn prove(session: &mut Session, table: &TableSchema) -> Result<()> {
     }
     for sql in statements {
         match session.rows(&sql, args([])).await {
-            // Those who write to the table have it.
+            // The application defines the missing function or collation on its own connections.
             Err(error) if lacks_program(&error) => {}
             compiled => drop(compiled?),
         }
@@ -222,7 +229,8 @@ async fn prove(session: &mut Session, table: &TableSchema) -> Result<()> {
     Ok(())
 }
 
-/// The job's number in the log and the file's identity, both made if there are none.
+/// Returns the job's number in the change table and the database's identity, assigning them if
+/// necessary.
 async fn register(session: &mut Session, job: &JobUid) -> Result<(i64, String)> {
     let sql = "INSERT INTO sterna_log (job, no, identity, purged) SELECT ?, \
                (SELECT ifnull(max(no), 0) + 1 FROM sterna_log), \
@@ -242,7 +250,7 @@ async fn register(session: &mut Session, job: &JobUid) -> Result<(i64, String)> 
     }
 }
 
-/// All of the job's, but those of the tables that are `kept`.
+/// Drops the job's capture triggers, except those of the table numbers in `kept`.
 async fn drop_triggers(session: &mut Session, job: &JobUid, kept: &[u32]) -> Result<()> {
     let prefix = trigger_prefix(&job.0);
     let kept: Vec<String> = kept.iter().map(|no| format!("{prefix}{no}_")).collect();
@@ -261,7 +269,7 @@ async fn drop_triggers(session: &mut Session, job: &JobUid, kept: &[u32]) -> Res
     Ok(())
 }
 
-/// The last number of the log; 0 = it is empty, which it never is.
+/// Returns the highest ID in the change table, or 0 if the table is unexpectedly empty.
 async fn last(session: &mut Session) -> Result<u64> {
     let sql = format!("SELECT max(id) FROM {CHANGES}");
     let id = session.number(&sql, args([])).await?;
@@ -278,7 +286,7 @@ async fn is_logged(session: &mut Session) -> Result<bool> {
     Ok(session.number(sql, args([CHANGES, LOG])).await? == Some(2))
 }
 
-/// Removes triggers, entries and, with the last job, the tables.
+/// Removes the job's triggers and change entries. Drops the CDC tables if no other job uses them.
 pub async fn release(path: &Path, job: &JobUid) -> Result<()> {
     match tokio::fs::metadata(path).await {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
@@ -294,7 +302,7 @@ pub async fn release(path: &Path, job: &JobUid) -> Result<()> {
                 "DELETE FROM {CHANGES} WHERE job = {own} AND id < (SELECT max(id) FROM {CHANGES})"
             );
             session.run(&sql, args([])).await?;
-            // A job that an earlier version began has none.
+            // The table is missing if an older Sterna version started the job.
             let sql = format!("CREATE TABLE IF NOT EXISTS {NUMBERED} (job TEXT)");
             session.quick(&sql, args([])).await?;
             for table in [NUMBERED, LOG] {
@@ -328,7 +336,7 @@ pub async fn log_end(path: &Path) -> Result<Position> {
     Ok(place.position())
 }
 
-/// Where the log ends as the open transaction sees it.
+/// Returns the last change ID visible to the open transaction, which identifies its snapshot.
 pub async fn snapshot(session: &mut Session) -> Result<String> {
     if !is_logged(session).await? {
         let what = "the source database has no change table (sterna_changes): it was dropped, or the \
@@ -371,7 +379,7 @@ pub async fn log_position(path: &Path, text: &str) -> Result<Secured> {
     }
 }
 
-/// Of a position as text.
+/// Parses a position and returns its sort order, or `None` if it is invalid.
 pub fn order_of(text: &str) -> Option<LogOrder> {
     let place = Place::parse(text).ok()?;
     Some(place.position().order)
@@ -401,7 +409,7 @@ pub async fn refresh(path: &Path, objects: &mut Vec<SchemaObject>) -> Result<()>
 }
 
 pub async fn next_value(path: &Path, table: &TableSchema) -> Result<Option<u64>> {
-    // The table of counters is there once a table has one.
+    // `sqlite_sequence` exists only if some table uses `AUTOINCREMENT`.
     if !table.columns.iter().any(|column| column.auto_increment) {
         return Ok(None);
     }
@@ -411,7 +419,7 @@ pub async fn next_value(path: &Path, table: &TableSchema) -> Result<Option<u64>>
     next
 }
 
-/// A number as a parameter.
+/// Appends a change ID as a statement parameter.
 fn bind_id(arguments: &mut Arguments, id: u64) {
     bind(arguments, i64::try_from(id).unwrap_or(i64::MAX));
 }

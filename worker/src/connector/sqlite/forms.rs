@@ -1,7 +1,10 @@
-//! What a source's catalogue says of its tables, by the form their rows will travel in. To another
-//! SQLite file, unchanged: everything, hidden rowids too. Under a rule: the columns the rule is
-//! about get the types of their values, all others stay SQLite's dynamic cells. To another engine:
-//! every column gets the type of its values, and a key that holds NULL becomes a unique index.
+//! Adapts source table definitions to the job's target engine and rules.
+//!
+//! - For a SQLite target without rules, everything is preserved, including implicit rowids.
+//! - With a rule, the columns that it uses get inferred types, and the others stay dynamically
+//!   typed.
+//! - For another engine, all columns get inferred types, and a primary key that contains NULL
+//!   becomes a unique index.
 
 use common::change::FollowMode;
 use common::engine::HIDDEN_ROWID;
@@ -13,7 +16,8 @@ use super::session::{Session, args, cell, quote};
 use super::survey::survey;
 use crate::connector::Result;
 
-/// Rows that break a foreign key, which SQLite enforces only for those who ask.
+/// Returns notes about rows that violate a foreign key. SQLite enforces foreign keys only if a
+/// connection enables them.
 async fn orphans(
     session: &mut Session,
     table: &TableSchema,
@@ -23,7 +27,7 @@ async fn orphans(
         return Ok(Vec::new());
     }
     let sql = "SELECT parent, count(*) FROM pragma_foreign_key_check(?1) GROUP BY parent";
-    // It can't be asked about a key that refers to no key.
+    // The pragma fails if a foreign key references columns that are not unique.
     let Ok(rows) = session.rows(sql, args([&table.name])).await else {
         return Ok(Vec::new());
     };
@@ -41,7 +45,7 @@ async fn orphans(
     Ok(notes)
 }
 
-/// Fits the tables that the job chooses. Returns what there is to say.
+/// Adapts the definitions of the tables that the job selects. Returns notes for the user.
 pub async fn fit(
     session: &mut Session,
     tables: &mut [TableSchema],
@@ -59,8 +63,8 @@ pub async fn fit(
         let is_renumbered = |table: &TableSchema| hidden.is_some() && table.primary_key.is_empty();
         match (same_engine, has_rule) {
             (true, false) if spec.casts.is_empty() => {
-                // The source's own statement makes the table, so nothing else is lost by it.
-                // Unasked, nothing is followed here.
+                // Clearing the key loses nothing, because the target table is created from the
+                // source's statement. SQLite uses CDC only on explicit request.
                 let follows = !matches!(spec.follow, FollowMode::Off | FollowMode::Auto);
                 if follows && key_holds_null(session, table).await? {
                     table.primary_key.clear();
@@ -106,14 +110,15 @@ pub async fn fit(
     Ok(notes)
 }
 
-/// Whether the table has a rowid that none of its columns is.
+/// Returns whether the table has a rowid for which no column is an alias.
 fn is_hidden(table: &TableSchema) -> bool {
     let alias = match table.primary_key.as_slice() {
         [key] => table.column(key),
         _ => None,
     };
     let alias = alias.is_some_and(|key| key.native_type.eq_ignore_ascii_case("INTEGER"));
-    // A key's `INTEGER … DESC` has an index of its own, and the catalogue calls it nullable.
+    // `INTEGER PRIMARY KEY DESC` is not an alias: it has a separate index, and the catalog reports
+    // it as nullable.
     let alias = alias
         && !table
             .primary_key
@@ -141,7 +146,8 @@ fn rowid_column(name: String) -> Column {
     }
 }
 
-/// Columns that the table's rule doesn't mention keep every storage class. Casts choose columns by their types.
+/// Restores dynamic typing for columns that the table's rule does not use. Does nothing if the job
+/// has casts, which select columns by type.
 pub fn leave_dynamic(table: &mut TableSchema, spec: &JobSpec) {
     let rule = spec.rules.iter().find(|rule| rule.table == table.name);
     let Some(rule) = rule.filter(|_| spec.casts.is_empty()) else {
@@ -163,7 +169,7 @@ pub fn leave_dynamic(table: &mut TableSchema, spec: &JobSpec) {
                 || rule.cast.is_some();
             rule.column == column.name && touches
         });
-        // Too many rather than too few: a name may be a part of another word.
+        // A substring match may select extra columns, which is safer than missing one.
         let mentioned = expressions.iter().any(|text| text.contains(&name));
         if !changed && !mentioned {
             column.canonical = CanonicalType::Any;
@@ -171,7 +177,8 @@ pub fn leave_dynamic(table: &mut TableSchema, spec: &JobSpec) {
     }
 }
 
-/// Columns in which SQLite takes texts for equal that another engine tells apart.
+/// Returns a note listing the columns with a non-binary collation, whose values another engine
+/// compares differently.
 async fn folded(session: &mut Session, table: &TableSchema) -> Result<Option<String>> {
     let name = table.name.clone();
     let columns: Vec<String> = { table.columns.iter() }
@@ -195,14 +202,14 @@ async fn folded(session: &mut Session, table: &TableSchema) -> Result<Option<Str
     }))
 }
 
-/// SQLite takes NULL into a primary key; other engines don't. What holds one becomes a unique
-/// index, which takes as many NULLs there as here.
+/// Converts a primary key that contains NULL, which only SQLite allows, to a unique index. Returns
+/// a note if it does so.
 async fn free_key(session: &mut Session, table: &mut TableSchema) -> Result<Option<String>> {
     let holds_null = key_holds_null(session, table).await?;
     Ok(holds_null.then(|| without_key(table)))
 }
 
-/// Makes a unique index of a primary key that holds NULL, and says so.
+/// Replaces the primary key with a unique index and returns a note for the user.
 pub fn without_key(table: &mut TableSchema) -> String {
     let columns = std::mem::take(&mut table.primary_key);
     let note = format!(

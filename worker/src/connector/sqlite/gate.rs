@@ -1,6 +1,8 @@
-//! Stopping a file's writers. The guards of a table are three triggers; the gate is a row of a table of
-//! ours that they look at. A file has one writer at a time, so whoever moves the gate has waited for the
-//! one before, and nobody writes with an older snapshot.
+//! Cutover support for SQLite: the write block, readiness checks and `AUTOINCREMENT` values.
+//!
+//! Three triggers per table reject writes while the job's row in `sterna_gate` is marked closed.
+//! SQLite has a single writer, so updating that row waits for the current writer, and no later
+//! writer can use an older snapshot.
 
 use std::path::Path;
 
@@ -20,17 +22,20 @@ use crate::connector::answers::{listed, unasked};
 use crate::connector::guard::{GUARDS, Gate, Gates};
 use crate::connector::{GuardWork, Guardable, Others, Place, Result, Role};
 
-/// The table of gates, one row a job. `closed` is 2 while a session of ours writes: nobody sees that.
+/// The table that holds each job's write block state. Its `closed` column is 2 only within a Sterna
+/// transaction that bypasses the block, so other connections never see that value.
 const GATES: &str = "sterna_gate";
-/// What a guard is made for.
+/// The operations that each get a write-blocking trigger.
 const EVENTS: [&str; 3] = ["INSERT", "UPDATE", "DELETE"];
-/// Tables whose guards are made in one transaction, in which nobody else writes: some 0.1 s.
+/// Number of tables whose triggers are created per transaction. Each transaction blocks writers for
+/// about 0.1 s.
 const TABLES_AT_ONCE: usize = 100;
-/// Whoever writes for longer would keep others standing.
+/// Maximum wait for the write lock in the readiness check. A longer transaction would extend the
+/// write downtime.
 const LONG_MS: u64 = 2_000;
 
-/// Lets this session's open transaction pass the guards, which act with the triggers that log changes;
-/// false: there is no gate.
+/// Lets the open transaction bypass the write-blocking triggers, which stay enabled whenever CDC
+/// triggers must fire. Returns `false` if no write block is installed.
 pub async fn pass(session: &mut Session) -> Result<bool> {
     let has_gates = has_gates(session).await?;
     if has_gates {
@@ -40,7 +45,7 @@ pub async fn pass(session: &mut Session) -> Result<bool> {
     Ok(has_gates)
 }
 
-/// Undoes [`pass`], before the transaction is committed.
+/// Reverts [`pass`]. Must be called before the transaction commits.
 pub async fn stop_again(session: &mut Session) -> Result<()> {
     let sql = format!("UPDATE {GATES} SET closed = 1 WHERE closed = 2");
     session.quick(&sql, args([])).await?;
@@ -72,7 +77,7 @@ async fn is_shut(session: &mut Session, work: &GuardWork) -> Result<bool> {
     Ok(closed.is_some_and(|closed| closed != 0))
 }
 
-/// Begins a transaction that changes the job's gate or guards, once every writer before has ended.
+/// Begins a write transaction, waiting for the current writer to finish, and then checks the lease.
 async fn begin(session: &mut Session, work: &GuardWork) -> Result<()> {
     let begun = session.begin_write(limits::GATE_WAIT_MS).await;
     begun.map_err(|error| match error.class {
@@ -85,7 +90,8 @@ async fn begin(session: &mut Session, work: &GuardWork) -> Result<()> {
     work.current.still_ours().await
 }
 
-/// Moves the gate within the open transaction. False: there is none.
+/// Enables or disables the write block in the open transaction, after checking the fencing token.
+/// Returns `false` if the job has no write block.
 async fn move_to(session: &mut Session, work: &GuardWork, closed: bool) -> Result<bool> {
     if !has_gates(session).await? {
         return Ok(false);
@@ -104,14 +110,16 @@ async fn move_to(session: &mut Session, work: &GuardWork, closed: bool) -> Resul
     Ok(true)
 }
 
-/// A whole change of the gate.
+/// Enables or disables the write block in a new transaction. Returns `false` if the job has no
+/// write block.
 async fn moved(path: &Path, work: &GuardWork, closed: bool) -> Result<bool> {
     let mut session = open(path, work).await?;
     let moved = async {
         begin(&mut session, work).await?;
         let stood = move_to(&mut session, work, closed).await?;
         if stood && closed {
-            // Where one was removed, writers would go on unseen: nobody is stopped for that.
+            // A missing trigger would let writes through undetected, so fail before blocking any
+            // writer.
             let there = guards(&mut session, work).await?;
             let mut guarded = work.tables.iter().filter(|table| !is_virtual(table));
             if let Some(bare) = guarded.find(|table| !has_guards(&there, table)) {
@@ -129,7 +137,7 @@ async fn moved(path: &Path, work: &GuardWork, closed: bool) -> Result<bool> {
     moved
 }
 
-/// Names and tables of the job's guards.
+/// Returns the name and table of each of the job's write-blocking triggers.
 async fn guards(session: &mut Session, work: &GuardWork) -> Result<Vec<(String, String)>> {
     let prefix = format!("{GUARDS}{}_", work.job);
     let sql = format!(
@@ -141,13 +149,13 @@ async fn guards(session: &mut Session, work: &GuardWork) -> Result<Vec<(String, 
     rows.iter().map(guard).collect()
 }
 
-/// One for each event.
+/// Returns whether `table` has write-blocking triggers for insert, update and delete.
 fn has_guards(there: &[(String, String)], table: &TableSchema) -> bool {
     let on = |(_, name): &&(String, String)| name.eq_ignore_ascii_case(&table.name);
     there.iter().filter(on).count() == EVENTS.len()
 }
 
-/// The statements that make a table's guards.
+/// Returns the statements that create a table's write-blocking triggers.
 fn guards_of(work: &GuardWork, no: usize, table: &TableSchema) -> [String; 3] {
     let (job, said) = (literal(&work.job.0), literal(&work.refusal()));
     EVENTS.map(|event| {
@@ -193,7 +201,7 @@ async fn arm(path: &Path, work: &GuardWork, closed: bool) -> Result<()> {
     armed
 }
 
-/// Makes the guards that are missing.
+/// Creates the write-blocking triggers for the tables that lack them.
 async fn make(
     session: &mut Session,
     work: &GuardWork,
@@ -204,7 +212,7 @@ async fn make(
         if has_guards(&there, table) {
             continue;
         }
-        // Of a table that had this number once.
+        // Drop the triggers of a table that previously had this number.
         let prefix = format!("{GUARDS}{}_{no}_", work.job);
         for (name, _) in there.iter().filter(|(name, _)| name.starts_with(&prefix)) {
             let drop = format!("DROP TRIGGER {}", quote(name));
@@ -221,7 +229,7 @@ async fn disarm(path: &Path, work: &GuardWork) -> Result<()> {
     let mut session = open(path, work).await?;
     let disarmed = async {
         begin(&mut session, work).await?;
-        // Asks whether a later turn has moved it.
+        // This also fails if a worker with a newer fencing token has changed the block.
         let stood = move_to(&mut session, work, false).await?;
         for (name, _) in guards(&mut session, work).await? {
             let drop = format!("DROP TRIGGER {}", quote(&name));
@@ -243,22 +251,22 @@ async fn disarm(path: &Path, work: &GuardWork) -> Result<()> {
     disarmed
 }
 
-/// Waits for whoever writes now.
+/// Waits until the current write transaction, if any, has ended.
 async fn writer_has_ended(path: &Path, work: &GuardWork) -> Result<()> {
     let mut session = open(path, work).await?;
     let begun = begin(&mut session, work).await;
-    // Nothing was written: its end changes nothing.
+    // Nothing was written, so a failed rollback is harmless.
     let _ = session.rollback().await;
     session.close().await;
     begun
 }
 
-/// Whether a writer leaves the file alone now and then.
+/// Checks that the write lock can be acquired within `LONG_MS`.
 async fn is_free(path: &Path, work: &GuardWork) -> Result<Check> {
     let name = "write-stop-transactions";
     let mut session = open(path, work).await?;
     let begun = session.begin_write(LONG_MS).await;
-    // Nothing was written: its end changes nothing.
+    // Nothing was written, so a failed rollback is harmless.
     let _ = session.rollback().await;
     session.close().await;
     match begun {

@@ -1,4 +1,5 @@
-//! Rows as INSERT statements, and no clause of the table's own that would drop or replace one.
+//! Writes row batches with multi-row `INSERT` statements, overriding any `ON CONFLICT` clause of
+//! the table that would skip or replace rows.
 
 use std::sync::Arc;
 
@@ -14,26 +15,26 @@ use super::session::{Place, Session, quote};
 use super::types::Affinity;
 use crate::connector::{Error, Result};
 
-/// Parameters of one statement: few enough for SQLite's 32,766.
+/// Maximum number of parameters per statement, well below SQLite's limit of 32,766.
 pub const PARAMETERS_MAX: usize = 4_096;
 
-/// A column that is written.
+/// The name and type information of a target column.
 struct Target {
     name: String,
-    /// Of the rows as they travel.
+    /// Canonical type of the incoming cells.
     canonical: CanonicalType,
     affinity: Affinity,
 }
 
-/// How rows become INSERT statements.
+/// Converts cells to SQLite values and inserts them into one table.
 #[derive(Clone)]
 pub struct Insert {
     table: Arc<str>,
-    /// All of a statement before its rows.
+    /// The statement text up to and including `VALUES`.
     head: Arc<str>,
     columns: Arc<[Target]>,
     form: CellForm,
-    /// Rows of the largest statement; smaller ones are halves of it.
+    /// Number of rows in the largest statement. All statement sizes are powers of two.
     rows_max: usize,
 }
 
@@ -51,8 +52,9 @@ impl Insert {
             })
             .collect();
         let names: Vec<String> = columns.iter().map(|column| quote(&column.name)).collect();
-        // OR FAIL overrides a conflict clause of the table's own that would drop rows. It leaves the
-        // statement's earlier rows, for which ABORT would keep a journal; nobody commits after an error.
+        // `OR FAIL` overrides a table-level conflict clause that would drop rows. Unlike
+        // `OR ABORT`, it needs no statement journal. It keeps the statement's earlier rows, but
+        // callers never commit after an error.
         let head = format!(
             "INSERT OR FAIL INTO {} ({}) VALUES ",
             quote(&table.target.name),
@@ -68,7 +70,7 @@ impl Insert {
         }
     }
 
-    /// The batch's rows as values, one after the other.
+    /// Converts all cells of `batch` to SQLite values, row by row.
     pub fn values(&self, batch: &RowBatch) -> Result<Vec<Value>> {
         let cells = batch.cells().zip((0..self.columns.len()).cycle());
         cells
@@ -76,7 +78,7 @@ impl Insert {
             .collect()
     }
 
-    /// The value of a cell of copied column `place`.
+    /// Converts a cell of the copied column at the given index to a SQLite value.
     pub fn value<'c>(&self, place: usize, cell: Option<&'c [u8]>) -> Result<Stored<'c>> {
         let column = &self.columns[place];
         let value = match (cell, self.form) {
@@ -96,7 +98,7 @@ impl Insert {
         &self.table
     }
 
-    /// The target's names of the copied columns.
+    /// Returns the target names of the copied columns.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.columns.iter().map(|column| column.name.as_str())
     }
@@ -105,8 +107,8 @@ impl Insert {
         self.form == CellForm::Native
     }
 
-    /// Inserts the batch's rows. Returns how many SQLite says it took. After an error some may be there:
-    /// the caller ends the transaction or goes back to a savepoint.
+    /// Inserts `batch` and returns the row count that SQLite reports. After an error some rows may
+    /// remain, so the caller must roll back the transaction or a savepoint.
     pub async fn run(&self, session: &mut Session, batch: Arc<RowBatch>) -> Result<u64> {
         if batch.columns() != self.columns.len() {
             let what = format!(
@@ -132,8 +134,8 @@ impl Insert {
         while left > 0 {
             let rows = self.rows_max.min(1 << left.ilog2());
             let mut statement = conn.prepare_cached(&self.of_rows(rows)).map_err(failed)?;
-            // One statement for as many rows as it may: what SQLite does once for each is most of what
-            // a narrow row costs.
+            // Use the largest statement possible, because per-statement overhead dominates for
+            // narrow rows.
             while left >= rows {
                 for (at, cell) in cells.by_ref().take(rows * width).enumerate() {
                     let value = self.value(at % width, cell)?;
@@ -147,7 +149,7 @@ impl Insert {
         Ok(inserted)
     }
 
-    /// The statement of that many rows.
+    /// Builds the `INSERT` statement for the given number of rows.
     fn of_rows(&self, rows: usize) -> String {
         let marks = format!("({})", vec!["?"; self.columns.len()].join(","));
         format!("{}{}", self.head, vec![marks; rows].join(","))

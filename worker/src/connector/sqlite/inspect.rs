@@ -1,5 +1,5 @@
-//! The catalogue of an SQLite file: tables with everything that can be asked of the pragmas, the
-//! original CREATE statements beside it. What is no table is in `objects`.
+//! Reads table definitions from the SQLite catalog: columns, indexes and foreign keys from the
+//! pragmas, along with the original `CREATE` statements.
 
 use std::collections::BTreeMap;
 
@@ -15,14 +15,15 @@ use super::types::canonical_type;
 use super::virtuals;
 use crate::connector::Result;
 
-/// Name prefix of the indexes that belong to a UNIQUE or PRIMARY KEY clause: the table's own
-/// statement makes them.
+/// Name prefix of the indexes that SQLite creates automatically for `UNIQUE` and `PRIMARY KEY`
+/// constraints.
 pub const AUTO_INDEX: &str = "sqlite_autoindex_";
 
-/// The statements by which tables and indexes were made, by name.
+/// The `CREATE` statements of tables and indexes, by object name.
 pub type Made = BTreeMap<String, String>;
 
-/// Asked for once: to look one up SQLite reads its whole catalogue.
+/// Reads all `CREATE` statements in one query, because each lookup by name would scan the whole
+/// catalog.
 pub async fn made(session: &mut Session) -> Result<Made> {
     let sql =
         "SELECT name, sql FROM sqlite_master WHERE type IN ('table', 'index') AND sql IS NOT NULL";
@@ -33,7 +34,7 @@ pub async fn made(session: &mut Session) -> Result<Made> {
     Ok(made)
 }
 
-/// Every base table, and virtual ones with rows of their own, in order of name.
+/// Returns all ordinary tables, and the virtual tables that store rows, sorted by name.
 pub async fn catalogue(session: &mut Session) -> Result<Vec<TableSchema>> {
     let made = made(session).await?;
     let sql = "SELECT name, wr, strict, type = 'virtual' FROM pragma_table_list \
@@ -68,7 +69,7 @@ async fn table(
     if without_rowid {
         options.push("WITHOUT ROWID");
     }
-    // The rowid under another name is the one kind of primary key without an index of its own.
+    // A rowid alias is the only kind of primary key without an index.
     let alias = primary_key.len() == 1 && !without_rowid && !key_has_index;
     let counts = alias && has_word(ddl.as_deref().unwrap_or_default(), "AUTOINCREMENT");
     for column in &mut columns {
@@ -110,7 +111,7 @@ async fn table(
 }
 
 async fn columns(session: &mut Session, table: &str) -> Result<(Vec<Column>, Vec<String>)> {
-    // Hidden 1: what a virtual table has for questions only.
+    // `hidden = 1` marks the query-only columns of a virtual table.
     let sql = "SELECT name, type, \"notnull\", dflt_value, pk, hidden FROM pragma_table_xinfo(?) \
                WHERE hidden <> 1 ORDER BY cid";
     let mut columns = Vec::new();
@@ -123,12 +124,13 @@ async fn columns(session: &mut Session, table: &str) -> Result<(Vec<Column>, Vec
         if place > 0 {
             key.push((place, name.clone()));
         }
-        // 2: VIRTUAL, 3: STORED. The expression is in the table's own statement.
+        // 2 is `VIRTUAL` and 3 is `STORED`. The expression is available only in the `CREATE TABLE`
+        // text.
         let generated = (hidden == 2 || hidden == 3).then(|| Generated {
             expression: String::new(),
             stored: hidden == 3,
         });
-        // Such a column's declared type may have GENERATED ALWAYS behind it.
+        // SQLite may append `GENERATED ALWAYS` to the declared type of a generated column.
         let declared = match generated {
             Some(_) => declared.trim_end_matches(" GENERATED ALWAYS").to_owned(),
             None => declared,
@@ -151,9 +153,9 @@ async fn columns(session: &mut Session, table: &str) -> Result<(Vec<Column>, Vec
     Ok((columns, key.into_iter().map(|(_, name)| name).collect()))
 }
 
-/// What a DEFAULT clause says. SQLite hands out its text.
+/// Parses the SQL text of a `DEFAULT` clause. Returns `None` for `DEFAULT NULL`.
 fn default_value(text: &str) -> Option<ColumnDefault> {
-    // Its functions tell the time in several spellings.
+    // Normalize equivalent expressions for the current time.
     let text = match text.replace(' ', "").as_str() {
         call if call.eq_ignore_ascii_case("datetime('now')") => "CURRENT_TIMESTAMP",
         call if call.eq_ignore_ascii_case("date('now')") => "CURRENT_DATE",
@@ -173,7 +175,7 @@ fn default_value(text: &str) -> Option<ColumnDefault> {
         }
         _ => {}
     }
-    // What would be a name elsewhere is a text here, in double quotes or bare.
+    // In a `DEFAULT` clause, SQLite treats a bare or double-quoted identifier as a string.
     if let Some(token) = Syntax::STANDARD.first_token(text)
         && token.is_quoted()
         && token.is_closed
@@ -201,8 +203,7 @@ fn default_value(text: &str) -> Option<ColumnDefault> {
     })
 }
 
-/// The table's indexes but the primary key's, and whether that one exists.
-/// With it whether the primary key has an index of its own.
+/// Returns the table's secondary indexes, and whether its primary key has an index.
 pub async fn indexes(
     session: &mut Session,
     table: &str,
@@ -220,7 +221,8 @@ pub async fn indexes(
             continue;
         }
         let native = made.get(&name).cloned();
-        // A partial index and one on an expression are more than their columns: none are listed.
+        // The column list stays empty for partial and expression indexes, because columns alone do
+        // not describe them.
         let mut columns = index_columns(session, &name).await?.unwrap_or_default();
         let rows = native.as_deref().filter(|_| partial);
         let partial = rows.map(|create| Partial {
@@ -267,7 +269,7 @@ async fn foreign_keys(session: &mut Session, table: &str) -> Result<Vec<ForeignK
                 deferred: false,
                 references_schema: None,
                 native: None,
-                // The pragma doesn't tell a constraint's name.
+                // The pragma does not report constraint names.
                 name: format!("{table}_fk{}", keys.len() + 1),
                 columns: Vec::new(),
                 references_table: cell(&row, 1)?,
@@ -286,8 +288,8 @@ async fn foreign_keys(session: &mut Session, table: &str) -> Result<Vec<ForeignK
     Ok(keys.into_iter().map(|(_, key)| key).collect())
 }
 
-/// Writes parents as they are really spelt, and fills in the primary key where a foreign key names
-/// no columns.
+/// Normalizes the letter case of referenced table names, and fills in the parent's primary key
+/// where a foreign key lists no columns.
 fn resolve_parents(tables: &mut [TableSchema]) {
     let parents: BTreeMap<String, (String, Vec<String>)> = { tables.iter() }
         .map(|table| {
@@ -306,7 +308,7 @@ fn resolve_parents(tables: &mut [TableSchema]) {
     }
 }
 
-/// One more than the largest value AUTOINCREMENT has given out.
+/// Returns the next `AUTOINCREMENT` value of `table`, or `None` if none has been assigned yet.
 pub async fn next_value(session: &mut Session, table: &str) -> Result<Option<u64>> {
     let sql = "SELECT seq FROM sqlite_sequence WHERE name = ?";
     let mut arguments = Arguments::default();
@@ -317,7 +319,7 @@ pub async fn next_value(session: &mut Session, table: &str) -> Result<Option<u64
         .map(|last| last + 1))
 }
 
-/// Whether a statement has a keyword outside of quotes and comments.
+/// Returns whether `sql` contains the keyword outside quotes and comments.
 fn has_word(sql: &str, word: &str) -> bool {
     Engine::Sqlite
         .syntax()

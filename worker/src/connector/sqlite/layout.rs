@@ -1,7 +1,8 @@
-//! A row of a SELECT as cells of a batch. Native cells keep each value's storage class; canonical
-//! ones are the text of the *source's* type, on both ends of a job. A value that isn't of that type
-//! stops the reading and is named with its row, unless the user has accepted what SQLite's own
-//! conversion makes of it.
+//! Converts query result rows to batch cells. Native cells preserve each value's storage class.
+//! Canonical cells use the text format of the *source* column's type, on both source and target.
+//!
+//! A value that does not match its type fails the read with an error that identifies the row,
+//! unless the user has accepted conversion by SQLite's `CAST`.
 
 use common::code::Code;
 use common::fidelity::{Loss, PossibleLoss};
@@ -18,16 +19,16 @@ use super::shapes::within;
 use super::types::Affinity;
 use crate::connector::{Error, ReadRequest, Result};
 
-/// See the module.
+/// Converts the result rows of a `SELECT` on one table to native or canonical cells.
 pub struct Layout {
     table: String,
     form: CellForm,
     columns: Vec<ReadColumn>,
-    /// Where the first of them is in the SELECT list.
+    /// Index of the table's first column in the `SELECT` list.
     base: usize,
-    /// What a row is named by in an error: names, and places in the SELECT list.
+    /// Names and `SELECT` list indexes of the columns that identify a row in error messages.
     key: Vec<(String, usize)>,
-    /// The file keeps text in UTF-16.
+    /// Whether the database's text encoding is UTF-16.
     wide_text: bool,
 }
 
@@ -36,28 +37,29 @@ struct ReadColumn {
     native_type: String,
     canonical: CanonicalType,
     affinity: Affinity,
-    /// The type's bounds hold, because nobody after this looks at them.
+    /// Whether the reader must enforce the type's size limits because no later step does.
     bounded: bool,
-    /// Where the SELECT has what SQLite's conversion makes of the value.
+    /// Index in the `SELECT` list of the value as converted by SQLite, if the user accepted that
+    /// conversion.
     converted: Option<usize>,
-    /// Invalid UTF-8 becomes U+FFFD.
+    /// Whether invalid UTF-8 is replaced with U+FFFD.
     mended: bool,
 }
 
-/// What a subquery calls a column of the table. Its own name won't do: SQLite renames one that is called `true` or
-/// `false` there, and it may be that of a column of the log.
+/// Returns the alias of a table column in a subquery. The original name is unsafe: SQLite renames
+/// subquery columns called `true` or `false`, and it could clash with a change table column.
 pub fn derived_name(name: &str) -> String {
     quote(&format!("_{name}"))
 }
 
 impl Layout {
-    /// The layout of a request's rows, and its SELECT list; the table is called `s`.
+    /// Returns the decoder and `SELECT` list for `request`. The table must have the alias `s`.
     pub fn new(request: &ReadRequest, wide_text: bool) -> Result<(Layout, Vec<String>)> {
         Layout::of(request, wide_text, 0, |name| format!("s.{}", quote(name)))
     }
 
-    /// Of the rows of a subquery `o` whose columns have their [`derived_name`], in a SELECT that has `base` other
-    /// columns before theirs.
+    /// Returns the decoder and `SELECT` list for a subquery `o` whose columns are named by
+    /// [`derived_name`]. `base` is the number of preceding columns in the `SELECT` list.
     pub fn derived(
         request: &ReadRequest,
         wide_text: bool,
@@ -129,12 +131,12 @@ impl Layout {
         Ok((layout, list))
     }
 
-    /// Cells of a row.
+    /// Returns the number of cells per row.
     pub fn width(&self) -> usize {
         self.columns.len()
     }
 
-    /// Whether SQLite's own conversion of one of the row's values is wanted.
+    /// Returns whether `row` has a mismatched value that must be converted by SQLite's `CAST`.
     pub fn needs_conversion(&self, row: &impl Columns) -> bool {
         let is_stray = |(place, column): (usize, &ReadColumn)| {
             let fits = |stored| column.check(stored).is_ok();
@@ -143,7 +145,7 @@ impl Layout {
         self.columns.iter().enumerate().any(is_stray)
     }
 
-    /// Appends a row.
+    /// Converts `row` and appends it to `batch`.
     pub fn append(&self, row: &impl Columns, batch: &mut RowBatch) -> Result<()> {
         for (place, column) in self.columns.iter().enumerate() {
             let appended = match self.form {
@@ -191,7 +193,7 @@ impl Layout {
                 format!("contains {class} value{shown} that, after conversion by SQLite, {why}")
             };
             match again {
-                // Another loss, which may be accepted too.
+                // Invalid text is a separate loss that the user can also accept.
                 Stray::Text(why) => Stray::Text(told(why)),
                 Stray::Class(why) | Stray::Odd(why) => Stray::Odd(told(why)),
             }
@@ -224,7 +226,7 @@ impl Layout {
         error
     }
 
-    /// ` in the row id = 5`.
+    /// Identifies a row for an error message, as in ` in the row id = 5`.
     fn row(&self, row: &impl Columns) -> String {
         let keys: Vec<String> = self
             .key
@@ -246,26 +248,26 @@ impl Layout {
     }
 }
 
-/// A value that isn't of its column's type, with the reason.
+/// The reason why a value does not match its column's type.
 enum Stray {
-    /// [`Loss::StorageClass`] may be accepted for it.
+    /// A wrong storage class or size, which the user can accept as [`Loss::StorageClass`].
     Class(String),
-    /// [`Loss::InvalidText`] may.
+    /// Invalid UTF-8, which the user can accept as [`Loss::InvalidText`].
     Text(String),
-    /// Nothing may.
+    /// A mismatch that no `--accept` option covers.
     Odd(String),
 }
 
 type Kept<T> = std::result::Result<T, Stray>;
 
 impl ReadColumn {
-    /// Whether a value has a canonical cell.
+    /// Checks that a value can be converted to a canonical cell.
     fn check(&self, stored: Stored<'_>) -> Kept<()> {
         let mut scratch = RowBatch::new(1);
         self.push(stored, &mut scratch)
     }
 
-    /// Appends a canonical cell. After an error the batch is of no use.
+    /// Appends a canonical cell. The batch must be discarded after an error.
     fn push(&self, stored: Stored<'_>, batch: &mut RowBatch) -> Kept<()> {
         let mended;
         let stored = match stored {
@@ -305,9 +307,9 @@ fn is_accepted(losses: &[PossibleLoss], loss: Loss) -> bool {
         .any(|found| found.loss == loss && found.accepted)
 }
 
-/// Whether the reader must see to the type's bounds: SQLite doesn't, and a target may round or cut
-/// without a word. Not where the plan has somebody else look, nor for integers, which no target
-/// changes.
+/// Returns whether the reader must enforce the type's size limits, which SQLite ignores and a
+/// target may apply by silently rounding or truncating. This is unnecessary if the plan has a value
+/// check, and for integers, which no target alters.
 fn is_bounded(canonical: &CanonicalType, losses: &[PossibleLoss]) -> bool {
     let looked_at = |found: &PossibleLoss| {
         matches!(
@@ -318,8 +320,8 @@ fn is_bounded(canonical: &CanonicalType, losses: &[PossibleLoss]) -> bool {
     !matches!(canonical, CanonicalType::Int { .. }) && !losses.iter().any(looked_at)
 }
 
-/// SQLite turns a lone surrogate of a UTF-16 file into U+FFFD when it is asked for UTF-8: such a
-/// character may stand for another one, so it isn't copied.
+/// Returns whether `text` contains U+FFFD. SQLite substitutes it for a lone surrogate when
+/// converting UTF-16 to UTF-8, so it may not be the stored character.
 fn is_doubtful(text: &[u8]) -> bool {
     text.windows(3).any(|bytes| bytes == b"\xef\xbf\xbd")
 }

@@ -1,6 +1,8 @@
-//! SQLite as source and target. A file has one writer: partitions queue, and a transaction is held
-//! open from its first row until its decision. What survives a dead process is the file and nothing
-//! else, so recovery is the ledger's word alone.
+//! The SQLite connector, for sources and targets.
+//!
+//! A database has a single writer, so partitions are written one at a time, each in a transaction
+//! that stays open until the commit decision. Open transactions do not survive a process crash, so
+//! recovery relies only on the ledger.
 
 mod apply;
 mod archived;
@@ -65,14 +67,15 @@ use super::{
 };
 use crate::faults;
 
-/// An SQLite file.
+/// The connector for one SQLite database file.
 #[derive(Clone, Debug)]
 pub struct Sqlite {
     path: PathBuf,
 }
 
 impl Sqlite {
-    /// `sqlite:PATH`, `sqlite://PATH`: everything behind it is the path, as it is.
+    /// Creates a connector for `sqlite:PATH` or `sqlite://PATH`. The path is used verbatim, without
+    /// URL decoding.
     pub fn new(endpoint: &Endpoint) -> Result<Sqlite> {
         let rest = endpoint.url.strip_prefix("sqlite:").unwrap_or_default();
         let path = rest.strip_prefix("//").unwrap_or(rest);
@@ -80,7 +83,7 @@ impl Sqlite {
             let what = format!("{}: a SQLite URL must specify a database file, for example sqlite:shop.db", endpoint.url);
             return Err(Error::permanent(Code::Usage, what));
         }
-        // Absolute, so that SQLite never takes it for a file: URI.
+        // Use an absolute path so that SQLite never interprets it as a `file:` URI.
         match std::path::absolute(path) {
             Ok(path) => Ok(Sqlite { path }),
             Err(error) => Err(Error::permanent(Code::Usage, format!("cannot resolve path {path}: {error}"))),
@@ -91,7 +94,7 @@ impl Sqlite {
         Error::permanent(code, format!("{} {why}", self.path.display()))
     }
 
-    /// Whether the file is there. A directory is an error of its own.
+    /// Returns whether the database file exists. Fails if the path is a directory.
     async fn exists(&self) -> Result<bool> {
         match tokio::fs::metadata(&self.path).await {
             Ok(found) if found.is_dir() => Err(self.refuse(Code::NoSuchDatabase, "is a directory, not a database file")),
@@ -118,7 +121,8 @@ impl Sqlite {
         let facts = facts(&mut session).await?;
         let mut tables = inspect::catalogue(&mut session).await?;
         let bytes = file_bytes(&mut session).await?;
-        // One that the job leaves out may be one that can't be read: a collation is its program's own.
+        // Skip excluded tables, which may be unreadable because of an application-defined
+        // collation.
         let chosen = |table: &&mut TableSchema| !spec.select(&[&table.name]).0.is_empty();
         for table in tables.iter_mut().filter(chosen) {
             let (rows, bytes) = sample::estimate(&mut session, table, bytes).await?;
@@ -161,7 +165,8 @@ impl Sqlite {
         self.check_permission(&self.path).await?;
         let mut session = self.open(Role::Target, Access::Write).await?;
         let facts = facts(&mut session).await?;
-        // Taking the write lock and giving it back leaves no trace; that it is taken is no obstacle.
+        // Test write access by acquiring and releasing the write lock. A lock held by another
+        // process is not an error.
         match session.begin_write(0).await {
             Ok(()) => session.rollback().await?,
             Err(error) if error.class == common::code::ErrorClass::Transient => {}
@@ -178,8 +183,8 @@ impl Sqlite {
         })
     }
 
-    /// SQLite opens a file without write permission for reading, and says nothing; for root the
-    /// permission has no effect, but it is what its owner wanted.
+    /// Fails if `path` has no write permission. SQLite would silently open such a file read-only.
+    /// The check also applies to root, to respect the owner's intent.
     async fn check_permission(&self, path: &Path) -> Result<()> {
         match tokio::fs::metadata(path).await {
             Ok(found) if found.permissions().readonly() => {
@@ -194,7 +199,7 @@ impl Sqlite {
         }
     }
 
-    /// A new file needs a directory that takes it.
+    /// Checks that files can be created in the database's directory.
     async fn check_directory(&self) -> Result<()> {
         let directory = self.path.parent().unwrap_or(Path::new("/"));
         self.check_permission(directory).await?;
@@ -203,7 +208,7 @@ impl Sqlite {
         let made = tokio::fs::File::create_new(&probe).await;
         match made {
             Ok(_) => {
-                // Left behind it would be an empty file of a telling name.
+                // A failure only leaves an empty file with a recognizable name.
                 let _ = tokio::fs::remove_file(&probe).await;
                 Ok(())
             }
@@ -396,7 +401,7 @@ impl Writable for Sqlite {
         if matches!(work.kind, TaskKind::Create) {
             faults::point(Fault::CreateBeforeBooks).await?;
         }
-        // Opening makes the file.
+        // Check the lease first, because opening the database creates the file.
         work.current.still_ours().await?;
         let mut session = self.open(Role::Target, Access::Create).await?;
         let defined = ddl::define(&mut session, &work).await;
@@ -456,7 +461,8 @@ impl Writable for Sqlite {
     }
 
     async fn prepared(&self) -> Result<Vec<TxnId>> {
-        // SQLite lists none: a held transaction is known to its process only.
+        // SQLite has no prepared transactions. An open transaction is visible only to its own
+        // process.
         Ok(Vec::new())
     }
 }

@@ -1,5 +1,6 @@
-//! Views, triggers and numbers in the file's header: what a file holds beside its tables. Carried
-//! to another SQLite file as the statements that made them.
+//! Reads and creates SQLite's non-table objects: views, triggers, and the `user_version` and
+//! `application_id` pragmas. They are migrated to another SQLite database by running their original
+//! statements.
 
 use common::engine::spelling::mentions;
 use common::fault::Fault;
@@ -14,15 +15,16 @@ use crate::connector::replaced::{self, Namesake, refuse_namesakes};
 use crate::connector::{DefineWork, Result};
 use crate::faults;
 
-/// Every object of the file in an order that works, and what isn't carried, a line each. `chosen`
-/// are the tables the job copies.
+/// Returns the schema objects in a valid creation order, and a note for each object that is not
+/// migrated. `chosen` lists the tables that the job copies.
 pub async fn objects(
     session: &mut Session,
     chosen: &[&str],
 ) -> Result<(Vec<SchemaObject>, Vec<String>)> {
     let (mut objects, mut notes) = virtuals::objects(session, chosen).await?;
     let mut owners: Vec<String> = chosen.iter().map(|name| (*name).to_owned()).collect();
-    // Views before triggers, each in the order they were made in: a trigger may be on a view.
+    // List views before triggers, each in creation order, because a trigger can be defined on a
+    // view.
     let sql = "SELECT type, name, tbl_name, sql FROM sqlite_master \
                WHERE type IN ('view', 'trigger') ORDER BY type = 'trigger', rowid";
     for row in session.rows(sql, args([])).await? {
@@ -61,7 +63,8 @@ pub async fn objects(
     Ok((objects, notes))
 }
 
-/// Numbers an application may keep in the file's header: they aren't in any table.
+/// Returns the nonzero `user_version` and `application_id` values from the database header as
+/// schema objects.
 pub async fn settings(session: &mut Session) -> Result<Vec<SchemaObject>> {
     let mut objects = Vec::new();
     for pragma in ["user_version", "application_id"] {
@@ -82,8 +85,9 @@ pub async fn settings(session: &mut Session) -> Result<Vec<SchemaObject>> {
     Ok(objects)
 }
 
-/// Makes the job's objects. One that is there is replaced under `recreate` only: the task is one
-/// transaction, so it is none that an earlier run of it made.
+/// Creates the job's schema objects. An existing object with a different definition is replaced
+/// only in `recreate` mode. The task is atomic, so such an object cannot come from an earlier
+/// attempt.
 pub async fn make(session: &mut Session, work: &DefineWork) -> Result<()> {
     let there = there(session).await?;
     let own = settings(session).await?;
@@ -114,7 +118,8 @@ pub async fn make(session: &mut Session, work: &DefineWork) -> Result<()> {
     Ok(())
 }
 
-/// Names every object of the target that a job's would take the place of, before anything is made.
+/// Fails with a list of the target objects that conflict with the job's objects. Runs before
+/// anything is created.
 pub async fn refuse_others(
     session: &mut Session,
     spec: &JobSpec,
@@ -142,7 +147,7 @@ pub async fn refuse_others(
     }
 }
 
-/// How an object of the plan stands at the target.
+/// The state of a planned object on the target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stands {
     Absent,
@@ -150,7 +155,7 @@ enum Stands {
     Otherwise,
 }
 
-/// Something of the target's catalogue.
+/// One row of the target's `sqlite_master` table.
 struct There {
     kind: String,
     name: String,
@@ -170,7 +175,8 @@ async fn there(session: &mut Session) -> Result<Vec<There>> {
     there.collect()
 }
 
-/// Triggers have names of their own; a view or virtual table shares them with tables and indexes.
+/// Finds the catalog entry that uses the name of `object`. Triggers have their own namespace; views
+/// and virtual tables share one with tables and indexes.
 fn find<'a>(object: &SchemaObject, there: &'a [There]) -> Option<&'a There> {
     there.iter().find(|found| {
         let shared =

@@ -1,5 +1,5 @@
-//! Rows out of SQLite, range by range, on SQLite's own thread. How a row becomes cells is in
-//! `layout`.
+//! Streams the rows of a SQLite table on a blocking thread, one key range at a time, and builds the
+//! range conditions.
 
 pub mod count;
 
@@ -18,7 +18,7 @@ use super::session::{Place, Session, quote};
 use crate::connector::snapshot::pool::Loan;
 use crate::connector::{Error, Portion, ReadRequest, Result, SourceReader, ahead};
 
-/// See [`SourceReader`]. The task dies with it.
+/// The [`SourceReader`] for SQLite. Dropping it aborts its background task.
 pub struct Reader {
     server_count: Option<u64>,
     batches: ahead::Receiver,
@@ -27,8 +27,8 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// Starts reading. A log lets writers go on beside a reader, so there all ranges are read in one
-    /// snapshot: no row moves from one to another meanwhile.
+    /// Starts reading. In WAL mode, where readers do not block writers, all ranges are read in one
+    /// snapshot so that no row can move between ranges.
     pub async fn start(
         mut session: Session,
         request: ReadRequest,
@@ -112,7 +112,7 @@ impl SourceReader for Reader {
     }
 }
 
-/// One SELECT per range, and how its columns become cells.
+/// One `SELECT` per key range, and the decoder for the result rows.
 struct Plan {
     selects: Vec<(String, Arguments)>,
     layout: Layout,
@@ -150,7 +150,8 @@ impl Plan {
 }
 
 impl Plan {
-    /// Reads everything into `sender`, on SQLite's thread; ends early when nobody listens.
+    /// Runs all queries and sends the batches to `sender`, blocking the thread. Stops early if the
+    /// receiver closes.
     fn pump(&self, conn: &Connection, place: &Place, sender: &mut ahead::Sender) -> Result<()> {
         let empty = || RowBatch::up_to(self.layout.width(), self.portion.bytes());
         let mut batch = empty();
@@ -160,7 +161,8 @@ impl Plan {
             let rows = statement.query(params_from_iter(arguments));
             let mut rows = rows.map_err(failed)?;
             while let Some(row) = rows.next().map_err(failed)? {
-                // Not before: SQLite keeps a long row until it has the next one, or has none.
+                // Wait only after stepping, because SQLite holds a large row in memory until the
+                // next step.
                 if !sender.blocking_wait() {
                     return Ok(());
                 }
@@ -174,7 +176,7 @@ impl Plan {
             }
         }
         if !batch.is_empty() {
-            // The caller is gone if this fails, and then nobody wants the rows.
+            // A failed send means that the receiver has closed and no longer needs the rows.
             sender.blocking_send(batch);
         }
         Ok(())
@@ -187,8 +189,8 @@ async fn read(session: &mut Session, plan: Plan, mut sender: ahead::Sender) -> R
     read.await?
 }
 
-/// The WHERE clause of a half-open range. The literals are compared as parameters: those have no
-/// affinity of their own, so the column's affinity and collation decide, as in the index.
+/// Builds the `WHERE` clause for a half-open key range. Bounds are passed as parameters, which have
+/// no affinity, so the comparison uses the column's affinity and collation, as the index does.
 pub fn filter(
     table: &TableSchema,
     key: &[String],
@@ -203,7 +205,8 @@ pub fn filter(
         table.primary_key.contains(name) && table.column(name).is_none_or(|column| column.nullable)
     };
     match &range.until {
-        // A key beside the rowid may hold NULL, which is neither less nor more, and comes first in the index.
+        // A key other than the rowid can contain NULL, which fails every comparison but sorts first
+        // in the index.
         Some(until) if key.iter().any(is_nullable) => {
             let first = KeyBound(until.0.iter().take(1).cloned().collect());
             let near = compare(key, &first, "<=", &mut arguments)?;
@@ -225,7 +228,8 @@ pub fn filter(
     Ok((clause, arguments))
 }
 
-/// `(s."a", s."b") >= (?, ?)`.
+/// Builds a comparison such as `(s."a", s."b") >= (?, ?)` and appends the values of `bound` to
+/// `arguments`.
 pub fn compare(
     key: &[String],
     bound: &KeyBound,
@@ -256,7 +260,7 @@ pub fn compare(
     })
 }
 
-/// A key value as the text of a bound; None for text that isn't UTF-8, which makes no bound.
+/// Encodes a key value as the text of a range bound. Returns `None` for NULL and for invalid UTF-8.
 pub fn to_literal(stored: Stored<'_>) -> Option<String> {
     let hex = |bytes: &[u8]| {
         bytes

@@ -1,5 +1,6 @@
-//! The end of a job in a file: no transaction of an older epoch is open, for the write lock is ours,
-//! and none can begin, for the fences are raised; then, if asked, no bookkeeping.
+//! Ends a job on a SQLite target. Holding the write lock ensures that no transaction of an older
+//! epoch is open, and raising the fences prevents new ones. The job's metadata is then deleted if
+//! requested.
 
 use std::path::Path;
 
@@ -12,12 +13,13 @@ use super::session::{Access, Session};
 use crate::connector::{ResolveWork, Result, Role};
 use crate::faults;
 
-/// Runs a resolve task; repeatable. SQLite has nothing prepared, so nothing to end.
+/// Runs the resolve task. Idempotent. Returns `(0, 0)` because SQLite has no prepared transactions
+/// to commit or roll back.
 pub async fn run(path: &Path, work: &ResolveWork) -> Result<(u32, u32)> {
     let mut session = Session::open(path, Role::Target, Access::Write, 2).await?;
     let resolved = resolve(&mut session, work).await;
     if resolved.is_err() {
-        // Closing does it as well, so the answer doesn't matter.
+        // Ignore a failure here, because closing the connection also rolls back.
         let _ = session.rollback().await;
     }
     session.close().await;
@@ -28,7 +30,7 @@ pub async fn run(path: &Path, work: &ResolveWork) -> Result<(u32, u32)> {
     Ok((0, 0))
 }
 
-/// All in one transaction.
+/// Raises the fences and optionally deletes the job's metadata, in one transaction.
 async fn resolve(session: &mut Session, work: &ResolveWork) -> Result<()> {
     session.begin_write(limits::BEGIN_DEADLINE_MS).await?;
     if fence::exists(session).await? && fence::knows(session, &work.job).await? {

@@ -1,17 +1,17 @@
-//! Values on their way to SQLite and from it: parameters of a statement, cells of a result.
+//! Owned and borrowed SQLite values, used for statement parameters and result rows.
 
 use common::code::Code;
 use rusqlite::types::{FromSql, ToSql, ToSqlOutput, ValueRef};
 
 use crate::connector::{Error, Result};
 
-/// A value of one storage class, kept.
+/// An owned SQLite value of any storage class.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {
     Null,
     Int(i64),
     Real(f64),
-    /// SQLite holds any bytes as text; they need not be UTF-8.
+    /// Text as raw bytes, because SQLite does not require valid UTF-8.
     Text(Vec<u8>),
     Blob(Vec<u8>),
 }
@@ -27,7 +27,7 @@ impl Value {
         }
     }
 
-    /// As `typeof` says it.
+    /// Returns the storage class name as SQLite's `typeof()` reports it.
     pub fn class(&self) -> &'static str {
         match self {
             Value::Null => "null",
@@ -69,19 +69,19 @@ impl<T: Into<Value>> From<Option<T>> for Value {
     }
 }
 
-/// A value where it lies: in SQLite, in a cell, in a [`Value`].
+/// A SQLite value borrowed from a result row, a cell or a [`Value`].
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Stored<'r> {
     Null,
     Int(i64),
     Real(f64),
-    /// In UTF-8 as far as it is valid at all.
+    /// Text that is nominally UTF-8 but may be invalid.
     Text(&'r [u8]),
     Blob(&'r [u8]),
 }
 
 impl Stored<'_> {
-    /// As a sentence about the value has it.
+    /// Returns the storage class with its article, such as "an INTEGER", for error messages.
     pub fn class(&self) -> &'static str {
         match self {
             Stored::Null => "NULL",
@@ -133,9 +133,9 @@ impl<'r> From<ValueRef<'r>> for Stored<'r> {
     }
 }
 
-/// A row of a result, wherever its values lie.
+/// Access by column index to the values of an owned or borrowed row.
 pub trait Columns {
-    /// The value of a column; an error says that there is no such column.
+    /// Returns the value at the given column index, or an error if there is no such column.
     fn stored(&self, place: usize) -> std::result::Result<Stored<'_>, String>;
 }
 
@@ -146,7 +146,7 @@ impl Columns for rusqlite::Row<'_> {
     }
 }
 
-/// A row of a result, kept.
+/// An owned copy of a result row.
 #[derive(Clone, Debug)]
 pub struct Row(Vec<Value>);
 
@@ -157,7 +157,7 @@ impl Row {
         Ok(Row(values.collect::<rusqlite::Result<_>>()?))
     }
 
-    /// Columns of it.
+    /// Returns the number of columns.
     pub fn len(&self) -> usize {
         self.0.len()
     }
@@ -170,7 +170,7 @@ impl Columns for Row {
     }
 }
 
-/// A cell of a catalogue query.
+/// Returns column `index` of a result row, converted to `T`.
 pub fn cell<T: FromSql>(row: &Row, index: usize) -> Result<T> {
     let told = |why: String| Error::permanent(Code::Internal, format!("cannot read column {index} of a SQLite query result: {why}"));
     let stored = row.stored(index).map_err(told)?;
@@ -180,7 +180,7 @@ pub fn cell<T: FromSql>(row: &Row, index: usize) -> Result<T> {
 /// Parameters of a statement.
 pub type Arguments = Vec<Value>;
 
-/// Texts as parameters.
+/// Builds a parameter list from strings.
 pub fn args<const N: usize>(texts: [&str; N]) -> Arguments {
     texts.into_iter().map(Value::from).collect()
 }

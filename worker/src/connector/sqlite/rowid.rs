@@ -1,9 +1,9 @@
-//! The number by which SQLite itself knows a row.
+//! Determines how to refer to a table's rowid and whether it is a stable row identifier.
 
 use common::schema::{Column, Engine, TableSchema};
 
-/// The name the rowid goes by: the INTEGER PRIMARY KEY, or one of SQLite's three that no column
-/// has taken. None for a WITHOUT ROWID table.
+/// Returns the first of `rowid`, `_rowid_` and `oid` that no column shadows. Returns `None` if all
+/// are shadowed or the table is `WITHOUT ROWID`.
 pub fn rowid_name(table: &TableSchema) -> Option<String> {
     if table.native_options.contains("WITHOUT ROWID") {
         return None;
@@ -17,8 +17,8 @@ pub fn rowid_name(table: &TableSchema) -> Option<String> {
     free.map(str::to_owned)
 }
 
-/// The same where it is what rows are known by. Beside another key, REPLACE gives a row a new one: the row would be in
-/// a range that was read, and in one that is yet to be.
+/// Returns the rowid name unless the table has a different primary key. With such a key, `REPLACE`
+/// assigns a new rowid, so a row could be read in two ranges.
 pub fn lasting_rowid(table: &TableSchema) -> Option<String> {
     let is_rowid = |name: &String| {
         Engine::Sqlite.dialect().is_row_number(table, name)
@@ -27,7 +27,7 @@ pub fn lasting_rowid(table: &TableSchema) -> Option<String> {
     rowid_name(table).filter(|_| table.primary_key.iter().all(is_rowid))
 }
 
-/// Whether the column is none of the table's own, but its rowid.
+/// Returns whether `column` represents the implicit rowid rather than a declared column.
 pub fn is_hidden_rowid(column: &Column) -> bool {
     Engine::Sqlite.dialect().is_hidden(column)
 }

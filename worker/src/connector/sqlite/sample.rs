@@ -1,5 +1,6 @@
-//! Cuts for a table's buckets, found by probing its key: never a pass over the whole table for a
-//! rowid, steps along the key's index otherwise.
+//! Finds the key bounds that split a table into buckets, and estimates table sizes. Rowid bounds
+//! are found by point lookups without a table scan. Other keys are sampled by stepping through the
+//! primary key index.
 
 use std::collections::BinaryHeap;
 
@@ -12,7 +13,8 @@ use super::session::{Arguments, Session, args, bind, cell, quote};
 use super::virtuals::is_virtual;
 use crate::connector::Result;
 
-/// The cuts of `table` into about `buckets` buckets: by the `rowid` of that name, else by its key.
+/// Finds bounds that split `table` into about `buckets` buckets, by `rowid` if given and otherwise
+/// by primary key.
 pub async fn sample(
     mut session: Session,
     table: TableSchema,
@@ -30,7 +32,7 @@ async fn cuts(
     rowid: Option<String>,
     buckets: u32,
 ) -> Result<KeySample> {
-    // A module may know no order of its rows: each part would be a look at all of them.
+    // A virtual table may not support range scans, in which case every bucket would scan all rows.
     let wanted = if is_virtual(table) {
         0
     } else {
@@ -56,8 +58,9 @@ async fn cuts(
     Ok(key)
 }
 
-/// `INTEGER PRIMARY KEY DESC` looks like an alias of the rowid but has an index of its own. Plans take rowid ranges for
-/// ranges of such a column, so the table is split by the column itself.
+/// Returns whether the key is `INTEGER PRIMARY KEY DESC`, which looks like a rowid alias but has
+/// its own index. The plan would mistake rowid ranges for ranges of that column, so the table is
+/// split by the column itself.
 async fn has_false_alias(session: &mut Session, table: &TableSchema) -> Result<bool> {
     let dialect = Engine::Sqlite.dialect();
     if !table
@@ -71,7 +74,8 @@ async fn has_false_alias(session: &mut Session, table: &TableSchema) -> Result<b
     Ok(session.number(sql, args([&table.name])).await?.is_some())
 }
 
-/// Splits the widest interval of rowids that are there, again and again: gaps cost one probe each.
+/// Finds bounds by repeatedly bisecting the widest interval of existing rowids. Each gap costs one
+/// probe.
 async fn rowid_bounds(
     session: &mut Session,
     table: &str,
@@ -104,7 +108,7 @@ async fn rowid_bounds(
         bind(&mut at, middle);
         let before = session.number(&upto, at.clone()).await?;
         let after = session.number(&from, at).await?;
-        // The source may be written to meanwhile: then an end may be gone.
+        // Concurrent writes may have deleted an endpoint of the interval.
         let (Some(before), Some(after)) = (before, after) else {
             break;
         };
@@ -124,7 +128,7 @@ async fn rowid_bounds(
         .collect())
 }
 
-/// Every n-th key, walking the primary key's own tree.
+/// Returns every n-th key as a bound by stepping through the primary key index.
 async fn key_bounds(
     session: &mut Session,
     table: &TableSchema,
@@ -167,9 +171,9 @@ async fn key_bounds(
     Ok(bounds)
 }
 
-/// Rows and bytes of a table: exact for a small file, counted and probed for a larger one, else
-/// from a few probes. Nothing depends on
-/// them but sizes and progress.
+/// Estimates the rows and bytes of a table, for partition sizing and progress only. A small
+/// database is measured in full, a medium one is counted and sampled, and a large one is only
+/// sampled.
 pub async fn estimate(
     session: &mut Session,
     table: &TableSchema,
@@ -183,7 +187,8 @@ pub async fn estimate(
     if lengths.is_empty() {
         return Ok((0, 0));
     }
-    // A sum nests as deep as it is long, and SQLite goes down to 1000 levels: a sum of sums.
+    // Sum in groups, because each `+` adds a nesting level and SQLite limits expression depth to
+    // 1000.
     let sums = lengths
         .chunks(50)
         .map(|part| format!("({})", part.join(" + ")));
@@ -222,14 +227,15 @@ pub async fn estimate(
     Ok((rows, (average * rows as f64) as u64))
 }
 
-/// Tables of files up to this size are measured value by value,
+/// Largest database in which the size of every value is measured.
 const MEASURED_BYTES_MAX: u64 = 2 << 20;
-/// and counted up to this: a count reads an index or the table's pages, but no long value.
+/// Largest database in which rows are counted exactly. A count reads index or table pages, but not
+/// large values.
 const COUNTED_BYTES_MAX: u64 = 128 << 20;
-/// Rows a larger file's tables are measured by.
+/// Number of rows sampled to estimate the average row size in a larger database.
 const PROBED_ROWS: u64 = 500;
 
-/// The row count ANALYZE left.
+/// Returns the row count that `ANALYZE` stored in `sqlite_stat1`, if any.
 async fn analysed(session: &mut Session, table: &str) -> Result<Option<u64>> {
     let there = "SELECT count(*) FROM sqlite_master WHERE name = 'sqlite_stat1'";
     if session.number(there, args([])).await? != Some(1) {

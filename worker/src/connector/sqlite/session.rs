@@ -1,13 +1,12 @@
-//! One SQLite connection: how a file is opened, how names are quoted, how statements are run. The
-//! only place that vouches for SQL text. It knows nothing of jobs, epochs or types.
+//! An async wrapper around one SQLite connection, with identifier and literal quoting. It is
+//! independent of jobs, epochs and column types.
 //!
-//! SQLite works on threads of its own: each call takes the connection there and leaves it for the
-//! next one, which waits for it. So a call that is given up (a deadline, a dropped future) leaves a
-//! session that can go on.
+//! Each call moves the connection to a blocking thread, and the next call waits to get it back. The
+//! session therefore remains usable after a call times out or its future is dropped.
 //!
-//! A database file is never opened with `std::fs` here: closing such a descriptor would drop every
-//! POSIX lock this process holds on the file, those of a running transaction included (see `mark`
-//! for the one exception).
+//! Never open a database file with `std::fs`: closing that descriptor would release all POSIX locks
+//! that this process holds on the file, including those of a running transaction. Write detection
+//! is the only exception, and it keeps its descriptors open.
 
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
@@ -27,28 +26,29 @@ pub use super::row::{Arguments, Row, args, bind, cell};
 use super::waits::Refused;
 use crate::connector::{Error, Result, Role};
 
-/// How long SQLite itself waits for a lock inside one call. Short, so that a session whose unit was
-/// taken away notices soon; the loops around it have the deadlines.
+/// SQLite's busy timeout for one call. It is short so that a revoked work unit stops promptly; the
+/// surrounding retry loops enforce the overall deadlines.
 const BUSY_WAIT_MS: u64 = 200;
-/// Pause between two attempts at a lock.
+/// Delay between attempts to acquire a lock.
 const RETRY_PAUSE_MS: u64 = 25;
-/// Memory of one connection's page cache, KiB.
+/// Page cache size per connection, in KiB.
 const CACHE_KIB: u32 = 8 << 10;
-/// Statements that are kept compiled.
+/// Capacity of the prepared statement cache.
 const STATEMENTS_KEPT: usize = 16;
 
-/// What a session may do.
+/// The mode in which a database file is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
     Read,
     Write,
-    /// Write, and make the file if it isn't there.
+    /// Read and write, creating the file if it does not exist.
     Create,
 }
 
 impl Access {
     fn flags(self) -> OpenFlags {
-        // No URIs: a path is taken as it is. One thread at a time is what `Session` sees to.
+        // URI parsing is off, so paths are literal. No mutex is needed because `Session` uses one
+        // thread at a time.
         OpenFlags::SQLITE_OPEN_NO_MUTEX
             | match self {
                 Access::Read => OpenFlags::SQLITE_OPEN_READ_ONLY,
@@ -58,18 +58,18 @@ impl Access {
     }
 }
 
-/// `"name"`, safe in any place of a statement. Columns are always qualified: SQLite takes a lone
-/// `"x"` that is no column for a string.
+/// Quotes an identifier. Always qualify column names, because SQLite treats an unqualified `"x"`
+/// that matches no column as a string.
 pub fn quote(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
-/// A text as a literal.
+/// Quotes `text` as a SQL string literal.
 pub fn literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 
-/// Which file at which end, for an error.
+/// The database path and role (source or target) used to build errors.
 #[derive(Clone, Debug)]
 pub struct Place {
     role: Role,
@@ -91,27 +91,29 @@ impl Place {
     }
 }
 
-/// Where the connection is.
+/// The current owner of a session's connection.
 enum Held {
-    /// Never contended: whoever wants it owns the session.
+    /// The session holds the connection. The mutex is never contended, because access requires
+    /// exclusive use of the session.
     Here(Mutex<Connection>),
-    /// With a thread that brings it back.
+    /// A blocking task holds the connection and returns it when it finishes.
     Away(JoinHandle<Connection>),
-    /// A thread of it panicked.
+    /// The connection was lost because a blocking task panicked.
     Gone,
 }
 
-/// A connection and what is needed to name it in an error. Dropping it ends what it is doing.
+/// An async SQLite connection. Dropping it interrupts the running statement.
 pub struct Session {
     held: Held,
     interrupt: InterruptHandle,
     place: Place,
-    /// Rows of [`Self::stream`] that may wait.
+    /// Maximum number of rows that [`Self::stream`] buffers.
     row_buffer: usize,
 }
 
 impl Session {
-    /// `row_buffer` rows may wait between SQLite's thread and the caller of [`Self::stream`].
+    /// Opens the database, retrying while it is locked. `row_buffer` is the number of rows that
+    /// [`Self::stream`] may buffer.
     pub async fn open(path: &Path, role: Role, access: Access, row_buffer: usize) -> Result<Self> {
         let deadline = Instant::now() + Duration::from_millis(limits::CONNECT_DEADLINE_MS);
         let place = Place {
@@ -133,7 +135,7 @@ impl Session {
                         row_buffer,
                     });
                 }
-                // Somebody opens or closes a file in WAL mode, or recovers it.
+                // Another connection is opening, closing or recovering the WAL.
                 Ok(Ok(Err(error))) if is_busy(&error) && Instant::now() < deadline => {
                     refused.get_or_insert_with(|| Refused::of(path));
                     sleep(Duration::from_millis(RETRY_PAUSE_MS)).await;
@@ -145,7 +147,7 @@ impl Session {
         }
     }
 
-    /// The connection, once the last call has left it.
+    /// Takes the connection, waiting for the previous call to finish.
     async fn claim(&mut self) -> Result<Connection> {
         if let Held::Away(thread) = &mut self.held {
             self.held = match thread.await {
@@ -159,7 +161,8 @@ impl Session {
         }
     }
 
-    /// Runs `work` on a thread of SQLite's. It goes on when the caller goes away.
+    /// Runs `work` with the connection on a blocking thread. The work continues if the future is
+    /// dropped.
     pub async fn call<T: Send + 'static>(
         &mut self,
         work: impl FnOnce(&mut Connection) -> T + Send + 'static,
@@ -174,14 +177,14 @@ impl Session {
         let mut conn = self.claim().await?;
         let (tell, told) = oneshot::channel();
         self.held = Held::Away(tokio::task::spawn_blocking(move || {
-            // Nobody may wait for it any more.
+            // The caller may have stopped waiting.
             let _ = tell.send(work(&mut conn));
             conn
         }));
         Ok(told)
     }
 
-    /// No trigger of the file acts on what this session writes from here on.
+    /// Disables all triggers for this session.
     pub async fn switch_triggers_off(&mut self) -> Result<()> {
         let switch = DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER;
         let switched = self.call(move |conn| conn.set_db_config(switch, false));
@@ -197,14 +200,15 @@ impl Session {
         }
     }
 
-    /// Runs one statement, with as much time as it needs. Returns how many rows it changed.
+    /// Runs one statement without a timeout and returns the number of changed rows.
     pub async fn run(&mut self, sql: &str, args: Arguments) -> Result<u64> {
         let text = sql.to_owned();
         let ran = self.call(move |conn| execute(conn, &text, &args));
         ran.await?.map_err(|error| self.place.error(sql, &error))
     }
 
-    /// Runs one quick statement.
+    /// Runs one statement with the standard statement timeout and returns the number of changed
+    /// rows.
     pub async fn quick(&mut self, sql: &str, args: Arguments) -> Result<u64> {
         let deadline = Duration::from_millis(limits::STATEMENT_DEADLINE_MS);
         match timeout(deadline, self.run(sql, args)).await {
@@ -213,7 +217,8 @@ impl Session {
         }
     }
 
-    /// All rows of a statement that yields few.
+    /// Runs a query with the standard statement timeout and returns all rows. Intended for small
+    /// results.
     pub async fn rows(&mut self, sql: &str, args: Arguments) -> Result<Vec<Row>> {
         let text = sql.to_owned();
         let read = self.call(move |conn| {
@@ -231,7 +236,7 @@ impl Session {
         }
     }
 
-    /// Whether the file keeps text in UTF-16.
+    /// Returns whether the database's text encoding is UTF-16.
     pub async fn is_wide(&mut self) -> Result<bool> {
         let row = self.row("PRAGMA encoding", args([])).await?;
         let encoding: Option<String> = row.map(|row| cell(&row, 0)).transpose()?;
@@ -243,12 +248,13 @@ impl Session {
         self.place.late(&headline(sql))
     }
 
-    /// The first row, if any.
+    /// Runs a query and returns its first row, if any.
     pub async fn row(&mut self, sql: &str, args: Arguments) -> Result<Option<Row>> {
         Ok(self.rows(sql, args).await?.into_iter().next())
     }
 
-    /// The first cell of the first row; None = no row, or NULL.
+    /// Returns the first column of the first row as an integer, or `None` if there is no row or the
+    /// value is NULL.
     pub async fn number(&mut self, sql: &str, args: Arguments) -> Result<Option<i64>> {
         match self.row(sql, args).await? {
             Some(row) => cell(&row, 0),
@@ -256,7 +262,7 @@ impl Session {
         }
     }
 
-    /// The rows of one statement as they come. Stopping half way costs nothing.
+    /// Streams the rows of a query. Dropping the stream stops the query early.
     pub async fn stream(&mut self, sql: &str, args: Arguments) -> Result<RowStream> {
         let (sender, rows) = mpsc::channel(self.row_buffer.max(1));
         let text = sql.to_owned();
@@ -273,17 +279,18 @@ impl Session {
         })
     }
 
-    /// Opens a transaction that may write, waiting for its turn at most `wait_ms`.
+    /// Begins a write transaction, waiting up to `wait_ms` for the write lock.
     pub async fn begin_write(&mut self, wait_ms: u64) -> Result<()> {
         self.patiently("BEGIN IMMEDIATE", wait_ms).await
     }
 
-    /// Opens a transaction that reads; its snapshot is taken by the first statement.
+    /// Begins a read transaction. Its first statement establishes the snapshot.
     pub async fn begin_read(&mut self) -> Result<()> {
         self.quick("BEGIN", Arguments::default()).await.map(drop)
     }
 
-    /// Opens a transaction that reads and takes its snapshot now; a commit in progress may make it wait.
+    /// Begins a read transaction and establishes its snapshot immediately. May wait for a commit in
+    /// progress.
     pub async fn begin_snapshot(&mut self) -> Result<()> {
         self.begin_read().await?;
         self.patiently(
@@ -293,7 +300,8 @@ impl Session {
         .await
     }
 
-    /// Whether the file is in WAL mode: readers and writers don't wait for each other.
+    /// Returns whether the database is in WAL mode, in which readers and writers do not block each
+    /// other.
     pub async fn has_log(&mut self) -> Result<bool> {
         let row = self
             .row("PRAGMA journal_mode", Arguments::default())
@@ -302,13 +310,13 @@ impl Session {
         Ok(mode.is_some_and(|mode| mode.eq_ignore_ascii_case("wal")))
     }
 
-    /// Commits; readers of the file may make it wait.
+    /// Commits the transaction, waiting for readers if they block it.
     pub async fn commit(&mut self) -> Result<()> {
         self.patiently("COMMIT", limits::STATEMENT_DEADLINE_MS)
             .await
     }
 
-    /// Ends the transaction without a trace; Ok if SQLite has ended it already.
+    /// Rolls back the transaction. Also succeeds if SQLite has already rolled it back.
     pub async fn rollback(&mut self) -> Result<()> {
         match self.quick("ROLLBACK", Arguments::default()).await {
             Err(error) if error.server_message().contains("no transaction is active") => Ok(()),
@@ -316,7 +324,8 @@ impl Session {
         }
     }
 
-    /// Repeats a statement that only fails because somebody else holds a lock.
+    /// Runs a statement, retrying for up to `wait_ms` while another connection holds a conflicting
+    /// lock.
     async fn patiently(&mut self, sql: &'static str, wait_ms: u64) -> Result<()> {
         let deadline = Instant::now() + Duration::from_millis(wait_ms);
         let mut refused = None;
@@ -334,16 +343,16 @@ impl Session {
         }
     }
 
-    /// Closes and waits until SQLite has let go of the file.
+    /// Closes the connection and waits until SQLite has released the file.
     pub async fn close(mut self) {
         let closing = async {
             if let Ok(conn) = self.claim().await {
-                // What SQLite says to it changes nothing: the file is let go.
+                // The file is released regardless of the result.
                 let _ = tokio::task::spawn_blocking(move || drop(conn)).await;
             }
         };
         let deadline = Duration::from_millis(limits::STATEMENT_DEADLINE_MS);
-        // Nothing depends on it: a file that isn't closed in time is closed by its thread.
+        // After a timeout, the blocking thread still closes the file.
         let _ = timeout(deadline, closing).await;
     }
 
@@ -360,7 +369,7 @@ impl Drop for Session {
     }
 }
 
-/// See [`Session::stream`].
+/// The rows of a running query, returned by [`Session::stream`].
 pub struct RowStream {
     rows: mpsc::Receiver<Row>,
     ended: Option<oneshot::Receiver<rusqlite::Result<()>>>,
@@ -369,7 +378,7 @@ pub struct RowStream {
 }
 
 impl RowStream {
-    /// The next row; None = that was all.
+    /// Returns the next row, or `None` at the end of the result.
     pub async fn next(&mut self) -> Result<Option<Row>> {
         if let Some(row) = self.rows.recv().await {
             return Ok(Some(row));
@@ -390,8 +399,9 @@ fn connect(path: &Path, access: Access) -> rusqlite::Result<Connection> {
     let conn = Connection::open_with_flags(path, access.flags())?;
     conn.busy_timeout(Duration::from_millis(BUSY_WAIT_MS))?;
     conn.set_prepared_statement_cache_capacity(STATEMENTS_KEPT);
-    // A copy is exact whatever the constraints say; they are there again afterwards. FULL leaves the
-    // end of a rollback journal unsynced: a commit could be undone by a power loss that follows it.
+    // Disable foreign key and check constraints for this connection only, so that rows are copied
+    // as they are. Use `EXTRA` because `FULL` does not sync the removal of a rollback journal, so a
+    // power loss could undo a commit.
     conn.execute_batch(&format!(
         "PRAGMA foreign_keys = OFF; PRAGMA ignore_check_constraints = ON; \
          PRAGMA synchronous = EXTRA; PRAGMA cache_size = -{CACHE_KIB};"
@@ -399,7 +409,7 @@ fn connect(path: &Path, access: Access) -> rusqlite::Result<Connection> {
     Ok(conn)
 }
 
-/// Runs a statement to its end, whatever rows it yields. Returns how many rows it changed.
+/// Runs a statement to completion, discarding any result rows. Returns the number of changed rows.
 fn execute(conn: &Connection, sql: &str, args: &[Value]) -> rusqlite::Result<u64> {
     let mut statement = conn.prepare_cached(sql)?;
     let mut rows = statement.query(params_from_iter(args))?;
@@ -407,7 +417,7 @@ fn execute(conn: &Connection, sql: &str, args: &[Value]) -> rusqlite::Result<u64
     Ok(conn.changes())
 }
 
-/// The rows of a statement, until `each` says false.
+/// Runs a query and passes each row to the callback until it returns `false`.
 pub fn scan(
     conn: &Connection,
     sql: &str,
@@ -428,7 +438,7 @@ fn cut_short() -> Error {
     Error::permanent(Code::Internal, "the thread running a SQLite call panicked or was cancelled")
 }
 
-/// The beginning of a statement, for an error.
+/// Returns the first 80 characters of a statement on one line, for error messages.
 fn headline(sql: &str) -> String {
     let line: String = sql.chars().take(80).collect();
     line.replace('\n', " ")

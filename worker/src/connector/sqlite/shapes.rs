@@ -1,5 +1,5 @@
-//! What the canonical text of each type looks like, and whether a text keeps to its type's bounds.
-//! Nothing here knows SQLite.
+//! Validates the syntax and declared size limits of canonical text for each type. Does not access
+//! SQLite.
 
 use std::net::IpAddr;
 
@@ -7,10 +7,10 @@ use common::canonical;
 use common::json;
 use common::schema::CanonicalType;
 
-/// Digits of a second every engine keeps.
+/// Number of fractional second digits that every engine supports.
 const FRACTION_MAX: usize = 6;
 
-/// Whether a TEXT is a canonical text of the type, its bounds aside.
+/// Returns whether `text` is valid canonical text for the type, ignoring size limits.
 pub fn text_fits(canonical: &CanonicalType, text: &[u8]) -> bool {
     use CanonicalType as T;
     match canonical {
@@ -20,19 +20,20 @@ pub fn text_fits(canonical: &CanonicalType, text: &[u8]) -> bool {
         T::Bit { .. } => is_digits(text),
         T::Decimal { .. } => is_decimal(text),
         T::Numeric => is_decimal(text) || text == b"NaN" || is_infinity(text),
-        // The one double that SQLite can't hold as a REAL.
+        // NaN is the only float that SQLite cannot store as a REAL.
         T::Float32 | T::Float64 => text == b"NaN",
         T::Date => is_date(text),
         T::DateTime { .. } | T::Timestamp { .. } => is_datetime(text),
         T::Time { .. } => is_time(text, 6),
-        // However a framework spells it: two spellings of one are equal.
+        // Accept any common UUID notation, because different notations compare as equal.
         T::Uuid => canonical::uuid(text).is_some(),
         T::Inet => is_inet(text),
         T::Bool | T::Bytes { .. } | T::Year | T::Any => false,
     }
 }
 
-/// Whether a canonical text keeps to the bounds of its type; else what is too much.
+/// Checks a canonical cell against its type's length, precision or range. The error describes the
+/// violation.
 pub fn within(canonical: &CanonicalType, cell: &[u8]) -> Result<(), String> {
     use CanonicalType as T;
     let over = |what: String| Err(format!("contains {what}"));
@@ -104,7 +105,8 @@ fn int_fits(cell: &[u8], bits: u8, unsigned: bool) -> bool {
     }
 }
 
-/// How many digits count before and behind the point.
+/// Returns the numbers of digits before and after the decimal point, ignoring leading and trailing
+/// zeros.
 fn digits_of(decimal: &[u8]) -> (usize, usize) {
     let digits = decimal.strip_prefix(b"-").unwrap_or(decimal);
     let mut halves = digits.splitn(2, |byte| *byte == b'.');
@@ -115,7 +117,7 @@ fn digits_of(decimal: &[u8]) -> (usize, usize) {
     (whole.len() - leading, fraction.len() - trailing.count())
 }
 
-/// Whether two decimals are one number.
+/// Returns whether two decimal strings are numerically equal.
 pub fn same_number(a: &[u8], b: &[u8]) -> bool {
     let plain = |text: &[u8]| -> (bool, Vec<u8>, Vec<u8>) {
         let digits = text.strip_prefix(b"-").unwrap_or(text);
@@ -149,13 +151,14 @@ fn is_infinity(text: &[u8]) -> bool {
     text == b"Infinity" || text == b"-Infinity"
 }
 
-/// Dates that have no end, as PostgreSQL writes them.
+/// Returns whether `text` is PostgreSQL's `infinity` or `-infinity` date.
 fn is_endless(text: &[u8]) -> bool {
     text == b"infinity" || text == b"-infinity"
 }
 
-/// `YYYY-MM-DD`; PostgreSQL's years may have more digits, and ` BC` behind them. Whether there is
-/// such a day isn't asked: MySQL has dates like 2024-00-00.
+/// Returns whether `text` has the form `YYYY-MM-DD`, allowing PostgreSQL's longer years, ` BC`
+/// suffix and infinities. Calendar validity is not checked, because MySQL allows dates such as
+/// 2024-00-00.
 fn is_date(text: &[u8]) -> bool {
     is_endless(text) || is_day(text.strip_suffix(b" BC").unwrap_or(text))
 }
@@ -174,7 +177,7 @@ fn is_datetime(text: &[u8]) -> bool {
     }
     let text = text.strip_suffix(b" BC").unwrap_or(text);
     match text.iter().position(|byte| *byte == b' ') {
-        // 24:00:00 and a leap second would be made another time by a target.
+        // Reject 24:00:00 and leap seconds, which a target would normalize to a different time.
         Some(gap) => {
             is_day(&text[..gap])
                 && is_time(&text[gap + 1..], 2)
@@ -184,7 +187,7 @@ fn is_datetime(text: &[u8]) -> bool {
     }
 }
 
-/// `[-]HH:MM:SS[.f]` with at most `hours` digits of hours.
+/// Returns whether `text` has the form `[-]HH:MM:SS[.f]`, with at most `hours` hour digits.
 fn is_time(text: &[u8], hours: usize) -> bool {
     let text = without_fraction(text);
     let text = match hours {
@@ -225,7 +228,8 @@ fn shaped(text: &[u8], shape: &[u8]) -> bool {
         })
 }
 
-/// Cuts one to six digits of a second off; any other tail stays, and then doesn't fit.
+/// Removes a fractional second of one to six digits. Any other suffix is kept, so that validation
+/// fails.
 fn without_fraction(text: &[u8]) -> &[u8] {
     match text.iter().position(|byte| *byte == b'.') {
         Some(dot) if text.len() - dot - 1 <= FRACTION_MAX && is_digits(&text[dot + 1..]) => {
@@ -242,7 +246,7 @@ fn fraction_digits(text: &[u8]) -> usize {
     dot.map_or(0, |dot| text.len() - dot - 1)
 }
 
-/// A time without zeros at the end of its fraction.
+/// Removes trailing zeros from the fractional seconds of a time.
 pub fn strip_fraction(cell: &[u8]) -> &[u8] {
     let Some(dot) = cell.iter().position(|byte| *byte == b'.') else {
         return cell;

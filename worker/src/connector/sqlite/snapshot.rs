@@ -17,7 +17,8 @@ use crate::connector::snapshot::pool::{Loan, Pool};
 use crate::connector::snapshot::{Snapshot, SnapshotRequest, invalidated, lost};
 use crate::connector::{ReadRequest, Result, Role, SourceReader};
 
-/// See the module.
+/// A consistent view of a SQLite database: either open read transactions, or a change marker that
+/// must stay the same.
 pub enum FileSnapshot {
     Held(Arc<Pool<Session>>),
     WhileUnchanged {
@@ -53,7 +54,8 @@ async fn begin(path: &Path) -> Result<Session> {
 }
 
 impl FileSnapshot {
-    /// A session whose transaction sees the snapshot.
+    /// Returns a session whose transaction sees the snapshot. Fails if the snapshot is no longer
+    /// valid.
     async fn session(&self, request: &ReadRequest) -> Result<Loan<Session>> {
         let pool = match self {
             FileSnapshot::Held(pool) => Arc::clone(pool),
@@ -66,7 +68,7 @@ impl FileSnapshot {
             }
         };
         let mut session = pool.borrow().await?;
-        // SQLite ends a transaction by itself after some errors.
+        // SQLite rolls back a transaction automatically after some errors.
         if session.call(|conn| conn.is_autocommit()).await? {
             return Err(lost("its read transaction was rolled back"));
         }

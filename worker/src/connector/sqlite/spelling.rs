@@ -1,4 +1,5 @@
-//! SQLite's cells, which begin with their storage class, and what they are between engines.
+//! Implements [`Spelling`] for SQLite, converting between native cells, which start with a storage
+//! class tag, and canonical cells.
 
 use common::schema::{CanonicalType, Column, SchemaObject};
 

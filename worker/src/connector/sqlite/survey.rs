@@ -1,8 +1,10 @@
-//! What the columns of a source really hold, for a copy in canonical form. A declared type is a
-//! wish in SQLite: a date may be a text, a Julian day or seconds since 1970, and a VARCHAR(3) may
-//! hold a book. So the values are looked at, all of a small table and some of a large one, and the
-//! canonical type is the declared one where they are of it, else one that holds them as they are.
-//! What that look has missed is found by the reader, which stops; nothing is guessed.
+//! Infers canonical column types from the stored values.
+//!
+//! SQLite does not enforce declared types: a date may be text, a Julian day or Unix seconds, and a
+//! `VARCHAR(3)` may have any length. Small tables are scanned and large ones sampled. A column
+//! keeps its declared type if the values match, and otherwise gets a type that holds them unchanged
+//! where possible. If the sample misses a mismatched value, the reader reports an error instead of
+//! guessing.
 
 use common::schema::{CanonicalType, TableSchema};
 
@@ -14,17 +16,18 @@ use super::shapes::within;
 use super::types::{Affinity, canonical_type};
 use crate::connector::Result;
 
-/// Tables of up to this many rows are looked at whole.
+/// Largest row count for which a table is scanned instead of sampled.
 const ROWS_WHOLE: u64 = 20_000;
-/// Of a larger one: this many rows at either end of the key,
+/// Number of rows sampled at each end of a large table's key range.
 const ROWS_AT_AN_END: u64 = 2_000;
-/// and this many at each of some places in between.
+/// Number of rows sampled at each interior point of a large table's rowid range.
 const ROWS_AT_A_PLACE: u64 = 50;
 const PLACES: u32 = 32;
-/// Bytes of one scan, so that a table of large values isn't read for its types alone.
+/// Maximum bytes read per sampling query, which limits the cost for tables with large values.
 const BYTES_MAX: usize = 8 << 20;
 
-/// Sets the canonical types of `table`'s columns by their values. Returns what there is to say.
+/// Sets the canonical type of each column of `table` from sampled values. Returns notes for the
+/// user.
 pub async fn survey(session: &mut Session, table: &mut TableSchema) -> Result<Vec<String>> {
     let mut found = columns(table);
     for scan in scans(session, table).await? {
@@ -33,7 +36,8 @@ pub async fn survey(session: &mut Session, table: &mut TableSchema) -> Result<Ve
     Ok(decide(table, found))
 }
 
-/// The same by rows that are at hand: `show` hands them on. Their cells are those of the table's columns.
+/// Infers column types from the rows that `show` passes to its callback. Each row must have one
+/// value per table column. Returns notes for the user.
 pub fn judge(
     table: &mut TableSchema,
     show: impl FnOnce(&mut dyn FnMut(&dyn Columns)),
@@ -64,7 +68,7 @@ fn decide(table: &mut TableSchema, found: Vec<ColumnValues>) -> Vec<String> {
     notes
 }
 
-/// The statements that show enough of a table.
+/// Returns the queries that sample the rows of `table`.
 async fn scans(session: &mut Session, table: &TableSchema) -> Result<Vec<String>> {
     let columns: Vec<String> = table
         .columns
@@ -87,7 +91,7 @@ async fn scans(session: &mut Session, table: &TableSchema) -> Result<Vec<String>
                 .collect();
             format!("{all} ORDER BY {} LIMIT {ROWS_AT_AN_END}", key.join(", "))
         };
-        // In the order of the key as it is stored, where that can be read both ways.
+        // Without a rowid, sample only the two ends of the primary key order.
         return Ok(vec![
             format!("{all} LIMIT {ROWS_AT_AN_END}"),
             order(" DESC"),
@@ -130,7 +134,7 @@ fn add(row: &dyn Columns, found: &mut [ColumnValues]) -> usize {
     let mut scratch = Vec::new();
     let mut bytes = 0;
     for (index, found) in found.iter_mut().enumerate() {
-        // What can't be read at all is the reader's to name.
+        // Skip unreadable values. The reader reports them later.
         if let Ok(stored) = row.stored(index) {
             bytes += found.add(stored, &mut scratch);
         }
@@ -138,7 +142,7 @@ fn add(row: &dyn Columns, found: &mut [ColumnValues]) -> usize {
     bytes
 }
 
-/// The values of one column.
+/// Statistics on the sampled non-NULL values of one column.
 #[derive(Debug)]
 struct ColumnValues {
     declared: CanonicalType,
@@ -148,12 +152,12 @@ struct ColumnValues {
     reals: u64,
     texts: u64,
     blobs: u64,
-    /// Of the declared type, and of these within its bounds.
+    /// Number of values that match the declared type, ignoring its size limits.
     fitting: u64,
     within: u64,
-    /// An integer that no double holds.
+    /// Whether any integer is too large for a double to represent exactly.
     wide: bool,
-    /// An integer of more than 8 bits.
+    /// Whether any integer is outside the signed 8-bit range.
     long: bool,
 }
 
@@ -174,7 +178,7 @@ impl ColumnValues {
         }
     }
 
-    /// Returns the value's size.
+    /// Adds a value to the statistics and returns its size in bytes.
     fn add(&mut self, stored: Stored<'_>, scratch: &mut Vec<u8>) -> usize {
         let size = match stored {
             Stored::Null => return 0,
@@ -206,7 +210,7 @@ impl ColumnValues {
         size
     }
 
-    /// The type to read the column as, and why if it isn't the declared one.
+    /// Returns the inferred type, with a note if the values do not match the declared type.
     fn decide(self) -> (CanonicalType, Option<String>) {
         let text = CanonicalType::Text { max_chars: None };
         if self.values == 0 {
@@ -256,7 +260,7 @@ impl ColumnValues {
         (canonical, said)
     }
 
-    /// The type that holds the values unchanged, or the most of them.
+    /// Returns the type that stores all sampled values unchanged, or else most of them.
     fn as_it_is(&self) -> CanonicalType {
         let numbers = self.ints + self.reals;
         let text = CanonicalType::Text { max_chars: None };
@@ -266,7 +270,8 @@ impl ColumnValues {
         match (self.ints, self.reals) {
             (0, 0) if self.texts == 0 => CanonicalType::Bytes { max_len: None },
             (_, 0) if self.ints > 0 => CanonicalType::Int {
-                // MySQL's TINYINT(1), which is more than a truth value.
+                // Like MySQL's `TINYINT(1)`, a boolean column may hold small integers other than 0
+                // and 1.
                 bits: match self.declared {
                     CanonicalType::Bool if !self.long => 8,
                     _ => 64,
@@ -292,7 +297,8 @@ impl ColumnValues {
     }
 }
 
-/// Types whose values are of one kind by SQLite's own rules: others are strays, not another use.
+/// Returns whether SQLite has a natural representation for the type. Mismatched values in such a
+/// column are anomalies, not an alternative encoding as with dates.
 fn is_firm(declared: &CanonicalType) -> bool {
     use CanonicalType as T;
     matches!(
@@ -307,7 +313,7 @@ fn is_firm(declared: &CanonicalType) -> bool {
     )
 }
 
-/// The type without the bounds that SQLite doesn't keep.
+/// Widens a type by removing the size limits that SQLite does not enforce.
 fn unbounded(declared: &CanonicalType) -> CanonicalType {
     use CanonicalType as T;
     match declared {

@@ -1,5 +1,6 @@
-//! Triggers of tables that rows are written to: they don't act on what is written here. Those by
-//! which a job follows this very file must, and SQLite has one switch for all.
+//! Prevents application triggers on target tables from firing on Sterna's writes. The CDC triggers
+//! of a job that reads this database must still fire, and SQLite can only disable all triggers at
+//! once.
 
 use common::code::Code;
 
@@ -7,11 +8,11 @@ use super::session::{Session, args, cell, quote};
 use crate::connector::guard::GUARDS;
 use crate::connector::{Error, Result};
 
-/// Begins the names of the triggers by which files are followed.
+/// Name prefix of Sterna's CDC triggers.
 const OURS: &str = "sterna_";
 
-/// Switches the tables' triggers off for the session, or refuses to write where that can't be. Where they
-/// stay on, guards are passed by [`super::gate::pass`].
+/// Disables triggers for the session unless `tables` have CDC triggers. Fails if they have both CDC
+/// and application triggers. If triggers stay enabled, [`pass`] bypasses the write block.
 pub async fn quiet(session: &mut Session, tables: &[&str]) -> Result<()> {
     let sql = "SELECT name, tbl_name FROM sqlite_master WHERE type = 'trigger' ORDER BY rowid";
     let (mut followed, mut guarded) = (false, false);

@@ -1,19 +1,20 @@
-//! Declared types: what SQLite does with them (their affinity) and what they are between engines.
-//! It knows no values; those are in `cells`.
+//! Maps declared SQLite column types to type affinities and canonical types.
 
 use common::schema::CanonicalType;
 
-/// Decimals with more digits than this aren't taken at their word: no engine declares such.
+/// Largest decimal precision that any engine supports. A larger declared precision is treated as
+/// unconstrained.
 const PRECISION_MAX: u32 = 1_000;
 
-/// What SQLite makes of a value on its way into a column, <https://www.sqlite.org/datatype3.html>.
+/// A column's type affinity, which determines how SQLite converts values stored in it. See
+/// <https://www.sqlite.org/datatype3.html>.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Affinity {
     Integer,
     Real,
     Numeric,
     Text,
-    /// Values stay what they are.
+    /// Values are stored without conversion (BLOB affinity).
     None,
 }
 
@@ -25,7 +26,8 @@ impl Affinity {
             Affinity::Integer
         } else if has(&["CHAR", "CLOB", "TEXT"]) {
             Affinity::Text
-        // ANY is a type of STRICT tables; elsewhere it would be numeric, which claims more.
+        // `ANY` has no affinity in a `STRICT` table. Elsewhere it is numeric, but assuming no
+        // conversion is the safer choice.
         } else if upper.trim().is_empty() || has(&["BLOB"]) || upper.trim() == "ANY" {
             Affinity::None
         } else if has(&["REAL", "FLOA", "DOUB"]) {
@@ -35,14 +37,15 @@ impl Affinity {
         }
     }
 
-    /// Text that looks like a number becomes one, so a number and its text can't both be there.
+    /// Returns whether SQLite converts numeric text to a number, so that the column cannot hold
+    /// both `1` and `'1'`.
     pub fn is_numeric(self) -> bool {
         matches!(self, Affinity::Integer | Affinity::Real | Affinity::Numeric)
     }
 }
 
-/// The canonical type of a declared one. SQLite lets a column hold anything, so this says what the
-/// column is meant to hold; `survey` looks at what it does hold.
+/// Returns the canonical type that a declared type suggests. SQLite does not enforce it, so type
+/// inference also examines the stored values.
 pub fn canonical_type(declared: &str) -> CanonicalType {
     let (name, params, unsigned) = split(declared);
     let first = params.first().copied();
@@ -92,7 +95,8 @@ pub fn canonical_type(declared: &str) -> CanonicalType {
     }
 }
 
-/// `decimal ( 10, 2 ) unsigned` as (`DECIMAL`, [10, 2], true).
+/// Parses a declared type into name, parameters and unsigned flag: `decimal ( 10, 2 ) unsigned`
+/// gives `("DECIMAL", [10, 2], true)`.
 fn split(declared: &str) -> (String, Vec<u32>, bool) {
     let upper = declared.to_ascii_uppercase();
     let (head, rest) = match upper.split_once('(') {

@@ -1,7 +1,9 @@
-//! Virtual tables. One that keeps rows of its own (full texts, places) is a table like any other: its
-//! rows are read, written and compared through its module. An index over another table's rows is made
-//! anew from them; what only computes is its statement. The tables in which a module keeps what it has
-//! come with it.
+//! Classifies virtual tables for migration.
+//!
+//! A virtual table that stores rows (full-text search, R-tree) is read, written and verified
+//! through its module like an ordinary table. An external-content index is rebuilt from its content
+//! table. A table that only computes its rows needs just its `CREATE` statement. The module creates
+//! its own shadow tables.
 
 use std::collections::BTreeSet;
 
@@ -11,32 +13,33 @@ use super::clauses::undo;
 use super::session::{Session, args, cell, quote};
 use crate::connector::Result;
 
-/// The kind of such an object.
+/// The schema object kind of a virtual table.
 pub const KIND: &str = "virtual table";
-/// As SQLite keeps each of these statements.
+/// The normalized prefix of a virtual table's statement in the catalog.
 const CREATE: &str = "CREATE VIRTUAL TABLE ";
-/// Modules whose tables hold rows, unless an option says otherwise.
+/// Modules whose tables store rows, unless an option such as `content=` changes that.
 pub const KEEPERS: [&str; 5] = ["fts3", "fts4", "fts5", "rtree", "rtree_i32"];
 
-/// What a virtual table is to a copy.
+/// The kind of data in a virtual table, which determines how it is migrated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Holds {
     Rows,
-    /// An index over the rows of the table of this name.
+    /// An external-content index over the named table.
     IndexOf(String),
-    /// More than its columns show: an index without its texts, languages.
+    /// Data that the visible columns do not expose: a contentless index or language IDs.
     Hidden,
-    /// What its module computes.
+    /// No stored data; the module computes the rows.
     Nothing,
 }
 
-/// Whether the table's rows are its module's.
+/// Returns whether `table` is a virtual table.
 pub fn is_virtual(table: &TableSchema) -> bool {
     let create = table.native_ddl.as_deref();
     create.is_some_and(|create| create.starts_with(CREATE))
 }
 
-/// Whether a virtual table's statement makes one that is copied as a table.
+/// Returns whether the virtual table defined by `create` stores rows and is therefore copied as a
+/// table.
 pub fn has_rows(create: &str) -> bool {
     module_of(create).is_some_and(|(module, options)| holds(&module, options) == Holds::Rows)
 }
@@ -53,7 +56,7 @@ fn holds(module: &str, options: &str) -> Holds {
     }
 }
 
-/// The module, in lower case, and what stands between its parentheses.
+/// Parses `CREATE VIRTUAL TABLE` into the lowercase module name and its argument text.
 fn module_of(create: &str) -> Option<(String, &str)> {
     let after = after_name(create.strip_prefix(CREATE)?.trim_start())?.trim_start();
     let using = after
@@ -70,13 +73,13 @@ fn module_of(create: &str) -> Option<(String, &str)> {
     ))
 }
 
-/// What follows the name that `text` begins with.
+/// Returns the rest of `text` after its leading identifier, which may be quoted.
 fn after_name(text: &str) -> Option<&str> {
     let name = Engine::Sqlite.syntax().first_token(text)?;
     name.is_closed.then(|| &text[name.end()..])
 }
 
-/// The value of `name = value` among a module's arguments.
+/// Returns the value of the module argument `name = value`, if present.
 fn option(options: &str, name: &str) -> Option<String> {
     options.split(',').find_map(|argument| {
         let (key, value) = argument.split_once('=')?;
@@ -87,8 +90,8 @@ fn option(options: &str, name: &str) -> Option<String> {
     })
 }
 
-/// Those that are made by a statement, and what isn't carried, a line each. `chosen` are the tables the
-/// job copies.
+/// Returns the virtual tables that are recreated from their statements, and a note for each one
+/// that is not migrated. `chosen` lists the tables that the job copies.
 pub async fn objects(
     session: &mut Session,
     chosen: &[&str],

@@ -1,25 +1,28 @@
-//! Whom sessions of ours wait for. SQLite says only that a file is locked; Linux lists by whom.
+//! Identifies the processes whose file locks block Sterna. SQLite reports only that a database is
+//! locked, so the holders are read from Linux's `/proc/locks`.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// As many are named as anybody reads.
+/// Maximum number of blocking processes listed in a message.
 const NAMED_MAX: usize = 3;
-/// SQLite locks bytes of a file from here on, <https://www.sqlite.org/fileformat.html#the_lock_byte_page>.
+/// Offset of the bytes that SQLite locks in a database file. See
+/// <https://www.sqlite.org/fileformat.html#the_lock_byte_page>.
 const LOCK_BYTES: u64 = 1 << 30;
-/// With a log, a writer locks this byte of the file `-shm`, <https://www.sqlite.org/walformat.html#locks>.
+/// Offset of the byte in the `-shm` file that a writer locks in WAL mode. See
+/// <https://www.sqlite.org/walformat.html#locks>.
 const LOG_WRITER: u64 = 120;
 
-/// A file for each session that was refused a lock and asks for it again.
+/// The database path of each session that is currently waiting for a lock.
 static REFUSED: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 
 fn refused() -> MutexGuard<'static, Vec<PathBuf>> {
     REFUSED.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A session waits for a lock of the file, until this is dropped.
+/// Marks a session as waiting for a database lock until this guard is dropped.
 pub struct Refused(PathBuf);
 
 impl Refused {
@@ -38,7 +41,8 @@ impl Drop for Refused {
     }
 }
 
-/// See [`crate::connector::Connector::waits_for`]. Programs like ours aren't named: a job's own writers take turns.
+/// Describes the processes that block a session waiting on `path`, if any. Sterna processes are
+/// omitted, because a job's writers normally wait for each other.
 pub async fn waits_for(path: &Path) -> Option<String> {
     if !refused().iter().any(|one| one == path) {
         return None;
@@ -46,7 +50,8 @@ pub async fn waits_for(path: &Path) -> Option<String> {
     let file = path.display();
     let holders = holders(path).await.unwrap_or_default();
     if holders.is_empty() {
-        // Of another system, or of another container.
+        // The lock holder is not visible, for example because it runs on another system or in
+        // another container.
         return Some(format!("an unidentified process that has locked {file}"));
     }
     let (ours, mut named) = (program(std::process::id()).await, Vec::new());
@@ -64,9 +69,10 @@ async fn program(pid: u32) -> String {
     name.map_or_else(|_| "unknown".to_owned(), |name| name.trim().to_owned())
 }
 
-/// The processes that keep a writer waiting: with a log another writer, else readers too.
+/// Returns the IDs of the processes that block a writer: other writers in WAL mode, and otherwise
+/// readers as well.
 async fn holders(path: &Path) -> Option<BTreeSet<u32>> {
-    // The log lies beside the file itself, not beside a link to it.
+    // The WAL files are next to the real file, not next to a symbolic link to it.
     let path = tokio::fs::canonicalize(path).await.ok()?;
     let inode = tokio::fs::metadata(&path).await.ok()?.ino();
     let mut shared = path.into_os_string();
@@ -81,7 +87,8 @@ async fn holders(path: &Path) -> Option<BTreeSet<u32>> {
     Some(locks.map(|lock| lock.pid).collect())
 }
 
-/// A lock that is held. Its device isn't asked: overlayfs and Btrfs tell another one than `stat`.
+/// A granted POSIX file lock. The device is ignored because overlayfs and Btrfs report a different
+/// one in `/proc/locks` than in `stat`.
 struct Lock {
     writes: bool,
     pid: u32,
@@ -90,7 +97,8 @@ struct Lock {
 }
 
 impl Lock {
-    /// Of a line like `3: POSIX  ADVISORY  WRITE 2019 fe:00:10117130 120 120`.
+    /// Parses a line of `/proc/locks`, such as `3: POSIX  ADVISORY  WRITE 2019 fe:00:10117130 120
+    /// 120`.
     fn read(line: &str) -> Option<Lock> {
         let words: Vec<&str> = line.split_whitespace().collect();
         let [_, "POSIX", _, kind, pid, file, from, _] = words[..] else {

@@ -1,6 +1,7 @@
-//! One partition's transaction in an SQLite file: `BEGIN IMMEDIATE`, rows by multi-row INSERT,
-//! fence and ledger, held open until the decision, COMMIT. SQLite can't prepare: a transaction
-//! whose process died is gone, and the partition is copied again under the next epoch.
+//! Writes one partition to SQLite in a single transaction: `BEGIN IMMEDIATE`, multi-row inserts,
+//! the fence and ledger updates, and `COMMIT` after the coordinator's decision. SQLite has no
+//! prepared transactions, so a process crash rolls the transaction back and the partition is copied
+//! again under the next epoch.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -23,27 +24,28 @@ use super::session::{Access, Session};
 use crate::connector::{Error, Recovered, Result, Role, TargetWriter};
 use crate::faults;
 
-/// How far the transaction is.
+/// The state of a partition's transaction in the two-phase commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// This writer has opened nothing.
+    /// No transaction is open.
     Idle,
     Loading,
     Prepared,
-    /// COMMIT was answered, or the ledger says so.
+    /// `COMMIT` succeeded, or the ledger shows that it did.
     Committed,
-    /// An error came; only `rollback` may follow.
+    /// An operation failed. Only `rollback` is allowed.
     Poisoned,
 }
 
-/// See [`TargetWriter`]. Dropping it closes its connection, and with that ends the transaction.
+/// The [`TargetWriter`] for SQLite. Dropping it closes the connection and rolls back the open
+/// transaction.
 pub struct Writer {
     path: PathBuf,
     txn: TxnId,
     unit: String,
     insert: Insert,
     table: String,
-    /// How a row is refused for each of the table's UNIQUE clauses.
+    /// The error text that SQLite reports for a violation of each `UNIQUE` constraint of the table.
     duplicates: Vec<String>,
     session: Option<Session>,
     stage: Stage,
@@ -91,12 +93,13 @@ impl Writer {
         Session::open(&self.path, Role::Target, Access::Write, 2).await
     }
 
-    /// Raises the fence for good, then opens T: should T be rolled back, older epochs stay out.
+    /// Commits the raised fence and then opens the partition's transaction, so that older epochs
+    /// stay fenced even if it rolls back.
     async fn try_begin(&self, session: &mut Session) -> Result<Recovered> {
         let deadline = Instant::now() + Duration::from_millis(limits::BEGIN_DEADLINE_MS);
         for last in [false, true] {
-            // The only transaction an older epoch can have is one that is held open by a process
-            // that is still alive; its write lock is what is waited for here.
+            // An older epoch can only have a transaction that a live process holds open. Wait for
+            // its write lock.
             let wait = deadline.saturating_duration_since(Instant::now());
             session.begin_write(wait.as_millis() as u64).await?;
             self.check_job(session).await?;
@@ -115,7 +118,7 @@ impl Writer {
         Ok(Recovered::Absent)
     }
 
-    /// A worker that comes after the job's end must not begin anew.
+    /// Fails if the job has ended on this target, so that a stale worker cannot write.
     async fn check_job(&self, session: &mut Session) -> Result<()> {
         if fence::exists(session).await? && fence::knows(session, &self.txn.job).await? {
             return Ok(());
@@ -152,7 +155,7 @@ impl Writer {
         faults::point(Fault::TargetAfterBooks).await
     }
 
-    /// What the file itself says: whether T's ledger row is there.
+    /// Returns whether the ledger shows this transaction as committed, using a new connection.
     async fn look(&self) -> Result<bool> {
         let mut session = self.open().await?;
         let found = match fence::exists(&mut session).await {
@@ -183,7 +186,7 @@ impl TargetWriter for Writer {
                 self.stage = Stage::Loading;
             }
             _ => {
-                // Closing rolls back; an error of ROLLBACK itself would say nothing new.
+                // Ignore a failure here, because closing the connection also rolls back.
                 let _ = session.rollback().await;
                 session.close().await;
             }
@@ -223,7 +226,8 @@ impl TargetWriter for Writer {
                 let committed = session.commit().await;
                 let answer = faults::point(Fault::TargetInDoubt).await;
                 if let Err(error) = committed.and(answer) {
-                    // Whether it came through is asked of the file, once nobody can still do it.
+                    // The outcome is unknown. Close the connection so that it can no longer commit,
+                    // then check the ledger.
                     self.rollback().await?;
                     self.stage = Stage::Idle;
                     if !self.look().await? {
@@ -251,7 +255,7 @@ impl TargetWriter for Writer {
 
     async fn rollback(&mut self) -> Result<()> {
         if let Some(mut session) = self.session.take() {
-            // Closing does it as well, so the answer doesn't matter.
+            // Ignore a failure here, because closing the connection also rolls back.
             let _ = session.rollback().await;
             session.close().await;
         }

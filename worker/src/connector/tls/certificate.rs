@@ -1,4 +1,4 @@
-//! The certificate by which a server knows its client, and what can be wrong with it.
+//! Loads and validates a TLS client certificate and its private key.
 
 use std::path::{Path, PathBuf};
 
@@ -9,7 +9,8 @@ use tokio_rustls::rustls::sign::CertifiedKey;
 
 use super::x509::Certificate;
 
-/// Files in PEM. They are read for each connection: a job may last longer than a certificate.
+/// The PEM files of a client certificate and its key. They are read for each connection, because a
+/// job may outlive a certificate.
 #[derive(Clone, Debug)]
 pub struct ClientCertificate {
     pub certificate: PathBuf,
@@ -17,8 +18,9 @@ pub struct ClientCertificate {
 }
 
 impl ClientCertificate {
-    /// Of the files that a URL names, of which one may hold both; None = it names none. An error says why they are of
-    /// no use, which no driver would.
+    /// Validates the certificate and key files given in a URL; one file may contain both. Returns
+    /// `None` if neither is given. Unlike a driver's error, the error explains why a file is
+    /// unusable.
     pub fn of(
         certificate: Option<PathBuf>,
         key: Option<PathBuf>,
@@ -32,7 +34,7 @@ impl ClientCertificate {
         Ok(Some(own))
     }
 
-    /// What the files hold by now.
+    /// Reads the current contents of the files and checks that the key matches the certificate.
     pub fn read(&self) -> Result<CertifiedKey, String> {
         let (certificate, key) = (self.certificate.display(), self.key.display());
         let chain = CertificateDer::pem_file_iter(&self.certificate).and_then(Iterator::collect);

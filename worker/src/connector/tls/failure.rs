@@ -10,12 +10,12 @@ use tokio_rustls::rustls::{AlertDescription as Alert, CertificateError, Error as
 
 use crate::connector::Error;
 
-/// A permanent failure to establish TLS as requested.
+/// Returns a permanent error for a failure to establish TLS as requested.
 pub fn failed(what: impl Into<String>, fix: &str) -> io::Error {
     io::Error::other(Error::refused(Failure::new(Code::TlsFailed, what).fix(fix)))
 }
 
-/// TLS is required, but the server does not support it.
+/// Returns the error for a server that does not support TLS although it is required.
 pub fn not_offered() -> io::Error {
     failed(
         "TLS is required, but the server does not offer it",
@@ -66,7 +66,8 @@ fn invalid_certificate(cause: &CertificateError, host: &str) -> io::Error {
     }
 }
 
-/// The failure that `error` stands for at `endpoint`, or None if it is an ordinary network error.
+/// Extracts the classified TLS failure from `error` and adds `endpoint` to its message. Returns
+/// `None` for an ordinary network error.
 pub fn refusal(error: &io::Error, endpoint: &str) -> Option<Error> {
     let inner = error.get_ref()?;
     if let Some(mut classified) = inner.downcast_ref::<Error>().cloned() {

@@ -23,7 +23,7 @@ use super::x509::Certificate;
 
 const MAX_INTERMEDIATES: u32 = 6;
 
-/// The verifier of one connection.
+/// The server certificate verifier of one connection.
 #[derive(Debug)]
 pub struct Verifier {
     pub verify: Verify,
@@ -70,7 +70,8 @@ impl Verifier {
         Err(CertificateError::UnknownIssuer)
     }
 
-    /// `depth` counts the intermediates between `ca` and the server's certificate.
+    /// Returns whether `ca` signed `child` and was allowed to. `depth` counts the intermediates
+    /// between `ca` and the server's certificate.
     fn has_issued(&self, ca: &Certificate<'_>, child: &Certificate<'_>, depth: u32) -> bool {
         ca.subject == child.issuer
             && !ca.forbids_certificate_signing
@@ -194,8 +195,8 @@ fn has_signed(
             .is_ok()
 }
 
-/// As in libpq, the common name counts only without an alternative name of the host's type, and an IP address may be
-/// listed as a DNS name.
+/// Returns whether the certificate matches the host by libpq's rules: the common name counts only
+/// without an alternative name of the host's type, and an IP address may be listed as a DNS name.
 fn has_legacy_name(leaf: &Certificate<'_>, server_name: &ServerName<'_>) -> bool {
     let host = server_name.to_str();
     let (has_alternatives, wildcard) = match server_name {

@@ -42,7 +42,7 @@ pub struct Certificate<'a> {
     pub key_algorithm: &'a [u8],
     pub key: &'a [u8],
     pub is_ca: bool,
-    /// How many intermediate CAs may follow this one.
+    /// Maximum number of intermediate CAs below this certificate.
     pub max_path_length: Option<u32>,
     pub forbids_certificate_signing: bool,
     pub forbids_server_auth: bool,
@@ -53,7 +53,7 @@ pub struct Certificate<'a> {
 }
 
 impl<'a> Certificate<'a> {
-    /// Returns None if `der` is malformed.
+    /// Parses a DER certificate. Returns `None` if it is malformed.
     pub fn parse(der: &'a [u8]) -> Option<Certificate<'a>> {
         let [signed_data, algorithm, signature] = children(der)?[..] else {
             return None;
@@ -157,12 +157,12 @@ pub fn channel_binding_hash(der: &[u8]) -> Option<Vec<u8>> {
     })
 }
 
-/// An element without its tag and length.
+/// Returns the content of a DER element, without its tag and length.
 fn content(element: &[u8]) -> Option<&[u8]> {
     AnyRef::from_der(element).ok().map(AnyRef::value)
 }
 
-/// The elements of a sequence or set, each with its tag and length.
+/// Returns the elements of a DER sequence or set, each with its tag and length.
 fn children(element: &[u8]) -> Option<Vec<&[u8]>> {
     let mut reader = SliceReader::new(content(element)?).ok()?;
     let mut children = Vec::new();

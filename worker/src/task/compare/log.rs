@@ -1,6 +1,8 @@
-//! What the source's log has beyond the position that a target stands for. It is read once for all tables
-//! and parts that differ, each time from where it was read to before, and no further than somebody asks;
-//! what is kept of it are the keys of the rows that were written to, as hashes.
+//! Finds the source rows that were modified after the target's position, so that verification can
+//! classify their differences as in flight.
+//!
+//! The change log is read once for all tables, incrementally and only as far as needed. Only hashes
+//! of the modified rows' keys are kept.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -26,54 +28,58 @@ use crate::task::follow::images::Table;
 use crate::task::follow::unlogged_cascades;
 use crate::unit::TaskContext;
 
-/// A source may have one reader of a job's log at a time.
+/// The process-wide cache of scanned changes. Its lock also serializes scans, because a source may
+/// allow only one reader of a job's change log.
 static LOG: Mutex<Option<Beyond>> = Mutex::const_new(None);
 
-/// What the target stands for.
+/// The log position and table definitions that the target reflects.
 pub struct Stand<'a> {
     pub at: Secured,
-    /// By their numbers.
+    /// The table plans, indexed by table number.
     pub tables: Cow<'a, [TablePlan]>,
-    /// What the source has no more, see [`StreamRequest::since`].
+    /// Suspended or dropped tables, whose changes are skipped. See [`StreamRequest::since`].
     pub gone: BTreeMap<TableNo, LogOrder>,
 }
 
-/// See the module.
+/// The state of an incremental scan of the change log after the target's position.
 struct Beyond {
     job: JobUid,
     at: Secured,
     gone: BTreeMap<TableNo, LogOrder>,
-    /// Everything up to here is in `touched`.
+    /// The position up to which all modified keys are cached.
     read: Position,
     touched: BTreeMap<TableNo, Result<Touched>>,
-    /// Tables whose changes can't be read any more, and those that are none of the job's.
+    /// Tables whose changes are skipped because they are suspended or can no longer be decoded.
     passed: BTreeMap<TableNo, LogOrder>,
     strangers: BTreeSet<String>,
-    /// The statement from which on a table's changes can't be read, and why.
+    /// For each table that can no longer be decoded, the responsible DDL statement and the reason.
     unread: BTreeMap<TableNo, String>,
-    /// Foreign keys whose work the log doesn't tell, and the tables that they may have changed, in whichever rows.
+    /// Foreign keys whose cascading actions are not logged. They may have changed any row of the
+    /// tables in `cascaded`.
     cascades: Cascades,
     cascaded: BTreeSet<TableNo>,
 }
 
-/// Rows of a table that were written to.
+/// The key hashes of the modified rows of one table.
 struct Touched {
     table: Table,
     folder: Folder,
     keys: HashSet<u128>,
-    /// All that was there is gone.
+    /// Whether the table was truncated.
     emptied: bool,
 }
 
-/// Whose rows are asked for.
+/// The differing rows of one table to look for in the change log.
 struct Question {
     no: TableNo,
-    /// Keys that weren't found yet.
+    /// Hashes of the keys that have not been found in the change log yet.
     open: BTreeSet<u128>,
 }
 
-/// Says of each row that was written to since that it is in flight. Fails where others are left, and the log has a
-/// statement in place of what became of them: nobody knows whether they differed before it.
+/// Marks the differing rows that were modified after the target's position as in flight.
+///
+/// Fails if differences remain and DDL changed the table after that position, because it is then
+/// unknown whether the rows differed before the DDL.
 pub async fn explain(
     ctx: &TaskContext,
     stand: &Stand<'_>,
@@ -84,7 +90,7 @@ pub async fn explain(
         return Ok(());
     }
     let source = ctx.source()?;
-    // Past everything that reading can have seen.
+    // This position is after every change that the comparison can have seen.
     let end = source.followable()?.log_end().await?.order;
     if end <= stand.at.position.order {
         return Ok(());
@@ -103,7 +109,8 @@ pub async fn explain(
         let before = beyond.read.order;
         let reading = beyond.read(ctx, stand, &*source, end, &mut question);
         match reading.await {
-            // Another worker takes the log too: whoever gets further has it again.
+            // Another worker may have taken over the stream. Retry as long as the scan makes
+            // progress.
             Err(error) if error.class == ErrorClass::Transient && beyond.read.order > before => {}
             read => break read,
         }
@@ -156,7 +163,7 @@ impl Beyond {
         }
     }
 
-    /// Whether it is of the same place, and of tables that are as they were.
+    /// Returns whether the cached scan is for the same job, position and table definitions.
     fn is_about(&self, ctx: &TaskContext, stand: &Stand<'_>) -> bool {
         let same = |(no, touched): (&TableNo, &Result<Touched>)| {
             let now = stand.tables.get(no.0 as usize);
@@ -173,7 +180,7 @@ impl Beyond {
         touched.is_some_and(|touched| touched.emptied)
     }
 
-    /// Takes the keys out of the question that have a change between the position and `end`.
+    /// Scans the change log up to `end` and removes every modified key from `question`.
     async fn read(
         &mut self,
         ctx: &TaskContext,
@@ -190,7 +197,7 @@ impl Beyond {
         if self.cascaded.contains(&question.no) {
             question.open.clear();
         }
-        // However much was written since: only a log that stands still is given up.
+        // The timeout applies per event, so a long scan fails only if the stream stalls.
         let patience = Duration::from_millis(COMPARE_LOG_DEADLINE_MS);
         let mut after = self.read.clone();
         while after.order < end && !question.open.is_empty() {
@@ -240,7 +247,8 @@ impl Beyond {
         }
     }
 
-    /// Beyond a statement the log goes on for the other tables; false = not even for them.
+    /// Excludes the tables affected by a schema change, so that the scan can continue for the
+    /// others. Returns false if the scan cannot make progress.
     fn passes(&mut self, drift: &Drift, after: &Position) -> bool {
         let mut is_new = drift.position.order > after.order;
         if drift.effect != Effect::Beside {
@@ -251,7 +259,7 @@ impl Beyond {
             }
         }
         if drift.tables.is_empty() {
-            // The log may name the schema where the job doesn't.
+            // The change log may qualify a name with its schema while the job does not.
             let bare = drift.name.split_once('.').map_or("", |(_, name)| name);
             for name in [&*drift.name, bare] {
                 is_new |= self.strangers.insert(name.to_owned());
@@ -260,7 +268,8 @@ impl Beyond {
         is_new
     }
 
-    /// Memory has a bound: what doesn't fit any more is read again by each who asks.
+    /// Returns whether the key cache is below its size limit. Changes that do not fit are scanned
+    /// again for each lookup.
     fn has_room(&self) -> bool {
         let touched = self.touched.values().flatten();
         touched.map(|touched| touched.keys.len()).sum::<usize>() < COMPARE_KEYS_MAX
@@ -272,7 +281,8 @@ impl Beyond {
         }
     }
 
-    /// What is wrong with the rows of a table matters to those who ask for that one.
+    /// Records the keys that a batch modifies. An error is stored per table and returned only to
+    /// lookups for that table.
     fn take(
         &mut self,
         ctx: &TaskContext,
@@ -334,8 +344,8 @@ impl Touched {
         })
     }
 
-    /// Shows the keys of all rows that were there before the changes or after them. What follows from
-    /// them for other rows.
+    /// Passes the key hash of every old and new row in the batch to the callback. Returns the
+    /// foreign key actions that the changes trigger.
     fn take(
         &mut self,
         batch: &ChangeBatch,

@@ -1,5 +1,5 @@
-//! Whether anybody has written at a source whose writers were stopped, past that which stops them: read from
-//! its log, beyond what its target has.
+//! Detects writes that bypassed the write block during a cutover, by scanning the source's change
+//! log after the target's checkpoint.
 
 use std::time::Duration;
 
@@ -14,7 +14,8 @@ use crate::connector::{Error, Result, StreamRequest};
 use crate::task::follow::update_plans;
 use crate::unit::TaskContext;
 
-/// An error that names what came, if anything did.
+/// Fails, naming the table, if the source's change log has a row change or DDL for the job after
+/// the checkpoint.
 pub async fn look(ctx: &TaskContext, from: &Secured, mark: &Mark) -> Result<()> {
     let source = ctx.source()?;
     let log = source.followable()?;

@@ -1,14 +1,12 @@
-//! Rows that differed are looked at again: between reading the one end and the other, either may
-//! have been written to.
+//! Rechecks differing rows, because either side may have been modified between the two reads.
 //!
-//! A row that is the same at both ends by then is equal. One that both ends hold as they did at the
-//! look before is a difference. What keeps changing is in flight: neither is proven.
+//! A row that now matches is equal. A row that is unchanged on both sides since the previous read
+//! is a real difference. A row that keeps changing is in flight and remains unverified.
 //!
-//! Where a job follows, a round reads the source, waits until the target stands for what the
-//! source's log held then, reads the target, and reads the source again: a row is equal if the
-//! target has it as the source had it before or after, and differs only if the source held it
-//! unchanged around the target's reading, at two rounds alike. A difference is one as of that
-//! position, not of a moment between.
+//! While CDC is running, each round reads the source, waits for the target to reach the source's
+//! current log position, reads the target, and reads the source again. A row is equal if the target
+//! matches either source read. It differs only if both source reads agree and two consecutive
+//! rounds give the same result. The difference then holds as of that log position.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,7 +22,7 @@ use tokio::time::{Instant, sleep};
 use super::range::Range;
 use crate::connector::Result;
 
-/// The suspects that are differences, and those of which nothing is proven.
+/// Rechecks the rows and returns the confirmed differences and the rows that are still in flight.
 pub async fn look(range: &Range<'_>, suspects: Vec<Suspect>) -> Result<Vec<Suspect>> {
     let representation = |suspect: &&Suspect| suspect.class == Class::Representation;
     let mut settled: Vec<Suspect> = suspects.iter().filter(representation).copied().collect();
@@ -32,7 +30,8 @@ pub async fn look(range: &Range<'_>, suspects: Vec<Suspect>) -> Result<Vec<Suspe
         Purpose::Verify(options) => options.following.clone(),
         _ => None,
     };
-    // What was held at the look before; where the target follows, the first look proves nothing.
+    // Each row's state at the previous read. With CDC, the first read does not count, because the
+    // target may have lagged.
     let mut open: BTreeMap<u128, Option<u128>> = { suspects.iter() }
         .filter(|suspect| !representation(suspect))
         .map(|suspect| (suspect.key, following.is_none().then_some(suspect.state)))
@@ -44,7 +43,7 @@ pub async fn look(range: &Range<'_>, suspects: Vec<Suspect>) -> Result<Vec<Suspe
         if round > 0 {
             sleep(Duration::from_millis(LOOK_AGAIN_MS)).await;
         }
-        // A target that lags too far behind proves nothing.
+        // The target lags too far behind for a meaningful comparison.
         let Some(seen) = read(range, following.as_ref(), &open).await? else {
             break;
         };
@@ -71,8 +70,8 @@ pub async fn look(range: &Range<'_>, suspects: Vec<Suspect>) -> Result<Vec<Suspe
     Ok(settled)
 }
 
-/// (key, row) of open keys, sorted: the source before, the target, the source after; where nobody
-/// follows the first stands for the third.
+/// Sorted (key hash, row hash) pairs from the reads of one round: source, target, and source again.
+/// Without CDC, the first read also serves as the third.
 struct Seen(Vec<Vec<(u128, u128)>>);
 
 impl Seen {
@@ -87,7 +86,8 @@ impl Seen {
     }
 }
 
-/// None: the target didn't get to where it had to.
+/// Reads the unresolved rows from both sides. Returns `None` if the target did not catch up in
+/// time.
 async fn read(
     range: &Range<'_>,
     following: Option<&JobUid>,
@@ -125,7 +125,8 @@ async fn rows_of(
     Ok(found)
 }
 
-/// Waits until the target stands for what the source's log holds now; false = it didn't in time.
+/// Waits until the target's checkpoint reaches the current end of the source's change log. Returns
+/// false on timeout.
 async fn is_at_target(range: &Range<'_>, job: &JobUid) -> Result<bool> {
     let end = range.ctx.source()?.followable()?.log_end().await?;
     let target = range.ctx.target()?;

@@ -1,5 +1,5 @@
-//! One range of a table as both ends read it. A read succeeds only if it returns as many rows as the server
-//! counts in the same transaction.
+//! Reads and hashes one key range of a table on the source or the target. A read succeeds only if
+//! it returns as many rows as the server counts in the same transaction.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,17 +22,18 @@ use crate::task::scan::RangeScan;
 use crate::task::shaped;
 use crate::unit::TaskContext;
 
-/// How often a range without a snapshot is read again before a wrong row count is an error.
+/// Number of times that a range without a snapshot is read again before a row count mismatch is an
+/// error.
 const RECOUNTS: usize = 8;
 
-/// A set of rows of one table that both ends read alike.
+/// Reads the same key ranges of one table from source and target in a comparable format.
 pub(crate) struct Range<'a> {
     pub ctx: &'a TaskContext,
     pub table: TablePlan,
     columns: Vec<String>,
     ranges: Vec<KeyRange>,
     key: Vec<String>,
-    /// Rows a second of both ends together.
+    /// Rate limit in rows per second, for both sides combined.
     pace: Option<u64>,
 }
 
@@ -61,18 +62,19 @@ impl<'a> Range<'a> {
         folder.holding(&self.table.held())
     }
 
-    /// About how many rows an end has.
+    /// Returns a rough estimate of the number of rows on one side, for choosing the number of
+    /// buckets.
     pub fn rows_estimate(&self) -> u64 {
         if self.ranges.is_empty() {
-            // A whole table may have any number: the estimate may be old, or none.
+            // Assume the maximum for a whole table, because its statistics may be stale or missing.
             u64::MAX
         } else {
-            // A range is some megabytes.
+            // A range holds a few megabytes.
             256 << 10
         }
     }
 
-    /// About as many bytes, by what the source estimates.
+    /// Estimates the size of `rows` rows in bytes from the source's statistics.
     fn bytes_of(&self, rows: u64) -> u64 {
         let source = &self.table.source;
         rows.saturating_mul(source.bytes_estimate / source.rows_estimate.max(1))
@@ -87,7 +89,8 @@ impl<'a> Range<'a> {
         }
     }
 
-    /// Rows that the job's rules leave out are added to `filtered`.
+    /// Opens a reader on one side. The number of source rows that the job's filter excludes is
+    /// added to `filtered`.
     async fn open(
         &self,
         end: End,
@@ -111,7 +114,8 @@ impl<'a> Range<'a> {
         shaped::read(&*source, request, transform, left_out).await
     }
 
-    /// Fails a read that returned another number of rows than the server counted, unless a write explains it.
+    /// Fails a read whose number of rows differs from the server's count, unless a concurrent write
+    /// explains it.
     async fn reject_miscount(
         &self,
         end: End,
@@ -145,7 +149,7 @@ impl<'a> Range<'a> {
         Err(Error::permanent(Code::RowCountMismatch, what))
     }
 
-    /// Every row of one end, batch by batch, at the pace that is allowed.
+    /// Passes all rows of one side to `visit` in batches, subject to throttling.
     pub async fn batches(&self, end: End, visit: impl FnMut(&RowBatch)) -> Result<()> {
         let read = self.read(end, visit).await;
         match end {
@@ -178,14 +182,15 @@ impl<'a> Range<'a> {
         }
     }
 
-    /// The hashes of every row of one end.
+    /// Passes the hashes of every row of one side to `visit`.
     pub async fn hashes(&self, end: End, mut visit: impl FnMut(Hashes)) -> Result<()> {
         let mut folder = self.folder();
         self.batches(end, |batch| folder.each(batch, |row, _| visit(row)))
             .await
     }
 
-    /// A reader and the plan that don't agree would shift every cell.
+    /// Fails if a batch has a different number of columns than the plan, which would misalign all
+    /// values.
     fn check_width(&self, batch: &RowBatch) -> Result<()> {
         let columns = self.table.rows().copied_columns().count();
         if batch.columns() == columns {
@@ -196,8 +201,8 @@ impl<'a> Range<'a> {
         Err(Error::permanent(Code::Internal, what))
     }
 
-    /// One row of each suspect's key at one end, those that are there: of several, one that has no
-    /// equal at the other end can't be told from one that has, and any of them is shown.
+    /// Reads one row for each differing key from one side, for display. If several rows share a
+    /// key, any one is returned, because the unmatched one cannot be identified.
     pub async fn shown(&self, end: End, suspects: &[Suspect]) -> Result<BTreeMap<u128, Shown>> {
         let wanted: BTreeSet<u128> = suspects.iter().map(|suspect| suspect.key).collect();
         let (mut folder, teller) = (self.folder(), self.folder());
@@ -224,7 +229,8 @@ impl<'a> Range<'a> {
         pair::difference(suspect, &folder, rows, source, target)
     }
 
-    /// The digest of both ends, if the servers fold the range themselves and come to the same.
+    /// Returns the range's checksum if both servers can compute it themselves and their results are
+    /// equal.
     pub async fn folded_by_servers(&self) -> Result<Option<Digest>> {
         let fast = match &self.ctx.job.spec.purpose {
             Purpose::Verify(options) => options.fast,
@@ -248,7 +254,8 @@ impl<'a> Range<'a> {
         }
         match folded {
             Ok((one, two)) => Ok(one.filter(|digest| two == Some(*digest))),
-            // A server that can't (a row too long, a type without text) leaves it to us.
+            // If a server cannot compute the checksum (a row is too long, or a type has no text
+            // form), the worker reads the rows instead.
             Err(error) if error.class == ErrorClass::Permanent => {
                 tracing::info!(%error, "the server-side checksum failed; reading the range's rows instead");
                 Ok(None)
@@ -258,7 +265,7 @@ impl<'a> Range<'a> {
     }
 }
 
-/// What a key column of the source is called at the target.
+/// Returns the target name of a source key column.
 fn target_name(table: &TablePlan, name: &str) -> String {
     let rule = table.rule.as_ref().and_then(|rule| rule.of(name));
     let renamed = rule.and_then(|rule| rule.rename.as_deref()).unwrap_or(name);
@@ -270,7 +277,8 @@ fn target_name(table: &TablePlan, name: &str) -> String {
     found.map_or_else(|| renamed.to_owned(), |column| column.name.clone())
 }
 
-/// The target's rows in ranges of the source's, by the target's names and in the target's words.
+/// Builds a request for the target rows in the given source key ranges, translating column names
+/// and bounds.
 pub(crate) fn at_target(
     ctx: &TaskContext,
     table: &TablePlan,
@@ -291,8 +299,8 @@ pub(crate) fn at_target(
     request
 }
 
-/// A bound of the source in the target's words, which may begin with the storage class; between engines
-/// only integers are bounds.
+/// Converts a source key bound to the target's notation, which for SQLite starts with the storage
+/// class. Between different engines, bounds are always integers.
 fn said(bound: &str, (source, target): (Option<Engine>, Option<Engine>)) -> String {
     let classed = |engine| words_of(engine, CellForm::Native) == Words::Classed;
     match (classed(source), classed(target)) {

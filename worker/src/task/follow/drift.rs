@@ -1,6 +1,8 @@
-//! A table was altered at the source: whether the job can go on, and with what of it. Looks at what
-//! both ends have now. What isn't understood stops the job with the position before the statement or,
-//! where the job is to go on by itself, sets the table aside: it is copied again, alone.
+//! Decides how CDC continues after a schema change in the source's change log, based on the current
+//! definitions on both sides.
+//!
+//! A change that cannot be applied in place stops the job with the checkpoint before the statement.
+//! With `--drift apply`, the affected table is suspended and reloaded instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,22 +22,23 @@ use crate::connector::changes::{Added, Drift, Effect};
 use crate::connector::{Connector, Error, Result, Role};
 use crate::unit::TaskContext;
 
-/// Of a statement, in messages.
+/// Maximum length of a DDL statement in messages, in characters.
 const SHOWN_CHARS: usize = 200;
 
-/// What the job goes on with beyond the statement.
+/// The way in which CDC continues after a schema change.
 pub enum Settled {
-    /// It changed nothing that is copied.
+    /// The statement does not affect replicated data.
     Passed,
-    /// The target's table is as the source's.
+    /// The target table matches the source again, and CDC continues with this new table plan.
     Altered(TableNo, Box<TablePlan>),
-    /// These are left out from here on.
+    /// These tables are suspended or new, and are not replicated until they are reloaded.
     Apart(Apart),
-    /// The log has rows of tables that aren't the job's: by these names.
+    /// The change log contains rows of these tables, which are not part of the job.
     Strangers(BTreeSet<String>),
 }
 
-/// A change of a table that shows otherwise than by its statement in the log. It counts from where the target stands.
+/// Creates the event for a schema change that was detected outside the change log. It takes effect
+/// at the current checkpoint.
 pub fn unlogged(
     buffer: &ApplyBuffer<'_>,
     no: TableNo,
@@ -55,8 +58,8 @@ pub fn unlogged(
     }
 }
 
-/// Decides, and alters the target where that is all there is to do. Everything before the statement
-/// is committed by now.
+/// Decides how to handle a schema change, and alters the target table if that is sufficient. All
+/// changes before the statement must be committed.
 pub async fn settle(
     ctx: &TaskContext,
     source: &dyn Connector,
@@ -91,7 +94,7 @@ pub async fn settle(
         };
         (no, aside)
     });
-    // One that has yet another name by now isn't there to be copied.
+    // Skip new tables that have already been renamed again.
     let came = { drift.new.iter() }.filter(|name| is_listed(&seen.tables, name));
     let apart = Apart {
         aside: aside.collect(),
@@ -101,8 +104,8 @@ pub async fn settle(
     Ok(Settled::Apart(apart))
 }
 
-/// The log has a table that the job hasn't: one that came, which the job's patterns may choose, or one that they
-/// don't, like a partition that was detached and a table that has another name since.
+/// Handles a logged table that is not in the plan. A new table that matches the job's patterns is
+/// recorded for copying. Others, such as detached partitions and renamed tables, are ignored.
 fn unplanned(
     ctx: &TaskContext,
     buffer: &ApplyBuffer<'_>,
@@ -112,7 +115,8 @@ fn unplanned(
     let own = { tables.iter() }.filter(|table| table.member != Some(Member::Leaf));
     let mut strangers: BTreeSet<String> = own.map(TableSchema::full_name).collect();
     let newcomers = look::among(ctx, tables, &buffer.existing_plans())?;
-    // One that the statement made, or that the log has because somebody has begun to copy it.
+    // The statement created the table, or the table is logged because a reload has started to copy
+    // it.
     let is_known = newcomers.iter().any(|name| is_named(&drift.name, name));
     if is_known || !drift.new.is_empty() {
         return Ok(Settled::Apart(Apart {
@@ -120,7 +124,7 @@ fn unplanned(
             newcomers,
         }));
     }
-    // Whoever goes on from a backup would lack what it held at that moment.
+    // An incremental backup would lack the rows that the table contained at that time.
     if ctx.job.spec.since().is_some() {
         return Err(stop(ctx, drift, &drift.why));
     }
@@ -130,7 +134,8 @@ fn unplanned(
     Ok(Settled::Strangers(strangers))
 }
 
-/// The tables that a statement concerns, as the source has them now; None = they are gone.
+/// Returns the current source definition of each table that the statement affects, or `None` for a
+/// table that no longer exists.
 fn present(
     buffer: &ApplyBuffer<'_>,
     drift: &Drift,
@@ -145,8 +150,8 @@ fn present(
     concerned.map(|no| (*no, now(no))).collect()
 }
 
-/// What the source doesn't list of the tables that a statement concerns, by the names they had and by those that it
-/// gave: one that was renamed is no dropped one because its user may not see it.
+/// Returns the old and new names of affected tables that the source does not list. A renamed table
+/// must not be treated as dropped merely because the account cannot see it.
 fn absent(
     buffer: &ApplyBuffer<'_>,
     drift: &Drift,
@@ -170,13 +175,14 @@ fn is_listed(tables: &[TableSchema], name: &str) -> bool {
     tables.iter().any(|table| table.full_name() == name)
 }
 
-/// A log may name the schema where the job doesn't.
+/// Returns whether a table name from the change log, which may be schema-qualified, refers to
+/// `name`.
 fn is_named(logged: &str, name: &str) -> bool {
     logged == name || logged.rsplit('.').next() == Some(name)
 }
 
-/// Goes on with the table as it is, where nothing of its rows can be missed by that. None = only a copy
-/// of it helps.
+/// Adopts the table's new definition if that cannot lose any row data. Returns `None` if the table
+/// must be reloaded.
 async fn alter(
     ctx: &TaskContext,
     buffer: &mut ApplyBuffer<'_>,
@@ -197,7 +203,7 @@ async fn alter(
             return Ok(None);
         }
         Ok(table) => table,
-        // The statement is not what made it so.
+        // This statement is not the cause of the planning error.
         Err(_) if drift.effect == Effect::Beside => return Ok(Some(Settled::Passed)),
         Err(_) => return Ok(None),
     };
@@ -209,15 +215,16 @@ async fn alter(
                 let is_done = redefine::in_place(ctx, buffer, &before, &table).await?;
                 if is_done { altered(table) } else { Ok(None) }
             }
-            // The target's key would refuse rows.
+            // The target still has the dropped unique key and would reject rows.
             _ if freed && by_itself => Ok(None),
-            // New indexes are made when the job ends.
+            // New indexes are created when the job ends.
             true => altered(redefine::with_keys(before, table)),
-            // Something else was changed since, and is still to come in the log.
+            // The difference comes from a later statement in the change log.
             false => Ok(Some(Settled::Passed)),
         };
     }
-    // What was written to new columns before the copy was read is neither in it nor replayed.
+    // Values written to new columns before the table's snapshot would be neither copied nor
+    // replayed.
     if buffer.copy_may_be_ahead(no) {
         return Ok(None);
     }
@@ -235,7 +242,7 @@ async fn alter(
         tracing::info!(lease = %ctx.lease, table = %drift.name, "added a new source column to the target table");
         return altered(table);
     }
-    // Its user may have altered the target in the same way.
+    // The user may have made the same change on the target.
     if shows_at_target(ctx, &before, &table) && is_made_so(ctx, &table).await? {
         altered(table)
     } else {
@@ -243,8 +250,9 @@ async fn alter(
     }
 }
 
-/// Nothing but the column that the statement has added, and it still gives new rows what the old ones got: the
-/// table may have lost a default since, or got another column.
+/// Returns whether the added column is the only change, and its current default equals the value
+/// that existing rows received. A later statement may have changed the default or added another
+/// column.
 fn is_plain_addition(before: &TableSchema, now: &TableSchema, added: &Added) -> bool {
     let old = |column: &&Column| before.column(&column.name).is_some();
     let (kept, new): (Vec<&Column>, Vec<&Column>) = now.columns.iter().partition(old);
@@ -262,8 +270,8 @@ fn is_plain_addition(before: &TableSchema, now: &TableSchema, added: &Added) -> 
         && matches!(new.as_slice(), [one] if plain(one))
 }
 
-/// Whether it could be seen that the change was made at the target too. Where the old table fits as well, it says
-/// nothing of its rows that the target's does.
+/// Returns whether the target's schema can show that the user made the same change there. If the
+/// old definition also fits the new plan, a matching target table proves nothing about its rows.
 fn shows_at_target(ctx: &TaskContext, before: &TablePlan, table: &TablePlan) -> bool {
     let old_fits = |plan| fits(plan, table, vec![before.target.clone()]);
     has_other_columns(&before.source, &table.source) && !ctx.plan().is_ok_and(old_fits)
@@ -274,7 +282,8 @@ async fn is_made_so(ctx: &TaskContext, table: &TablePlan) -> Result<bool> {
     Ok(fits(ctx.plan()?, table, there.tables))
 }
 
-/// Whether its like among the target's `tables` takes the rows of the planned one as they are.
+/// Returns whether the corresponding table among the target's `tables` can store the planned
+/// table's rows unchanged.
 fn fits(plan: &Plan, table: &TablePlan, tables: Vec<TableSchema>) -> bool {
     const OF_ROWS: [&str; 7] = [
         "table",
@@ -296,7 +305,8 @@ fn fits(plan: &Plan, table: &TablePlan, tables: Vec<TableSchema>) -> bool {
     !found.iter().any(|one| OF_ROWS.contains(&one.kind.as_str()))
 }
 
-/// [`stop`], with what else leads on from these tables as they are now.
+/// Builds the error for a schema change, with the additional remedies that the current state of the
+/// affected tables allows.
 fn stop_at(
     ctx: &TaskContext,
     buffer: &ApplyBuffer<'_>,
@@ -304,7 +314,7 @@ fn stop_at(
     concerned: &[(TableNo, Option<TableSchema>)],
 ) -> Error {
     if concerned.iter().any(|(_, present)| present.is_none()) {
-        // It may be one of these by now.
+        // The table may have been renamed to one of the new tables.
         let came = &buffer.checkpoint().apart.newcomers;
         return stopped(
             ctx,
@@ -325,13 +335,14 @@ fn stop_at(
     error
 }
 
-/// The error that ends the task; the target stands before the statement.
+/// Builds the error that stops CDC at a schema change. The checkpoint stays before the statement.
 pub fn stop(ctx: &TaskContext, drift: &Drift, why: &str) -> Error {
     let then = "reloads only this table, and the job continues";
     stopped(ctx, drift, why, then, &BTreeSet::new())
 }
 
-/// `then`: what a reload does, of the statement's tables and of those that `came`.
+/// Builds a schema change error that advises reloading the affected tables and the new tables in
+/// `came`. `then` describes the effect of that reload.
 fn stopped(
     ctx: &TaskContext,
     drift: &Drift,
@@ -391,7 +402,7 @@ mod tests {
         for (held, default, plain) in [
             (None, None, true),
             (Some("7"), Some("7"), true),
-            // The default is another one since, or gone.
+            // The default was changed or dropped after the column was added.
             (Some("7"), Some("8"), false),
             (Some("7"), None, false),
             (None, Some("8"), false),

@@ -1,5 +1,8 @@
-//! The job's rules and the guards of the target's types on the rows of changes: what copied rows go
-//! through, image by image. A row that leaves the filter is deleted, one that enters it inserted.
+//! Applies the job's transformation rules and value checks to the row images of CDC changes, as the
+//! copy does for its rows.
+//!
+//! An update that moves a row out of the job's filter becomes a delete, and one that moves a row
+//! into it becomes an insert.
 
 use std::collections::BTreeMap;
 
@@ -15,26 +18,26 @@ use crate::connector::{Error, Result};
 use crate::task::shaped;
 use crate::unit::TaskContext;
 
-/// One table of the plan, as changes pass through it.
+/// A replicated table, with its key columns and compiled transformation rules.
 pub struct Table {
     pub plan: TablePlan,
     pub no: TableNo,
-    /// Places of the change key in the rows that are written; empty = it has none.
+    /// Indexes of the key columns in the rows that are written. Empty for a keyless table.
     pub key: Vec<usize>,
     /// The source enforces the key only at the end of a statement or transaction.
     pub has_deferrable_key: bool,
-    /// Columns of the rows that are written.
+    /// Number of columns in the rows that are written.
     pub columns: usize,
     transform: Option<Transform>,
 }
 
-/// A change that is ready to be gathered.
+/// One transformed row change, with its before and after images.
 pub struct Image {
     pub op: Op,
     pub old: Option<Row>,
     pub new: Option<Row>,
     pub unchanged: Vec<u32>,
-    /// Those of `unchanged` that may have changed.
+    /// The columns in `unchanged` whose values were not logged but may nevertheless have changed.
     pub unknown: Vec<u32>,
 }
 
@@ -63,7 +66,8 @@ impl Table {
         })
     }
 
-    /// What a filter let through before can't be known where only keys are logged.
+    /// Returns whether strict mode, if `wanted`, can be used. It cannot for a filtered table: if
+    /// only keys are logged, it is unknown whether the old row passed the filter.
     pub fn is_strict(&self, wanted: bool) -> bool {
         wanted && !self.transform.as_ref().is_some_and(Transform::filters)
     }
@@ -73,7 +77,7 @@ impl Table {
         if in_order { net.in_order() } else { net }
     }
 
-    /// The changes of a batch as they are applied, in order.
+    /// Transforms a batch into the row changes to apply, in order, and adds them to `counts`.
     pub fn images(&mut self, batch: &ChangeBatch, counts: &mut ChangeCounts) -> Result<Vec<Image>> {
         let mut images = Vec::with_capacity(batch.ops.len());
         let mut rows = 0;
@@ -140,7 +144,8 @@ impl Table {
             }));
         }
         if !unchanged.is_empty() && transform.looks_at_rows() {
-            // What isn't logged can't be looked at; the source's server can be told to log it.
+            // Rules cannot evaluate values that are not logged, but the source can be configured to
+            // log them.
             let table = self.plan.source.full_name();
             let what = format!(
                 "an update of table {table} omits unchanged TOAST values, but the job's \
@@ -181,7 +186,7 @@ impl Table {
         }))
     }
 
-    /// The key of a row.
+    /// Returns the key values of a row.
     pub fn key_of(&self, row: &Row) -> Vec<Vec<u8>> {
         let cell = |place: &usize| row.get(*place).cloned().flatten().unwrap_or_default();
         self.key
@@ -190,7 +195,7 @@ impl Table {
             .collect()
     }
 
-    /// Rows read at the source, as they are written.
+    /// Applies the job's transformation rules to rows read directly from the source.
     pub fn rows(&mut self, batch: RowBatch) -> Result<RowBatch> {
         match &mut self.transform {
             Some(transform) => transform.apply(batch).map_err(Error::refused),
@@ -199,5 +204,5 @@ impl Table {
     }
 }
 
-/// All tables of a plan.
+/// All replicated tables of a plan, by table number.
 pub type Tables = BTreeMap<TableNo, Table>;

@@ -1,6 +1,8 @@
-//! A type of the source got a label. The log of some engines has no word of that, so the first row with
-//! the label is refused by the target. A job that goes on by itself gives the target's type the label, or has
-//! the table copied again where the target keeps the labels otherwise.
+//! Handles values that are added to a source enum type during CDC.
+//!
+//! Some engines do not log this change, so the target rejects the first row with the new value.
+//! With `--drift apply`, the value is added to the target's type, or the table is reloaded if the
+//! target represents enums differently.
 
 use common::code::ErrorClass;
 use common::id::TableNo;
@@ -13,7 +15,7 @@ use super::{ApplyBuffer, Follow, drift};
 use crate::connector::{Error, Result, Role};
 use crate::unit::TaskContext;
 
-/// The types that the job has made at the target.
+/// Returns the user-defined types that the job created on the target.
 pub fn planned(ctx: &TaskContext) -> Vec<SchemaObject> {
     let objects = ctx.job.plan.iter().flat_map(revision::earlier);
     let types = objects.filter(|object| object.kind == "type");
@@ -21,7 +23,8 @@ pub fn planned(ctx: &TaskContext) -> Vec<SchemaObject> {
 }
 
 impl Follow<'_> {
-    /// Whether that is why a row was refused, and the target may take it now, or needn't.
+    /// Checks whether the target rejected a row because of a new enum value. Returns true if the
+    /// type was updated or the table suspended, so that CDC can retry.
     pub(super) async fn has_other_labels(&mut self, refused: &Error) -> bool {
         let spec = &self.ctx.job.spec;
         let engine = spec.source.engine();
@@ -43,7 +46,7 @@ impl Follow<'_> {
         })
     }
 
-    /// Gives the target's types the labels that the source's have by now; false = it has them.
+    /// Adds the source's new enum values to the target's types. Returns false if there are none.
     async fn bring_labels(&mut self) -> Result<bool> {
         let mut types = self.types.clone();
         self.source.refresh(&mut types, &self.ctx.job.spec).await?;
@@ -57,7 +60,7 @@ impl Follow<'_> {
         Ok(true)
     }
 
-    /// Leaves a table whose labels are others to a new copy; false = they are as they were.
+    /// Suspends a table for a reload if its enum values changed. Returns whether it did so.
     async fn set_aside(&mut self, table: &str) -> Result<bool> {
         let spec = &self.ctx.job.spec;
         if spec.reload.is_some() {

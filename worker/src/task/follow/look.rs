@@ -1,4 +1,4 @@
-//! Which tables came to the source since the job was planned.
+//! Finds source tables that were created after the job was planned.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use common::schema::TableSchema;
 use crate::connector::Result;
 use crate::unit::TaskContext;
 
-/// Those among the source's tables that the job's patterns choose and its plan hasn't.
+/// Returns the source tables that match the job's patterns but are not in its plan.
 pub fn among(
     ctx: &TaskContext,
     tables: Vec<TableSchema>,

@@ -1,4 +1,5 @@
-//! Reads a stream in a task of its own, so that the log is decoded while the target writes.
+//! Reads a change stream in a background task, so that the log is decoded while the target applies
+//! changes.
 
 use std::sync::Arc;
 
@@ -11,10 +12,12 @@ use tokio::task::JoinSet;
 use crate::connector::changes::Event;
 use crate::connector::{ChangeStream, Error, Result};
 
-/// An event, and the memory it was allowed until it is taken.
+/// An event with its share of the read-ahead memory budget, which is released when the event is
+/// received.
 type Weighed = (Event, OwnedSemaphorePermit);
 
-/// The events of a stream, and where to say what is safe in the target.
+/// A handle to the background reader of a change stream. It receives events and sends back
+/// confirmed positions.
 pub struct Reading {
     events: mpsc::Receiver<Weighed>,
     safe: watch::Sender<Option<Position>>,
@@ -38,7 +41,7 @@ impl Reading {
         let cut = || Error::transient(Code::Internal, "the change stream ended unexpectedly");
         match self.task.join_next().await {
             Some(Ok(Err(error))) => Err(error),
-            // The same place of the log would make it panic again.
+            // The error is permanent, because the same log position would cause the same panic.
             Some(Err(end)) if end.is_panic() => {
                 Err(Error::permanent(Code::Internal, end.to_string()))
             }
@@ -46,22 +49,22 @@ impl Reading {
         }
     }
 
-    /// Waits for the next event; None = the stream ended. Cancel safe.
+    /// Waits for the next event. Returns `None` if the stream has ended. Cancel safe.
     pub async fn event(&mut self) -> Option<Event> {
         self.events.recv().await.map(|(event, _)| event)
     }
 
-    /// The next event, if one is there.
+    /// Returns the next event if one is queued, without waiting.
     pub fn at_hand(&mut self) -> Option<Event> {
         self.events.try_recv().ok().map(|(event, _)| event)
     }
 
     pub fn confirm(&self, position: &Position) {
-        // The reader is gone only with its stream.
+        // Sending fails only if the stream has already ended.
         let _ = self.safe.send(Some(position.clone()));
     }
 
-    /// Hands the last confirmation on, and ends the stream.
+    /// Stops the background task and closes the stream.
     pub async fn end(mut self) {
         self.task.shutdown().await;
     }

@@ -1,7 +1,9 @@
-//! A table's rows are read as before, but its indexes, defaults or constraints are others. Few logs tell of that,
-//! so the source's catalogue is asked. It is ahead of what is applied: the target gets at once only what can refuse
-//! no row, defaults and the loss of indexes and keys. New indexes and foreign keys stand in the mark, and are made when the
-//! job ends or is cut over.
+//! Replicates changes to indexes, defaults and constraints, which do not affect how rows are read.
+//!
+//! Few change logs record them, so they are found in the source's catalog. The catalog is ahead of
+//! the applied position, so the target immediately gets only changes that cannot reject a row: new
+//! defaults, and dropped indexes and keys. New indexes and foreign keys are recorded in the
+//! checkpoint and created at completion or cutover.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,18 +22,21 @@ use crate::connector::Result;
 use crate::task::inspect;
 use crate::unit::TaskContext;
 
-/// Why a table is copied again.
+/// The reason shown for reloading a table that cannot be altered in place.
 const OTHERWISE: &str = "its constraints or defaults changed";
 
-/// Whether the job gives the target what the source's tables get: it was told to, and has made them itself.
+/// Returns whether the job replicates definition changes: it uses `--drift apply` and created the
+/// target tables itself.
 pub fn is_asked(ctx: &TaskContext) -> Result<bool> {
     let spec = &ctx.job.spec;
     let is_own = spec.reload.is_none() && spec.makes_tables() && !spec.target.is_archive();
     Ok(spec.drift == DriftMode::Apply && is_own && definitions::makes_keys(ctx.plan()?, spec))
 }
 
-/// Brings the target's tables to the source's `tables`; one that can't be is set aside, to be copied again, where
-/// `may_copy`. Whether anything was done: the set is of no use then.
+/// Alters the target tables to match the source's `tables`. If `may_copy` is true, a table that
+/// cannot be altered in place is suspended for a reload.
+///
+/// Returns whether anything changed, in which case the apply buffer must be reopened.
 pub async fn carry(
     ctx: &TaskContext,
     buffer: &mut ApplyBuffer<'_>,
@@ -40,7 +45,7 @@ pub async fn carry(
 ) -> Result<bool> {
     let (mut altered, mut apart) = (BTreeMap::new(), Apart::default());
     let mut found = redefined(ctx, buffer, tables);
-    // The indexes of partitions go with that of their table.
+    // Alter parents first: dropping a parent's index also drops those of its partitions.
     found.sort_by_key(|(_, before, _)| before.source.member == Some(Member::Leaf));
     for (no, before, table) in found {
         if in_place(ctx, buffer, &before, &table).await? {
@@ -62,8 +67,8 @@ pub async fn carry(
         .await
 }
 
-/// Followed tables that have other bounds, or are partitions or heirs of others than before. A table that came takes
-/// its own along itself.
+/// Returns the replicated tables whose partition bounds or parent tables changed. Children of a new
+/// parent are omitted, because they are copied with that parent.
 fn moved(plan: &Plan, buffer: &ApplyBuffer<'_>, tables: &[TableSchema]) -> Vec<TableNo> {
     let (engine, plans) = (plan.source.engine, buffer.plans());
     let now = family::above(engine, tables);
@@ -86,7 +91,8 @@ fn moved(plan: &Plan, buffer: &ApplyBuffer<'_>, tables: &[TableSchema]) -> Vec<T
     tables.iter().filter_map(moved).collect()
 }
 
-/// Notes the indexes and foreign keys that the source's `tables` have got, and alters nothing.
+/// Records the source's new indexes and foreign keys in the checkpoint without altering the target.
+/// Returns whether anything was recorded.
 pub async fn note_keys(
     ctx: &TaskContext,
     buffer: &mut ApplyBuffer<'_>,
@@ -100,7 +106,8 @@ pub async fn note_keys(
     };
     let mut keyed = BTreeMap::new();
     for (no, before, table) in redefined(ctx, buffer, tables) {
-        // What was noted before may be gone again, and needn't be made.
+        // A key that was recorded earlier may have been dropped again, and must then not be
+        // created.
         let has_less = buffer.checkpoint().altered.contains_key(&no)
             && has_more(&table.target, &before.target);
         let is_keyed = has_more(&before.target, &table.target) || has_less;
@@ -114,8 +121,8 @@ pub async fn note_keys(
         .await
 }
 
-/// The plan of a table of which only indexes and foreign keys are carried: whatever else is otherwise is named in the
-/// end, as it is of a table that was never altered.
+/// Returns `before` with the indexes and foreign keys of `now`. Other differences are left for the
+/// final schema verification to report.
 pub fn with_keys(mut before: TablePlan, now: TablePlan) -> TablePlan {
     for (table, now) in [
         (&mut before.source, now.source),
@@ -126,16 +133,16 @@ pub fn with_keys(mut before: TablePlan, now: TablePlan) -> TablePlan {
     before
 }
 
-/// Alters the target's table. False: only a new copy is as the source's.
+/// Alters the target table in place. Returns false if the table must be reloaded instead.
 pub async fn in_place(
     ctx: &TaskContext,
     buffer: &mut ApplyBuffer<'_>,
     before: &TablePlan,
     table: &TablePlan,
 ) -> Result<bool> {
-    // Without a primary key a unique one tells the rows apart.
+    // Without a primary key, CDC identifies rows by a unique key.
     let lost_key = table.source.primary_key.is_empty() && is_freed(&before.source, &table.source);
-    // As where it lists labels in the column's type.
+    // The target type can change on its own, for example if it lists enum values.
     let is_retyped = |old: &Column| {
         let now = table.target.column(&old.name);
         now.is_some_and(|now| now.native_type != old.native_type)
@@ -152,7 +159,8 @@ pub async fn in_place(
     buffer.table_editor().try_alter(ctx, before, table).await
 }
 
-/// The tables that are followed, have the columns that they had and are defined otherwise: as they were, and are.
+/// Returns the old and new plans of replicated tables whose columns are unchanged but whose
+/// indexes, defaults or constraints differ.
 fn redefined(
     ctx: &TaskContext,
     buffer: &ApplyBuffer<'_>,
@@ -163,7 +171,7 @@ fn redefined(
         .collect();
     let redefined = |(no, before): (TableNo, TablePlan)| {
         let present = present.get(&before.source.full_name())?;
-        // Of other columns the log tells, in its time.
+        // Column changes are handled when they appear in the change log.
         let is_followed = !buffer.checkpoint().apart.aside.contains_key(&no);
         if !is_followed || !has_columns_of(&before.source, present) {
             return None;
@@ -171,7 +179,7 @@ fn redefined(
         if is_defined_alike(&before.source, present) {
             return None;
         }
-        // One that can't be planned is named by whoever looks at the catalogue last.
+        // The final schema verification reports planning errors.
         let table = planned(ctx, buffer, &before, present).ok()?;
         let is_other = !is_defined_alike(&before.source, &table.source);
         is_other.then_some((no, before, table))
@@ -180,7 +188,8 @@ fn redefined(
     plans.filter_map(redefined).collect()
 }
 
-/// The plan of a table as it is now, among the others.
+/// Plans one table again from its current source definition, in the context of the job's other
+/// tables.
 pub fn planned(
     ctx: &TaskContext,
     buffer: &ApplyBuffer<'_>,
@@ -190,7 +199,8 @@ pub fn planned(
     let missing = || Failure::new(Code::Internal, "the job has no plan");
     let plan = ctx.job.plan.as_ref().ok_or_else(missing)?;
     let others = buffer.plans();
-    // As a new copy of it has them, or it would be another table again after each: without keys to what is gone.
+    // Omit foreign keys to dropped tables, as a reload does. Otherwise the table would differ again
+    // after every reload.
     let apart = &buffer.checkpoint().apart;
     let is_there = |(no, other): &(TableNo, &TablePlan)| {
         let is_gone = apart.aside.get(no).is_some_and(|aside| aside.gone);
@@ -216,14 +226,15 @@ pub fn planned(
     };
     let plan = plan::plan_among(catalog, &ctx.job.spec, 0, 1, &others)?;
     let table = plan.tables.into_iter().next().ok_or_else(missing)?;
-    // Partitions are those of the first copy.
+    // Keep the partitions of the initial copy.
     Ok(TablePlan {
         split: before.split.clone(),
         ..table
     })
 }
 
-/// Whether a row of one is one of the other, by what the tables declare.
+/// Returns whether both definitions have the same columns, nullability and primary key, so that
+/// their rows are interchangeable.
 pub fn reads_alike(before: &TableSchema, now: &TableSchema) -> bool {
     let same = |(one, two): (&Column, &Column)| one.nullable == two.nullable;
     has_columns_of(before, now)
@@ -243,7 +254,8 @@ fn has_columns_of(before: &TableSchema, now: &TableSchema) -> bool {
     before.columns.len() == now.columns.len() && before.columns.iter().zip(&now.columns).all(same)
 }
 
-/// Labels that came to an enum type change no row, and no log need tell of them.
+/// Returns whether an enum column at most gained values. That changes no row and may not appear in
+/// the change log.
 fn got_labels(before: &Column, now: &Column) -> bool {
     match (&before.canonical, &now.canonical) {
         (CanonicalType::Enum { values: old }, CanonicalType::Enum { values }) => {
@@ -254,7 +266,7 @@ fn got_labels(before: &Column, now: &Column) -> bool {
     }
 }
 
-/// Whether it has columns that it hadn't, or of other types: in whatever order.
+/// Returns whether the columns, their types or the primary key changed, ignoring column order.
 pub fn has_other_columns(before: &TableSchema, now: &TableSchema) -> bool {
     let [before, now] = [before, now].map(|table| {
         let mut table = table.clone();
@@ -264,7 +276,9 @@ pub fn has_other_columns(before: &TableSchema, now: &TableSchema) -> bool {
     !reads_alike(&before, &now)
 }
 
-/// What no target is given in place: to make it stricter all rows must be as they are at the source now.
+/// Returns whether the primary key, CHECK constraints, nullability and auto-increment attributes
+/// are unchanged. These are never altered in place, because a stricter constraint holds only once
+/// the target has the source's current rows.
 fn admits_alike(before: &TableSchema, now: &TableSchema) -> bool {
     let same = |one: &Column| {
         now.column(&one.name).is_some_and(|two| {
@@ -276,7 +290,8 @@ fn admits_alike(before: &TableSchema, now: &TableSchema) -> bool {
         && before.columns.iter().all(same)
 }
 
-/// Of tables with the same columns.
+/// Returns whether two tables with the same columns also have the same constraints, defaults,
+/// indexes and foreign keys.
 fn is_defined_alike(before: &TableSchema, now: &TableSchema) -> bool {
     let same = |(one, two): (&Column, &Column)| one.default == two.default;
     admits_alike(before, now)
@@ -285,7 +300,7 @@ fn is_defined_alike(before: &TableSchema, now: &TableSchema) -> bool {
         && before.foreign_keys == now.foreign_keys
 }
 
-/// Whether something was unique beside the primary key, and isn't.
+/// Returns whether a unique key other than the primary key was dropped.
 pub fn is_freed(before: &TableSchema, now: &TableSchema) -> bool {
     !unique(before).is_subset(&unique(now))
 }

@@ -1,4 +1,5 @@
-//! What a follow task shows of itself: how far it is behind, what is left of the source's log.
+//! Reports the progress of a CDC task: change counts, replication lag, and the retention state of
+//! the source's change log.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +19,7 @@ use crate::unit::TaskContext;
 pub struct Show {
     meter: Arc<Meter>,
     began: Option<ChangeCounts>,
-    /// Where the log's state is asked about.
+    /// The position for which the change log's state is polled.
     position: watch::Sender<Position>,
     _asking: JoinSet<()>,
 }
@@ -37,7 +38,7 @@ impl Show {
         }
     }
 
-    /// Counts since the task began.
+    /// Converts cumulative change counts to counts since the task started.
     fn since(&mut self, counts: ChangeCounts) -> ChangeCounts {
         let began = *self.began.get_or_insert(counts);
         ChangeCounts {
@@ -48,24 +49,25 @@ impl Show {
         }
     }
 
-    /// So much was read from the log, applied or not.
+    /// Reports the number of changes read from the log, whether or not they are applied.
     pub fn read(&mut self, counts: ChangeCounts) {
         let counts = self.since(counts);
         self.meter.follow(|progress| progress.read = counts);
     }
 
-    /// What was committed then waits longer than anything should.
+    /// Returns whether a transaction committed at this time is old enough for the task to count as
+    /// lagging.
     pub fn is_behind(&self, committed_at: Millis) -> bool {
         now_ms().saturating_sub(committed_at.0) > limits::FOLLOW_BEHIND_MS
     }
 
-    /// A transaction was read to its end.
+    /// Records that a complete source transaction was read.
     pub fn ended(&self, position: &Position, committed_at: Millis) {
         self.meter
             .lag(|lag, now| lag.read(position.order, committed_at.0, now));
     }
 
-    /// The target has this now.
+    /// Records that the target has committed this checkpoint.
     pub fn applied(&mut self, mark: &Mark) {
         let counts = self.since(mark.counts);
         self.meter.lag(|lag, now| lag.applied(mark, now));
@@ -76,7 +78,8 @@ impl Show {
         self.position.send_replace(mark.position.clone());
     }
 
-    /// Nothing up to there is missing in the target; `idle`: and the stream has nothing more.
+    /// Records that the target has all changes up to `reached`. `idle` means that the stream has no
+    /// further events.
     pub fn whole(&self, reached: &Position, idle: bool) {
         self.meter.lag(|lag, now| {
             lag.moved(reached.order);
@@ -93,7 +96,8 @@ impl Show {
         });
     }
 
-    /// The target shows whole transactions and is where the log ended not long ago.
+    /// Reports that the target is transactionally consistent and has reached a recent end of the
+    /// change log.
     pub fn caught_up(&self) {
         self.meter.follow(|progress| progress.caught_up = true);
     }
@@ -103,7 +107,8 @@ impl Show {
     }
 }
 
-/// Asks for the log's state, whatever the task waits for.
+/// Polls the state of the source's change log, even while the CDC task is blocked. Also reads the
+/// source's clock once.
 async fn ask(
     source: Arc<dyn Connector>,
     job: JobUid,

@@ -1,5 +1,7 @@
-//! Values that the log leaves out are read at the source, which is ahead of the log: their table may have been dropped,
-//! renamed or altered by then. That is drift, met before its statement.
+//! Handles a failure to re-read unchanged TOAST values from the source.
+//!
+//! The source is ahead of the change stream, so the table may already be dropped, renamed or
+//! altered. Such a failure is handled as a schema change whose statement has not been read yet.
 
 use common::change::Mark;
 use common::code::Code;
@@ -11,8 +13,9 @@ use crate::connector::{Error, Result};
 use crate::task::altered;
 
 impl Follow<'_> {
-    /// Goes on without the table whose rows the source has refused, or stops by its name; the refusal stands if the
-    /// table is as it was. Returns as [`Follow::once`].
+    /// Suspends a table whose rows cannot be re-read from the source, or stops the job with a
+    /// schema change error. Returns the original error if the table is unchanged. The result has
+    /// the same meaning as that of [`Follow::once`].
     pub(super) async fn without_unread(
         &mut self,
         no: TableNo,

@@ -1,4 +1,5 @@
-//! Which of the source's tables are the job's, and what follows for those that hang on others.
+//! Selects the job's tables by its include and exclude patterns, and handles partitions, child
+//! tables and foreign keys that depend on unselected tables.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +13,7 @@ use common::schema::{Engine, SchemaObject, TableSchema};
 
 use crate::connector::{Error, Result, listed};
 
-/// Notes of patterns that leave nothing out.
+/// Returns a note for each exclude pattern that matches no table or object.
 pub fn idle_excludes(
     spec: &JobSpec,
     tables: &[TableSchema],
@@ -30,8 +31,9 @@ pub fn idle_excludes(
         .collect()
 }
 
-/// The job's choice among the source's tables. A database may hold nothing but views and the like, of
-/// which so many are `carried`.
+/// Returns the source tables that the job selects. Fails if an include pattern matches nothing or
+/// there is nothing to copy. `carried` is the number of other objects to migrate, since a database
+/// may contain only views or routines.
 pub fn choose(
     spec: &JobSpec,
     engine: Engine,
@@ -41,7 +43,7 @@ pub fn choose(
     let all: Vec<String> = tables.iter().map(TableSchema::full_name).collect();
     let names: Vec<&str> = all.iter().map(String::as_str).collect();
     let (chosen, (_, unmatched)) = (spec.choose(engine, &tables), spec.select(&names));
-    // A table of several that are copied again may be gone by now.
+    // In a reload of several tables, some may have been dropped meanwhile.
     if !unmatched.is_empty() && (spec.reload.is_none() || chosen.is_empty()) {
         let there = if all.is_empty() {
             "no tables".to_owned()
@@ -69,14 +71,16 @@ pub fn choose(
     Ok(chosen_of(spec, engine, tables))
 }
 
-/// The same where patterns may match nothing any more: the source may have dropped what they chose.
+/// Returns the source tables that the job selects, and allows patterns that match nothing, since
+/// their tables may have been dropped.
 pub fn chosen_of(spec: &JobSpec, engine: Engine, mut tables: Vec<TableSchema>) -> Vec<TableSchema> {
     let chosen = spec.choose(engine, &tables);
     tables.retain(|table| chosen.contains(&table.full_name()));
     tables
 }
 
-/// A partition or an heir can't be made without the table above it. `all` are the source's, `there` the target's.
+/// Fails if a selected partition or child table has a parent that is neither selected nor on the
+/// target. `all` lists the source's tables and `there` the target's.
 pub fn refuse_parts(
     spec: &JobSpec,
     from: Engine,
@@ -91,7 +95,7 @@ pub fn refuse_parts(
     let (chosen, family) = (spec.choose(from, all), Family::new(from, all));
     for (at, table) in all.iter().enumerate() {
         let name = table.full_name();
-        // Without its own definition an heir is made as a table of its own.
+        // Without its native DDL, an inheritance child is created as a standalone table.
         let is_alone = from != to || spec.rules.iter().any(|rule| rule.table == name);
         if !chosen.contains(&name) || (table.member.is_none() && is_alone) {
             continue;
@@ -124,7 +128,8 @@ pub fn refuse_parts(
     Ok(())
 }
 
-/// The names of the tables among which one that is copied again stands.
+/// Returns the names of all tables of the job to which a reload belongs. Empty if the job is not a
+/// reload.
 pub fn others(spec: &JobSpec, engine: Engine, tables: &[TableSchema]) -> Vec<String> {
     let Some(reload) = &spec.reload else {
         return Vec::new();
@@ -139,14 +144,15 @@ pub fn others(spec: &JobSpec, engine: Engine, tables: &[TableSchema]) -> Vec<Str
     chosen.map(|table| table.name.clone()).collect()
 }
 
-/// What keys may refer to. Names are compared without case, because some engines do and a key kept by mistake is
-/// refused by name later.
+/// Returns the lower-case names of the tables that foreign keys may reference. Case is ignored
+/// because some engines ignore it; a key kept by mistake fails later with a specific error.
 fn folded_names(tables: &[TableSchema], others: &[String]) -> BTreeSet<String> {
     let names = tables.iter().map(|table| &table.name).chain(others);
     names.map(|name| name.to_lowercase()).collect()
 }
 
-/// Says of each key that points out of the job and changes rows by itself what that means where no log has them.
+/// Returns a warning for each cascading foreign key whose parent is outside the job, for sources
+/// that do not log cascades.
 pub fn cascaded_from_outside(tables: &[TableSchema], others: &[String]) -> Vec<String> {
     let (names, mut notes) = (folded_names(tables, others), Vec::new());
     for table in tables {
@@ -166,7 +172,7 @@ pub fn cascaded_from_outside(tables: &[TableSchema], others: &[String]) -> Vec<S
     notes
 }
 
-/// Removes the foreign keys that point out of the job, and says which.
+/// Removes the foreign keys that reference tables outside the job. Returns a note for each.
 pub fn cut_dangling_keys(tables: &mut [TableSchema], others: &[String]) -> Vec<String> {
     let names = folded_names(tables, others);
     let mut notes = Vec::new();

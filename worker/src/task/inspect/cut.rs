@@ -1,4 +1,4 @@
-//! How the source's tables are cut, asked of several at a time and beside other questions.
+//! Samples the keys of source tables, several tables at a time, to split them into key ranges.
 
 use common::fault::Fault;
 use common::job::{FollowMode, JobSpec, Purpose};
@@ -11,7 +11,8 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 use crate::connector::{Connector, Error, Result};
 use crate::faults;
 
-/// Asks both at once. What `first` finds in the way is said before anything of `other`, and without waiting for it.
+/// Runs two futures concurrently. An error from `first` takes precedence and is returned without
+/// waiting for `other`.
 pub async fn with<A, B>(
     first: impl Future<Output = Result<A>> + Unpin,
     other: impl Future<Output = Result<B>> + Unpin,
@@ -25,7 +26,8 @@ pub async fn with<A, B>(
     }
 }
 
-/// A job that copies nothing, or brings its ranges along.
+/// Returns whether the job needs no key samples, because it copies nothing or is a repair with
+/// given ranges.
 fn is_not_cut(spec: &JobSpec) -> bool {
     !spec.copies() || matches!(spec.purpose, Purpose::Repair(_))
 }
@@ -38,7 +40,7 @@ pub async fn sample(
 ) -> Result<Vec<InspectedTable>> {
     let sampling = tables.into_iter().map(|table| async move {
         let sampled = match buckets_wanted(table.bytes_estimate, spec, slots) {
-            // One bucket needs no bound, nor does a table that isn't copied.
+            // No bounds are needed for a single bucket or for a table that is not copied.
             buckets if buckets <= 1 || is_not_cut(spec) => InspectedTable {
                 schema: table,
                 key: KeySample::default(),

@@ -1,4 +1,4 @@
-//! What the target has already, by the names of the job's tables.
+//! Matches the job's tables with tables that already exist on the target.
 
 use common::code::{Code, Failure};
 use common::job::{JobSpec, TargetMode};
@@ -7,8 +7,9 @@ use common::schema::{Engine, TableRef, TableSchema};
 
 use crate::connector::{Occupied, listed};
 
-/// The job by the names of tables that an application has made there. One that makes its own beside them is
-/// probably a mistake.
+/// Returns the job with its table names mapped to existing target tables. Adds a note if the job
+/// would create tables whose names differ from existing ones only in case, which is probably a
+/// mistake.
 pub fn called_there(
     spec: &JobSpec,
     tables: &[TableSchema],
@@ -36,7 +37,8 @@ pub fn called_there(
     spec
 }
 
-/// Where nothing is copied the rows must be there.
+/// Returns a failure if any of the tables is missing on the target. Used by jobs that skip the
+/// copy.
 pub fn refuse_absent(names: &[String], occupied: &[Occupied]) -> Option<Failure> {
     let there = names.iter().zip(occupied);
     let absent: Vec<String> = there

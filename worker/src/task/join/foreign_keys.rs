@@ -1,5 +1,5 @@
-//! Finds the foreign keys that a reload drops, by reading the target's catalog before and after the exchange.
-//! Keys in the job's plan are left out: the job creates and verifies those.
+//! Finds the foreign keys that a reload drops, by reading the target's catalog before and after the
+//! table swap. Keys in the job's plan are ignored, because the job creates and verifies those.
 
 use std::collections::BTreeSet;
 
@@ -43,7 +43,7 @@ pub async fn at_risk(
     Ok(found.map(describe).collect())
 }
 
-/// Those of the keys [`at_risk`] that the target no longer has.
+/// Returns those of the given foreign keys that no longer exist on the target.
 pub async fn dropped(ctx: &TaskContext, mut at_risk: Vec<String>) -> Result<Vec<String>> {
     if !at_risk.is_empty() {
         let tables = ctx.target()?.writable()?.definitions().await?;

@@ -1,4 +1,5 @@
-//! The rows that go and come, read by key's hash, a bounded number of bytes at a time.
+//! Deletes and inserts the rows of a repair. Rows are selected by key hash and read a bounded
+//! number of bytes at a time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,22 +18,23 @@ use tokio::time::Instant;
 use crate::connector::{ApplyWork, Error, Result, TargetApplier};
 use crate::task::examine::range::Range;
 
-/// Which way rows move.
+/// The operation that a repair applies to rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// The target's rows go.
+    /// Deletes rows from the target.
     Delete,
-    /// The source's rows come.
+    /// Inserts source rows into the target.
     Insert,
 }
 
-/// An open applier, and what its transaction holds.
+/// Writes the repairs of one range through an applier, and tracks the size of the open transaction.
 pub struct Moved<'a, 'b> {
     range: &'a Range<'b>,
     table: TableNo,
     applier: Box<dyn TargetApplier>,
     rows: u64,
-    /// Writing for which it hasn't rested yet, and the rows and bytes of that.
+    /// Time spent writing since the last throttle wait. `written` holds the rows and bytes of the
+    /// same period.
     worked: Duration,
     written: (u64, u64),
 }
@@ -64,8 +66,8 @@ impl<'a, 'b> Moved<'a, 'b> {
         })
     }
 
-    /// Moves the suspects' rows. Each reading ends before anything is written: at SQLite a reader
-    /// would keep the writer from committing.
+    /// Deletes or inserts the given rows. Each read finishes before any write, because an SQLite
+    /// reader would block the commit.
     pub async fn run(
         &mut self,
         kind: Kind,
@@ -78,7 +80,8 @@ impl<'a, 'b> Moved<'a, 'b> {
         while !wanted.is_empty() {
             let found = collect(self.range, kind, &mut wanted).await?;
             if found.is_empty() {
-                // Gone meanwhile: the comparison that follows tells what is left.
+                // The rows were deleted meanwhile. The next comparison reports any remaining
+                // differences.
                 break;
             }
             for batch in found {
@@ -126,8 +129,8 @@ impl<'a, 'b> Moved<'a, 'b> {
         Ok(())
     }
 
-    /// Rests for what was written. After all of a part is committed: no row is locked then, and none gone that is
-    /// to come.
+    /// Waits as throttling requires for the rows written. Call it only after a whole chunk is
+    /// committed, when no row is locked or awaiting reinsertion.
     pub async fn rest(&mut self) {
         let worked = std::mem::take(&mut self.worked);
         let size = std::mem::take(&mut self.written);
@@ -136,7 +139,8 @@ impl<'a, 'b> Moved<'a, 'b> {
     }
 }
 
-/// Rows of wanted keys, as many as are wanted, up to a number of bytes.
+/// Reads the wanted number of rows for each key hash, up to a byte limit, and removes them from
+/// `wanted`.
 async fn collect(
     range: &Range<'_>,
     kind: Kind,

@@ -1,4 +1,5 @@
-//! Tables that became other ones between a job's plan and P0. No log tells of that, so the catalogue is read once more.
+//! Finds tables that were altered between planning and the CDC start position. The change log does
+//! not cover that period, so the source's catalog is read again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,8 +11,9 @@ use crate::connector::{Connector, Result, Role};
 use crate::task::altered;
 use crate::unit::TaskContext;
 
-/// The planned tables whose copy would not be what the source has now. Where the job couldn't make them
-/// otherwise a column of another type is an error, and its last proof names what else differs.
+/// Returns the planned tables whose source definitions have changed. If the job cannot recreate its
+/// tables, a changed column type is an error instead, and final verification reports other
+/// differences.
 pub async fn tables(ctx: &TaskContext, source: &dyn Connector) -> Result<BTreeSet<TableNo>> {
     let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
     if spec.reverse.is_some() {
@@ -25,7 +27,7 @@ pub async fn tables(ctx: &TaskContext, source: &dyn Connector) -> Result<BTreeSe
     let mut present: BTreeMap<String, TableSchema> = named.collect();
     let mut outdated = BTreeSet::new();
     for (no, planned) in (0u32..).map(TableNo).zip(&plan.tables) {
-        // One that is gone is missed by whoever reads it.
+        // A dropped table is reported by the work unit that tries to read it.
         let Some(mut now) = present.remove(&planned.source.full_name()) else {
             continue;
         };
@@ -37,8 +39,8 @@ pub async fn tables(ctx: &TaskContext, source: &dyn Connector) -> Result<BTreeSe
     Ok(outdated)
 }
 
-/// Whether the table has the planned columns, and every key that would be made of it. One that it has got since is
-/// carried or named as those are that come later.
+/// Returns whether the table still has its planned columns, keys and constraints. Keys added since
+/// planning are handled like keys added during CDC.
 fn still_holds(planned: &TableSchema, now: &TableSchema) -> bool {
     let mut columns = planned.columns.iter().zip(&now.columns);
     let mut keys = planned.foreign_keys.iter();
@@ -51,7 +53,8 @@ fn still_holds(planned: &TableSchema, now: &TableSchema) -> bool {
         && keys.all(|key| now.foreign_keys.iter().any(|one| one.name == key.name))
 }
 
-/// The canonical type isn't asked: it may follow from the values, which are written meanwhile.
+/// Returns whether two columns have the same declaration. Ignores the canonical type, which may be
+/// inferred from values that are still changing.
 fn is_declared_alike(one: &Column, two: &Column) -> bool {
     one.name == two.name
         && one.native_type == two.native_type

@@ -29,7 +29,8 @@ pub async fn take(ctx: &TaskContext, asked: &OpenRequest) -> Result<SnapshotResu
     }
 }
 
-/// In order of preference: several sessions without a lock, several under a lock, one.
+/// Opens a snapshot by the first method that works: several sessions without locks, several
+/// sessions under table locks, or a single session.
 async fn take_any(ctx: &TaskContext, asked: &OpenRequest) -> Result<Taken> {
     let (source, request) = (ctx.source()?, request(ctx, asked)?);
     let mut earlier = asked.mark.clone();
@@ -76,7 +77,8 @@ async fn take_any(ctx: &TaskContext, asked: &OpenRequest) -> Result<Taken> {
     Ok((source.snapshot(&single).await?, None))
 }
 
-/// A worker that cannot import the snapshot leaves the reading to the others, whatever the reason.
+/// Imports another worker's snapshot. On any failure, this worker leaves the reading to the other
+/// workers.
 pub async fn import(ctx: &TaskContext, asked: &OpenRequest) -> Result<SnapshotResult> {
     let mut exports: Vec<Option<String>> = asked.exports.iter().cloned().map(Some).collect();
     if exports.is_empty() {
@@ -92,7 +94,8 @@ pub async fn import(ctx: &TaskContext, asked: &OpenRequest) -> Result<SnapshotRe
     Ok(SnapshotResult::NotImported)
 }
 
-/// Without an export, a new snapshot is the same one if the source has not changed.
+/// Imports the given exported snapshot. Without an export, takes a new snapshot, which is
+/// equivalent only if the source has not changed.
 async fn import_from(
     ctx: &TaskContext,
     asked: &OpenRequest,
@@ -108,7 +111,7 @@ async fn import_from(
     Ok(is_same.then(|| (snapshot, asked.mark.clone())))
 }
 
-/// The source's change marker, if it is known to equal `before`.
+/// Returns the source's change marker if it is known to equal `before`.
 async fn unchanged(source: &dyn Connector, before: &Option<SourceMark>) -> Option<SourceMark> {
     // This fails if the snapshot's sessions have used up the account's connections.
     source.mark().await.ok().filter(|now| now == before)?

@@ -1,4 +1,5 @@
-//! Changes into a target: each applied once, behind the fence, with the mark in the same transaction.
+//! Conformance tests for applying CDC changes. Each change is applied exactly once, is checked
+//! against the fence, and commits in the same transaction as its checkpoint.
 
 use common::change::Mark;
 use common::change::net::{NetChanges, Patch};
@@ -20,7 +21,7 @@ use crate::writers::guard_work;
 const TABLE: &str = "CREATE TABLE t (id INTEGER NOT NULL PRIMARY KEY, u VARCHAR(30) NOT NULL UNIQUE, \
                      a INT, b VARCHAR(50))";
 
-/// An applier of the follow task; not begun.
+/// Opens an applier for the CDC task without calling `begin`.
 async fn applier(case: &Case<'_>, epoch: u32, lane: u32) -> Box<dyn TargetApplier> {
     let work = ApplyWork {
         job: case.job.clone(),
@@ -39,7 +40,7 @@ async fn begun(case: &Case<'_>, epoch: u32, lane: u32) -> Box<dyn TargetApplier>
     applier
 }
 
-/// Everything in the table, sorted.
+/// Returns all rows of the target table, sorted.
 async fn there(case: &Case<'_>) -> Vec<Row> {
     let request = ReadRequest::target(case.table());
     let mut reader = case.target.read(request).await.expect("opened");
@@ -85,7 +86,8 @@ pub async fn random_sets_leave_what_the_model_has(ground: &dyn Ground) {
     assert_eq!(marks.lanes.get(&0).map(String::as_str), Some("end"));
 }
 
-/// The row that doesn't fit is named, and nothing more is taken.
+/// Asserts that applying `net` fails with a mismatch error that contains `named`, and that the
+/// applier cannot commit afterwards.
 async fn refused(case: &Case<'_>, net: NetChanges, named: &str) {
     let mut applier = begun(case, 1, 0).await;
     let error = applier.apply(net).await.expect_err("it doesn't fit");
@@ -109,7 +111,7 @@ pub async fn what_does_not_fit_is_named_where_counts_are_strict(ground: &dyn Gro
     push(&mut gone.deletes, &[text(211)]);
     refused(&case, gone.clone(), "211").await;
     refused(&case, one(4, true), "4").await;
-    // Many rows come by another way.
+    // Large batches use a different code path.
     let mut many = none(0, 4, 1);
     for id in (0..200).map(|id| id * 2 + 1) {
         push(&mut many.inserts, &[text(id), text(id), None, None]);
@@ -139,10 +141,12 @@ pub async fn a_zombie_commits_nothing_and_its_successor_reads_the_truth(ground: 
     let mut first = begun(&case, 1, 0).await;
     first.apply(one(1, true)).await.expect("applied");
     first.commit(&[(0, "one".into())]).await.expect("committed");
-    // A later epoch, and the same one after some doubt: then only its session tells them apart.
+    // Test a higher epoch, then the same epoch, as after an uncertain outcome. In the second case,
+    // only the session distinguishes the owners.
     let successors = if case.has_sessions() { [2, 2] } else { [2, 3] };
     for epoch in successors {
-        // In the middle of more, unless it would be waited for.
+        // Leave a transaction open, except on single-writer engines, where it would block the next
+        // owner.
         if case.has_sessions() {
             first.apply(one(2, true)).await.expect("applied");
         }
@@ -164,8 +168,8 @@ pub async fn a_zombie_commits_nothing_and_its_successor_reads_the_truth(ground: 
     assert_eq!(there(&case).await.len(), 1);
 }
 
-/// An owner that hangs in the middle of its commit, with the fence changed, is ended: what it had is there with
-/// its mark, or neither is.
+/// An owner that hangs during its commit, after updating the fence, is terminated. Its changes and
+/// its checkpoint are either both committed or both absent.
 pub async fn changes_whose_commit_is_cut_off_are_whole_or_nothing(ground: &dyn Ground) {
     let Some(case) = Case::of(ground, "hang", TABLE).await else {
         return;
@@ -177,7 +181,8 @@ pub async fn changes_whose_commit_is_cut_off_are_whole_or_nothing(ground: &dyn G
         owner.apply(net).await.expect("applied");
         let mark = [(0, round.to_string())];
         let whole = cut(round as usize, owner.commit(&mark)).await;
-        // It is still connected, unless it would be waited for.
+        // Keep the old owner connected, except on single-writer engines, where it would block the
+        // next owner.
         let owner = case.has_sessions().then_some(owner);
         let next = applier(&case, round + 1, 0).await.begin().await;
         let is_in = next.expect("begun").lanes.get(&0) == Some(&mark[0].1);
@@ -197,7 +202,7 @@ pub async fn two_lanes_have_marks_of_their_own(ground: &dyn Ground) {
         return;
     };
     let (mut left, mut right) = (begun(&case, 1, 0).await, begun(&case, 1, 1).await);
-    // Both at once, where that is possible.
+    // Write in both lanes concurrently if the engine allows it.
     if case.has_sessions() {
         left.apply(one(1, true)).await.expect("applied");
     }
@@ -218,7 +223,8 @@ pub async fn two_lanes_have_marks_of_their_own(ground: &dyn Ground) {
     assert_eq!(ids.collect::<Vec<_>>(), [text(2), text(3)]);
 }
 
-/// What was noted, as if the server had been another one, or had been started since.
+/// Alters a write detection baseline so that it appears to come from another server or from before
+/// a restart.
 fn of_another(noted: &str) -> String {
     let mut noted: serde_json::Value = serde_json::from_str(noted).expect("JSON");
     for key in ["identity", "run"] {
@@ -229,8 +235,8 @@ fn of_another(noted: &str) -> String {
     noted.to_string()
 }
 
-/// Rows that others write to a target which is only followed into are told from the job's own, until its gate is
-/// closed. An engine that can't tell says so.
+/// Writes by other sessions to a CDC target are distinguished from the job's own writes until the
+/// write block is enabled. An engine that cannot distinguish them reports the result as unknown.
 pub async fn a_stranger_s_rows_are_told_from_the_job_s(ground: &dyn Ground) {
     let tables = format!("{TABLE}; CREATE TABLE z (id INTEGER NOT NULL PRIMARY KEY)");
     let Some(case) = Case::of(ground, "strangers", &tables).await else {
@@ -248,7 +254,7 @@ pub async fn a_stranger_s_rows_are_told_from_the_job_s(ground: &dyn Ground) {
     let mut applier = begun(&case, 1, 0).await;
     let noted = guard.watch(&watched, None).await.expect("asked");
     let others = async || guard.others(&work).await.expect("asked");
-    // Nothing is noted yet.
+    // No baseline has been recorded yet.
     let before = others().await;
     assert!(matches!(before, Others::Unknown(_)), "{before:?}");
     if let Some(noted) = noted {
@@ -264,7 +270,7 @@ pub async fn a_stranger_s_rows_are_told_from_the_job_s(ground: &dyn Ground) {
         applier.commit(&marks).await.expect("committed");
         let own = others().await;
         assert!(matches!(own, Others::Nobody(_)), "{own:?}");
-        // A server that began its log or its counts anew knows nothing of those before.
+        // After a server resets its log or counters, earlier writes cannot be detected.
         let anew = guard.watch(&watched, Some(&of_another(&noted))).await;
         let anew = anew.expect("asked").expect("that doesn't hold");
         let done = applier.commit(&[(WATCHED, anew)]).await;
@@ -274,7 +280,7 @@ pub async fn a_stranger_s_rows_are_told_from_the_job_s(ground: &dyn Ground) {
         case.ground
             .run(&case.to, &["INSERT INTO z VALUES (1)"])
             .await;
-        // A server may count a session's rows when that is gone.
+        // A server may update its counters only after the session ends.
         until("the external write to be detected", secs(30), || async {
             let found = others().await;
             matches!(&found, Others::Wrote { what, sure: true, .. } if what.contains('z'))

@@ -1,5 +1,5 @@
-//! A job whose target is the engine under test, at the point where its tables are made. Its rows come
-//! from an SQLite file.
+//! The fixture for conformance tests: a job from an SQLite file to the engine under test, with the
+//! target tables already created.
 
 use common::epoch::{Epoch, TxnId};
 use common::id::{JobUid, PartitionNo, TableNo, TaskNo};
@@ -17,7 +17,7 @@ use crate::sqlite::support::script;
 
 pub const ROWS: u64 = 200;
 
-/// One table with a key, and rows in it.
+/// SQL that creates and populates one table with a primary key.
 const TABLE: &str = "CREATE TABLE t (id INTEGER PRIMARY KEY, c VARCHAR(20));
     WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 200)
     INSERT INTO t SELECT i, 'row ' || i FROM n;";
@@ -38,7 +38,7 @@ impl<'a> Case<'a> {
         Case::of(ground, name, TABLE).await
     }
 
-    /// With these tables.
+    /// Creates a fixture whose source is built by the SQL script `tables`.
     pub async fn of(ground: &'a dyn Ground, name: &str, tables: &str) -> Option<Case<'a>> {
         let from = Place::in_file("source");
         let path = from.endpoint.url.trim_start_matches("sqlite:").to_owned();
@@ -46,7 +46,7 @@ impl<'a> Case<'a> {
         let to = ground.place(name).await?;
         let spec = JobSpec::new(name, from.endpoint.clone(), to.endpoint.clone());
         let mut case = Case::between(ground, from, to, spec).await;
-        // Cells as they are to any engine, whichever this is.
+        // Use the canonical value format for every target engine, including SQLite.
         for table in &mut case.plan.tables {
             table.form = common::schema::CellForm::Canonical;
         }
@@ -54,7 +54,7 @@ impl<'a> Case<'a> {
         Some(case)
     }
 
-    /// Nothing is made yet.
+    /// Plans a job between two databases without creating any target tables.
     pub async fn between(
         ground: &'a dyn Ground,
         from: Place,
@@ -91,12 +91,13 @@ impl<'a> Case<'a> {
         self.target.writable().expect("the engine should be usable as a target")
     }
 
-    /// T survives its session.
+    /// Returns whether a prepared transaction survives the end of its session.
     pub fn is_durable(&self) -> bool {
         self.plan.target.durable_prepare
     }
 
-    /// Several can write at once; else each waits for the one before.
+    /// Returns whether several sessions can write concurrently. Otherwise, each writer waits for
+    /// the previous one.
     pub fn has_sessions(&self) -> bool {
         self.plan.target.writers_max > 1
     }
@@ -119,13 +120,13 @@ impl<'a> Case<'a> {
         writer.await.expect("opened")
     }
 
-    /// Everything, into a writer that has begun.
+    /// Loads all source rows into a writer on which `begin` has been called.
     pub async fn load(&self, writer: &mut dyn TargetWriter) -> Result<Loaded> {
         let request = ReadRequest::source(self.table(), Vec::new(), Vec::new());
         job::load(self.source.as_ref(), self.table(), request, writer).await
     }
 
-    /// A writer that has loaded everything.
+    /// Returns a writer that has loaded all rows but has not prepared its transaction.
     pub async fn loaded(&self, epoch: u32) -> (Box<dyn TargetWriter>, Loaded) {
         let mut writer = self.writer(epoch).await;
         let begun = writer.begin(None).await.expect("begun");
@@ -148,13 +149,13 @@ impl<'a> Case<'a> {
         }
     }
 
-    /// Rows that others see.
+    /// Returns the number of target rows visible to other sessions.
     pub async fn rows(&self) -> u64 {
         let counted = self.target.count(&self.name(), 10 * ROWS).await;
         counted.expect("counted")
     }
 
-    /// Transactions of this job that the engine keeps without a session.
+    /// Returns the job's durable prepared transactions.
     pub async fn prepared(&self) -> Vec<TxnId> {
         let mut listed = self.writable().prepared().await.expect("listed");
         listed.retain(|txn| txn.job == self.job);
@@ -165,7 +166,8 @@ impl<'a> Case<'a> {
         self.ground.left(&self.to, &self.job).await
     }
 
-    /// Ends the partition as a failed job's last task does; (committed, rolled back).
+    /// Resolves a partition as the cleanup task of a failed job does. Returns the numbers of
+    /// committed and rolled-back transactions.
     pub async fn resolve(
         &self,
         partition: u32,

@@ -1,5 +1,5 @@
-//! A follow task in small: reads a source's changes, nets them without any cleverness, and applies
-//! them at a target. It knows the traits and nothing else.
+//! A minimal CDC task for tests. It reads changes from a source, reduces them to net changes in the
+//! simplest way and applies them to a target, using only the connector traits.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,14 +20,15 @@ use super::case::Case;
 use super::job;
 use crate::net::{Row, push, rows};
 
-/// A source that is followed, and its copy.
+/// A CDC source and its copy.
 pub struct Pair<'a> {
     pub case: Case<'a>,
     pub p0: Secured,
 }
 
 impl<'a> Pair<'a> {
-    /// Makes the tables, secures the source and copies it; `meanwhile` comes before each table.
+    /// Creates the target tables, establishes the start position and copies the source. Calls
+    /// `meanwhile` before copying each table.
     pub async fn copied(case: Case<'a>, mut meanwhile: impl AsyncFnMut(&Case<'a>)) -> Pair<'a> {
         case.create().await;
         let p0 = secure(&case).await.expect("secured");
@@ -83,7 +84,7 @@ impl<'a> Pair<'a> {
         (applier, marks)
     }
 
-    /// Follows from the target's own position to where the log ends now.
+    /// Applies changes from the target's checkpoint to the current end of the change log.
     pub async fn catch_up(&self, epoch: u32, strict: bool) -> Result<Position> {
         let end = self.source().log_end().await?;
         let mut follower = Follower::new(self, epoch).await;
@@ -100,7 +101,7 @@ pub fn followable<'c>(case: &'c Case<'_>) -> &'c dyn Followable {
     case.source.followable().expect("the source should support CDC")
 }
 
-/// Has the source keep its log for the job.
+/// Establishes the start position and makes the source retain its change log for the job.
 pub async fn secure(case: &Case<'_>) -> Result<Secured> {
     let work = SecureWork {
         job: case.job.clone(),
@@ -111,7 +112,7 @@ pub async fn secure(case: &Case<'_>) -> Result<Secured> {
     followable(case).secure(work).await
 }
 
-/// Where a follower is.
+/// A change stream, an applier and the position that they have reached.
 pub struct Follower {
     pub stream: Box<dyn ChangeStream>,
     pub applier: Box<dyn TargetApplier>,
@@ -145,7 +146,7 @@ impl Follower {
         waited.expect("an event should arrive before the timeout")
     }
 
-    /// Takes one event; a commit is applied at once.
+    /// Processes one event. A transaction is applied as soon as its commit is read.
     pub async fn step(&mut self, pair: &Pair<'_>, strict: bool) -> Result<()> {
         match self.event().await? {
             Event::Begin(origin) => self.origin = origin,
@@ -177,7 +178,8 @@ impl Follower {
         Ok(())
     }
 
-    /// Without changes that a table's one partition was read with.
+    /// Takes the pending batches, omitting changes already included in the snapshot from which
+    /// their table was copied.
     fn wanted(&mut self, pair: &Pair<'_>) -> Vec<ChangeBatch> {
         let mut wanted = std::mem::take(&mut self.pending);
         wanted.retain(|batch| {
@@ -198,7 +200,7 @@ fn batch_of<'a>(columns: usize, rows: impl Iterator<Item = &'a Row>) -> RowBatch
     batch
 }
 
-/// What whole transactions come to, table by table.
+/// Computes the net changes of complete transactions for each table.
 pub fn net(plans: &[TablePlan], batches: Vec<ChangeBatch>, strict: bool) -> Vec<NetChanges> {
     let mut tables: BTreeMap<TableNo, Vec<(Op, Vec<Row>)>> = BTreeMap::new();
     for batch in batches {
@@ -265,7 +267,7 @@ fn by_key(
     ops: Vec<(Op, Vec<Row>)>,
     strict: bool,
 ) -> NetChanges {
-    // Whether it was there before, and what is there now.
+    // For each key: whether the row existed before, and its final value.
     let mut keys: BTreeMap<Row, (bool, Option<Row>)> = BTreeMap::new();
     let of = |row: &Row| -> Row { key.iter().map(|place| row[*place].clone()).collect() };
     for (op, rows) in ops {

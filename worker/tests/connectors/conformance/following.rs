@@ -1,4 +1,5 @@
-//! A source that keeps living: its changes arrive exactly, from any position, or by name not at all.
+//! Conformance tests for CDC sources. Starting from any position, changes are delivered exactly
+//! once, or the stream stops with a specific error.
 
 use common::change::FollowMode;
 use common::code::{Code, ErrorClass};
@@ -16,7 +17,7 @@ const TABLES: &[&str] = &[
     "INSERT INTO b VALUES (1, 10, 'x'), (2, 20, 'y'), (3, 30, ''), (4, 40, NULL)",
 ];
 
-/// Each a transaction; the first column of either table has gaps and goes up and down.
+/// The test transactions. Their keys have gaps and are not in ascending order.
 const CHANGES: &[&[&str]] = &[
     &["INSERT INTO a VALUES (10, 'ten'), (11, 'it''s')"],
     &[
@@ -25,7 +26,7 @@ const CHANGES: &[&[&str]] = &[
         "DELETE FROM a WHERE id = 2",
     ],
     &["UPDATE a SET id = 12 WHERE id = 11"],
-    // Two rows exchange a unique value.
+    // Two rows swap their unique values.
     &[
         "UPDATE b SET u = -1 WHERE id = 1",
         "UPDATE b SET u = 10 WHERE id = 2",
@@ -42,7 +43,7 @@ const CHANGES: &[&[&str]] = &[
     ],
 ];
 
-/// Takes everything back that [`CHANGES`] has done, so that it can be done again.
+/// Statements that undo [`CHANGES`], so that the changes can be repeated.
 const BACK: &[&str] = &[
     "DELETE FROM a",
     "DELETE FROM b",
@@ -50,7 +51,7 @@ const BACK: &[&str] = &[
     "INSERT INTO b VALUES (1, 10, 'x'), (2, 20, 'y'), (3, 30, ''), (4, 40, NULL)",
 ];
 
-/// Rows of both tables after [`change`].
+/// The total number of rows in both tables after [`change`].
 const ROWS: u64 = 9;
 
 async fn change(case: &Case<'_>) {
@@ -62,7 +63,8 @@ async fn change(case: &Case<'_>) {
     case.ground.run(&case.from, &undone).await;
 }
 
-/// Two databases of one engine; None = this kind of server is off.
+/// Plans a CDC job between two databases of the same engine. Returns `None` if the server is
+/// unavailable.
 async fn begun<'a>(ground: &'a dyn Ground, name: &str) -> Option<Case<'a>> {
     let from = ground.source(name).await?;
     ground.run(&from, TABLES).await;
@@ -70,14 +72,14 @@ async fn begun<'a>(ground: &'a dyn Ground, name: &str) -> Option<Case<'a>> {
     let mut spec = JobSpec::new(name, from.endpoint.clone(), to.endpoint.clone());
     spec.follow = FollowMode::Live;
     let mut case = Case::between(ground, from, to, spec).await;
-    // As the log has them.
+    // Use the text format, as the change log does.
     for table in &mut case.plan.tables {
         table.binary = false;
     }
     Some(case)
 }
 
-/// After [`change`].
+/// Asserts that the source and the target have the same rows after [`change`].
 async fn assert_equal(case: &Case<'_>) {
     let mut rows = 0;
     for table in &case.plan.tables {
@@ -86,11 +88,11 @@ async fn assert_equal(case: &Case<'_>) {
         assert_eq!(there, here, "table {}", table.source.name);
         rows += here.rows;
     }
-    // Two readers that see nothing agree too.
+    // Check the count too, because two empty results would also match.
     assert_eq!(rows, ROWS);
 }
 
-/// The job ends, and nothing of it is left at either end.
+/// Ends the job and asserts that it leaves nothing on the source or the target.
 async fn ended(pair: &Pair<'_>) {
     let case = &pair.case;
     pair.source().release(&case.job).await.expect("released");
@@ -105,7 +107,8 @@ pub async fn a_source_that_is_written_to_is_followed_exactly(ground: &dyn Ground
     let Some(case) = begun(ground, "living").await else {
         return;
     };
-    // Written to after the log is kept and before all is read: part of it is in the copy already.
+    // Write after the start position but before the copy ends, so that the copy already contains
+    // some of the changes.
     let mut first = true;
     let pair = Pair::copied(case, async |case| {
         if std::mem::take(&mut first) {
@@ -119,14 +122,14 @@ pub async fn a_source_that_is_written_to_is_followed_exactly(ground: &dyn Ground
     change(&pair.case).await;
     let end = pair.catch_up(2, true).await.expect("followed");
     assert_equal(&pair.case).await;
-    // As those see it who only look.
+    // Read the checkpoint without opening an applier.
     let mark = pair.case.writable().follow_mark(&pair.case.job).await;
     let mark = mark.expect("read").map(|mark| mark.position);
     assert!(mark.is_some_and(|position| position.order <= end.order));
     ended(&pair).await;
 }
 
-/// A follower that dies after each transaction: the next one has neither that one again nor misses one.
+/// Restarts CDC after every transaction. No transaction may be repeated or skipped.
 pub async fn any_position_goes_on_with_what_comes_after_it(ground: &dyn Ground) {
     let Some(case) = begun(ground, "anywhere").await else {
         return;
@@ -146,7 +149,7 @@ pub async fn any_position_goes_on_with_what_comes_after_it(ground: &dyn Ground) 
             break;
         }
     }
-    // An engine may hand several over as one.
+    // An engine may deliver several transactions as one.
     assert!((1..=CHANGES.len() as u64).contains(&applied), "{applied}");
     assert_equal(&pair.case).await;
     ended(&pair).await;

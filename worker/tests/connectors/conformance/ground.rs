@@ -1,45 +1,49 @@
-//! How an engine joins the suite: where it has an empty place, and what is left there. What it can't do
-//! isn't said here but by itself, in the `EndpointFacts` it finds.
+//! The interface that an engine implements to run the conformance suite: it provides empty
+//! databases and lists leftover objects. Capabilities are not declared here; the connector reports
+//! them in `EndpointFacts`.
 
 use async_trait::async_trait;
 use common::id::JobUid;
 use common::job::Endpoint;
 
-/// One engine, or one kind of its servers.
+/// An engine or server configuration on which the conformance suite runs.
 #[async_trait]
 pub trait Ground: Send + Sync {
-    /// An empty database of the caller's own; None = this kind of server is off, which was said aloud.
+    /// Creates an empty database for the caller's exclusive use. Returns `None`, after reporting
+    /// the skip, if the server is unavailable.
     async fn place(&self, name: &str) -> Option<Place>;
 
-    /// The same to be followed.
+    /// Creates an empty database that can be a CDC source.
     async fn source(&self, name: &str) -> Option<Place> {
         self.place(name).await
     }
 
-    /// What is there of a job, by name: nothing once it has ended.
+    /// Lists the objects that a job has left in a database. The list must be empty after the job
+    /// ends.
     async fn left(&self, at: &Place, job: &JobUid) -> Vec<String>;
 
-    /// Runs statements there as an application does, in words that all engines know. Asked only of
-    /// engines that can be followed or have a [`Ground::fence`].
+    /// Runs portable SQL statements as an application would. Required only for engines that support
+    /// CDC or implement [`Ground::fence`].
     async fn run(&self, at: &Place, statements: &[&str]) {
         panic!("{} doesn't take {statements:?}", at.endpoint.url);
     }
 
-    /// The table with the fences, where others can write to it while a partition is open.
+    /// Returns the name of the fence table, if other sessions can modify it while a partition's
+    /// transaction is open.
     fn fence(&self) -> Option<&'static str> {
         None
     }
 }
 
-/// A database, for as long as it is needed.
+/// A database used by a conformance test.
 pub struct Place {
     pub endpoint: Endpoint,
-    /// Where it is a file or folder of its own.
+    /// The temporary directory of a file-based database, which is deleted on drop.
     _folder: Option<tempfile::TempDir>,
 }
 
 impl Place {
-    /// One that others keep.
+    /// Refers to a database whose lifetime is managed elsewhere.
     pub fn at(url: String) -> Place {
         Place {
             endpoint: endpoint(url),
@@ -51,7 +55,7 @@ impl Place {
         Place::on_disk("sqlite", &format!("{name}.db"))
     }
 
-    /// A path of this name at which nothing is yet.
+    /// Refers to an unused path with the given name in a new temporary directory.
     pub fn on_disk(scheme: &str, name: &str) -> Place {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let path = folder.path().join(name);

@@ -1,5 +1,5 @@
-//! The steps of a job as the product takes them, through the connectors' traits alone: inspect, plan,
-//! create, copy by partitions, keys, indexes, foreign keys, objects, resolve.
+//! Runs the steps of a job in production order through the connector traits: inspect, plan, create
+//! tables, copy partitions, create keys, indexes, foreign keys and other objects, and clean up.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -24,14 +24,14 @@ pub fn open(endpoint: &Endpoint) -> Box<dyn Connector> {
     worker::connector::open(endpoint, &Secrets::default()).expect("a valid URL")
 }
 
-/// A job's name nobody else has.
+/// Returns a unique job ID.
 pub fn name() -> JobUid {
     static NEXT: AtomicU32 = AtomicU32::new(0x8000_0000);
     let number = NEXT.fetch_add(1, Ordering::Relaxed);
     JobUid::parse(&format!("{:016x}{number:016x}", std::process::id())).expect("32 hex digits")
 }
 
-/// The plan, with every table cut into a few buckets where that is possible.
+/// Plans a job, splitting each table into a few buckets where possible.
 pub async fn planned(source: &dyn Connector, target: &dyn Connector, spec: &JobSpec) -> Plan {
     let from = source.inspect(Role::Source, spec).await.expect("a source");
     let to = target.inspect(Role::Target, spec).await.expect("a target");
@@ -65,7 +65,7 @@ pub async fn planned(source: &dyn Connector, target: &dyn Connector, spec: &JobS
     plan(catalog, spec, 7, 2).expect("a plan")
 }
 
-/// A task at the target, as a worker runs it: again after a while, if something passing was in its way.
+/// Runs a DDL task on the target and retries transient errors with backoff, as a worker does.
 pub async fn define(target: &dyn Connector, work: DefineWork) -> Result<()> {
     for attempt in 1..ATTEMPTS_MAX {
         match target.writable()?.define(work.clone()).await {
@@ -91,7 +91,7 @@ pub fn work(job: &JobUid, task: u32, kind: TaskKind, spec: &JobSpec, plan: &Plan
     }
 }
 
-/// The primary keys that are made once the rows are there.
+/// Creates the primary keys on engines that add them after loading.
 pub async fn late_keys(target: &dyn Connector, job: &JobUid, spec: &JobSpec, plan: &Plan) {
     if !plan.target.engine.facts().keys.after_rows {
         return;
@@ -125,7 +125,7 @@ fn digested(table: &TablePlan) -> Vec<DigestColumn> {
     digested.collect()
 }
 
-/// Reads rows of the source and loads them into `writer`; the caller prepares.
+/// Reads source rows and loads them into `writer`. The caller must prepare the transaction.
 pub async fn load(
     source: &dyn Connector,
     table: &TablePlan,
@@ -147,12 +147,12 @@ pub async fn load(
     Ok(loaded)
 }
 
-/// What a table of the target holds now.
+/// Computes the digest of a target table.
 pub async fn read_back(target: &dyn Connector, table: &TablePlan) -> Digest {
     digest(target, table, ReadRequest::target(table)).await
 }
 
-/// The same of the source.
+/// Computes the digest of a source table.
 pub async fn read_source(source: &dyn Connector, table: &TablePlan) -> Digest {
     let request = ReadRequest::source(table, Vec::new(), Vec::new());
     digest(source, table, request).await
@@ -169,14 +169,15 @@ async fn digest(end: &dyn Connector, table: &TablePlan, mut request: ReadRequest
     digest
 }
 
-/// What came of a whole job.
+/// The result of a complete copy job.
 pub struct Copied {
     pub plan: Plan,
-    /// Tables that were cut by their key.
+    /// The number of tables that were split by key.
     pub cut: usize,
 }
 
-/// Copies everything, and compares each table's digest with what can be read at the target.
+/// Copies all tables and asserts that each table's digest matches the rows read back from the
+/// target.
 pub async fn copy(spec: &JobSpec) -> Copied {
     let (source, target) = (open(&spec.source), open(&spec.target));
     let (source, target) = (source.as_ref(), target.as_ref());
@@ -232,7 +233,7 @@ async fn copy_partition(
     loaded.digest
 }
 
-/// Indexes, foreign keys, objects, and the end of the job.
+/// Creates the indexes, foreign keys and other objects, then ends the job.
 async fn finish(target: &dyn Connector, job: &JobUid, spec: &JobSpec, plan: &Plan) {
     let tables = || (0..).zip(&plan.tables);
     let mut kinds: Vec<TaskKind> = tables()
@@ -240,7 +241,7 @@ async fn finish(target: &dyn Connector, job: &JobUid, spec: &JobSpec, plan: &Pla
         .collect();
     let keyed = tables().filter(|(_, table)| !table.target.foreign_keys.is_empty());
     kinds.extend(keyed.map(|(no, _)| TaskKind::ForeignKeys { table: TableNo(no) }));
-    // Twice: a second run must end the same.
+    // Run the task twice to check that it is idempotent.
     kinds.extend([TaskKind::Objects, TaskKind::Objects]);
     for (task, kind) in (1..).zip(kinds) {
         let defined = define(target, work(job, task, kind.clone(), spec, plan)).await;

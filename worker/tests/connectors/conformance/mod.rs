@@ -1,8 +1,8 @@
-//! What every connector must be and do, whatever its engine: each case is run for each engine and kind of
-//! server. A case uses the traits alone. What an engine can't do is a fact that it states itself (one
-//! writer, no durable `prepare`), and a case then asks for what is right there.
+//! The connector conformance suite. Every test uses only the connector traits and runs for each
+//! engine and server configuration. Connectors report their own limitations, such as a single
+//! writer or no durable prepared transactions, and the tests adjust their expectations.
 //!
-//! An engine joins by a [`ground::Ground`] and a line at the end of this file, which says what it must do.
+//! To add an engine, implement [`Ground`] and list its test groups at the end of this file.
 
 pub mod applying;
 pub mod case;
@@ -24,7 +24,7 @@ macro_rules! cases {
     )* };
 }
 
-/// Whatever can be a target.
+/// Tests for every engine that can be a target.
 macro_rules! writes {
     ($ground:path) => {
         cases! { $ground:
@@ -52,7 +52,7 @@ macro_rules! writes {
     };
 }
 
-/// Whatever keeps a prepared transaction without its session.
+/// Tests for engines whose prepared transactions outlive their sessions.
 macro_rules! prepares {
     ($ground:path) => {
         cases! { $ground:
@@ -62,7 +62,7 @@ macro_rules! prepares {
     };
 }
 
-/// What takes changes.
+/// Tests for engines that can apply CDC changes.
 macro_rules! applies {
     ($ground:path) => {
         cases! { $ground:
@@ -75,7 +75,7 @@ macro_rules! applies {
     };
 }
 
-/// What takes them, and can be closed to others.
+/// Tests for engines that can apply CDC changes and block writes from other sessions.
 macro_rules! guards {
     ($ground:path) => {
         cases! { $ground:
@@ -84,7 +84,7 @@ macro_rules! guards {
     };
 }
 
-/// What gives them, to another of its kind.
+/// Tests for CDC sources, with a target of the same engine.
 macro_rules! follows {
     ($ground:path) => {
         cases! { $ground:
@@ -109,7 +109,8 @@ engines! {
     mariadb: crate::mysql::ground::MARIADB, writes prepares applies guards follows;
     mysql9: crate::mysql::ground::MYSQL9, writes prepares applies guards follows;
     postgres: crate::postgres::ground::PREPARING, writes prepares applies guards follows;
-    // Applying and following prepare nothing: they are the same there.
+    // CDC does not use prepared transactions, so its tests need not be repeated for this
+    // configuration.
     postgres_holding: crate::postgres::ground::HOLDING, writes;
     sqlite: crate::sqlite::ground::OnFiles, writes applies guards follows;
 }

@@ -1,4 +1,5 @@
-//! Recovery that is itself cut off, comes late, or finds its bookkeeping gone; the end of a job.
+//! Conformance tests for recovery that is interrupted, is stale or finds its metadata missing, and
+//! for cleanup at the end of a job.
 
 use std::time::{Duration, Instant};
 
@@ -12,10 +13,10 @@ use super::ground::Ground;
 use super::job;
 use crate::cut::cut;
 
-/// At so many points a take-over is cut off.
+/// The minimum number of interrupted takeovers to test.
 const CUTS: u32 = 10;
 
-/// A take-over that is cut off at every point is followed by another, which finds what it should.
+/// After a takeover is interrupted at any await point, the next takeover finds the correct state.
 pub async fn a_take_over_cut_off_anywhere_is_repeated(ground: &dyn Ground) {
     let Some(case) = Case::new(ground, "cut").await else {
         return;
@@ -26,7 +27,7 @@ pub async fn a_take_over_cut_off_anywhere_is_repeated(ground: &dyn Ground) {
     loop {
         polls += 1;
         assert_eq!(case.rows().await, 0);
-        // A dead owner and one that is still connected, in turn.
+        // Alternate between a disconnected and a still connected previous owner.
         let alive = (case.has_sessions() && polls % 2 == 0).then_some(old);
         let mut middle = case.writer(epoch + 1).await;
         let whole = cut(polls, middle.begin(None)).await;
@@ -48,7 +49,7 @@ pub async fn a_take_over_cut_off_anywhere_is_repeated(ground: &dyn Ground) {
         if cuts >= CUTS {
             break;
         }
-        // The engine answered faster than this test was scheduled: once more from the beginning.
+        // The engine responded too quickly to yield enough interruption points, so start over.
         assert!(polls > 1, "it can't be cut");
         polls = 0;
     }
@@ -56,8 +57,8 @@ pub async fn a_take_over_cut_off_anywhere_is_repeated(ground: &dyn Ground) {
     assert_eq!(case.rows().await, ROWS);
 }
 
-/// A commit that is cut off at every point, on the session that prepared: what comes after finds either
-/// all of T or nothing of it.
+/// After a commit on the preparing session is interrupted at any await point, the next owner finds
+/// the transaction either fully committed or absent.
 pub async fn a_commit_cut_off_anywhere_is_whole_or_nothing(ground: &dyn Ground) {
     let Some(case) = Case::new(ground, "commit").await else {
         return;
@@ -93,7 +94,7 @@ pub async fn a_commit_cut_off_anywhere_is_whole_or_nothing(ground: &dyn Ground) 
     }
 }
 
-/// By another job of the same table, as somebody who begins anew does it.
+/// Truncates the target table through a new job, as a user who starts over would.
 async fn emptied(case: &Case<'_>) {
     let mut spec = case.spec.clone();
     spec.target_mode = common::job::TargetMode::Truncate;
@@ -104,13 +105,15 @@ async fn emptied(case: &Case<'_>) {
     assert_eq!(case.rows().await, 0);
 }
 
-/// Every way that commits what was decided, cut off anywhere: they take turns with the points.
+/// Interrupts the three code paths that carry out a commit decision, rotating among them from one
+/// await point to the next.
 pub async fn a_commit_by_decision_cut_off_anywhere_is_repeated(ground: &dyn Ground) {
     let Some(case) = Case::new(ground, "decided").await else {
         return;
     };
     if !case.is_durable() {
-        // There is nothing to commit then, and all the more to end.
+        // Without durable prepared transactions there is nothing to commit, so test interrupted
+        // cleanup instead.
         return resolvers_cut_off(&case).await;
     }
     let mut whole = [false; 3];
@@ -157,7 +160,8 @@ async fn resolvers_cut_off(case: &Case<'_>) {
     }
 }
 
-/// True if it was not cut off.
+/// Commits through the code path selected by `way`. Returns true if it finished within `polls`
+/// polls.
 async fn commit_cut(case: &Case<'_>, way: usize, polls: usize, part: u32) -> bool {
     let decided = Some(Epoch(1));
     let done = match way {
@@ -178,7 +182,7 @@ async fn commit_cut(case: &Case<'_>, way: usize, polls: usize, part: u32) -> boo
     done.map(|done| done.expect("done")).is_some()
 }
 
-/// A resolver that wakes after the job was resumed finds newer owners at work.
+/// A stale cleanup task that runs after the job was resumed must not affect newer owners.
 pub async fn a_late_resolver_leaves_newer_owners_alone(ground: &dyn Ground) {
     let Some(case) = Case::new(ground, "late").await else {
         return;
@@ -190,14 +194,14 @@ pub async fn a_late_resolver_leaves_newer_owners_alone(ground: &dyn Ground) {
         assert_eq!(late.expect_err("stale").class, ErrorClass::Fenced);
     }
     if case.is_durable() {
-        // The partition had not begun when that resolver was sent.
+        // The active partition had not started when this cleanup task was dispatched.
         let late = case.resolve(7, 2, None, false).await;
         assert_eq!(late.expect_err("stale").class, ErrorClass::Fenced);
         assert_eq!(case.prepared().await, [case.txn(3)]);
     }
     owner.commit().await.expect("the owner's session should still be open");
     assert_eq!(case.rows().await, ROWS);
-    // What is left of a partition that is committed goes, whatever its epoch.
+    // The metadata of a committed partition is removed regardless of its epoch.
     case.resolve(7, 3, None, true).await.expect("resolved");
     assert_eq!(case.left().await, Vec::<String>::new());
 }
@@ -213,11 +217,12 @@ pub async fn resolving_leaves_nothing_behind(ground: &dyn Ground) {
     };
     let (mut writer, loaded) = case.loaded(1).await;
     writer.prepare(loaded).await.expect("prepared");
-    // Its owner may still live, unless it would be waited for.
+    // Keep the owner connected, except on single-writer engines, where it would block the cleanup.
     let owner = case.has_sessions().then_some(writer);
     assert_eq!(resolve(2, None, false).await, (0, durable));
     assert_eq!(resolve(2, None, false).await, (0, 0));
-    // Its books are seen: that none are in the end says something.
+    // Confirm that the metadata tables are detected, so that the later check for their absence is
+    // meaningful.
     assert_ne!(case.left().await, Vec::<String>::new());
     drop(owner);
     let late = case.writer(1).await.begin(None).await;
@@ -237,7 +242,8 @@ pub async fn resolving_leaves_nothing_behind(ground: &dyn Ground) {
     late.expect_err("the job ended");
 }
 
-/// Jobs share their books. One that ends asks for no lock on them while another is at work: all would wait behind it.
+/// Jobs share the metadata tables. A finishing job must not request a table lock while another job
+/// is active, because all other sessions would queue behind the request.
 pub async fn the_end_of_a_job_waits_for_no_other(ground: &dyn Ground) {
     let Some(mut case) = Case::new(ground, "neighbour").await else {
         return;
@@ -245,7 +251,8 @@ pub async fn the_end_of_a_job_waits_for_no_other(ground: &dyn Ground) {
     let (mut writer, loaded) = case.loaded(1).await;
     writer.prepare(loaded).await.expect("prepared");
     let working = case.job.clone();
-    // A lock is waited for every time; a busy machine is slow now and then.
+    // Take the fastest attempt: a lock wait would delay every attempt, but machine load delays only
+    // some.
     let mut fastest = Duration::MAX;
     for _ in 0..3 {
         case.job = job::name();
@@ -262,7 +269,7 @@ pub async fn the_end_of_a_job_waits_for_no_other(ground: &dyn Ground) {
     assert_eq!(case.left().await, Vec::<String>::new());
 }
 
-/// Bookkeeping that somebody removed stops the job by name: an owner is told, not only a zombie.
+/// Deleting a job's fence rows causes a specific, permanent error, even for the current owner.
 pub async fn bookkeeping_that_is_gone_is_named(ground: &dyn Ground) {
     let Some(fence) = ground.fence() else { return };
     let Some(case) = Case::new(ground, "gone").await else {

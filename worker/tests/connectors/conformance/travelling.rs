@@ -1,4 +1,4 @@
-//! Whole databases, as a job moves them; what is done with tables that are there already.
+//! Conformance tests for copying whole databases and for handling existing target tables.
 
 use common::code::{Code, ErrorClass};
 use common::epoch::Epoch;
@@ -12,7 +12,7 @@ use super::ground::{Ground, Place};
 use super::job;
 use crate::sqlite::support::{script, texts};
 
-/// What every engine can hold, and their words for it.
+/// An SQLite schema and rows that every engine can represent.
 const SHOP: &str = "CREATE TABLE artist (id INTEGER NOT NULL PRIMARY KEY, name VARCHAR(120));
     CREATE TABLE album (id INTEGER NOT NULL PRIMARY KEY, title VARCHAR(160) NOT NULL,
       artist INTEGER NOT NULL REFERENCES artist (id), gain DOUBLE, cover BLOB);
@@ -26,7 +26,7 @@ const SHOP: &str = "CREATE TABLE artist (id INTEGER NOT NULL PRIMARY KEY, name V
     INSERT INTO pair SELECT id % 20, id, 'v' || id FROM artist;
     INSERT INTO bag SELECT id % 3, 'twice' FROM artist WHERE id < 20;";
 
-/// Every cell of every table, with its kind.
+/// Returns all rows of all tables as SQL literals, which also show each value's storage class.
 async fn told(at: &Place) -> Vec<String> {
     let path = at.endpoint.url.trim_start_matches("sqlite:").to_owned();
     let mut all = Vec::new();
@@ -46,7 +46,8 @@ async fn told(at: &Place) -> Vec<String> {
     all
 }
 
-/// Out of an SQLite file, from one database of the engine to another, and back into a file.
+/// Copies from an SQLite file to the engine, then to a second database of that engine, and back to
+/// a file.
 pub async fn a_database_travels_there_and_back(ground: &dyn Ground) {
     let (first, last) = (Place::in_file("first"), Place::in_file("last"));
     let path = first.endpoint.url.trim_start_matches("sqlite:").to_owned();
@@ -59,7 +60,7 @@ pub async fn a_database_travels_there_and_back(ground: &dyn Ground) {
         let ends = [way[0], way[1]].map(|place| place.endpoint.clone());
         let [from, to] = ends;
         let mut spec = JobSpec::new("travel", from, to);
-        // Every table that can be is cut.
+        // Split every table that can be split.
         (
             spec.partition_bytes,
             spec.bucket_bytes,
@@ -83,7 +84,7 @@ pub async fn tables_that_are_there_are_treated_as_the_mode_says(ground: &dyn Gro
     let names = [case.name(), nothing];
     let occupied = async || case.writable().occupied(&names).await.expect("looked");
     assert_eq!(occupied().await, [Occupied::HoldsRows, Occupied::Absent]);
-    // Each is a job of its own.
+    // Each call uses a new job.
     let create = async |mode| {
         let mut spec = case.spec.clone();
         spec.target_mode = mode;
@@ -99,7 +100,7 @@ pub async fn tables_that_are_there_are_treated_as_the_mode_says(ground: &dyn Gro
     assert_eq!(occupied().await, [Occupied::Empty, Occupied::Absent]);
     assert_eq!(create(TargetMode::Recreate).await, Ok(()));
     assert_eq!(case.rows().await, 0);
-    // Rows of other columns would go to the wrong places.
+    // Appending to a table with different columns would put values in the wrong columns.
     let mut other = case.plan.clone();
     let column = other.tables[0].target.columns[1].clone();
     other.tables[0].target.columns.push(common::schema::Column {
@@ -126,13 +127,13 @@ pub async fn a_create_task_is_repeated_and_its_zombie_fenced(ground: &dyn Ground
     create(2).await.expect("repeating the task with a higher epoch should succeed");
     let zombie = create(1).await.expect_err("an older epoch");
     assert_eq!(zombie.class, ErrorClass::Fenced, "{zombie}");
-    // Its tables are made: whoever creates now has slept.
+    // Once partitions have started, any create task is stale.
     case.copied(1).await;
     let late = create(3).await.expect_err("partitions have begun");
     assert_eq!(late.class, ErrorClass::Fenced, "{late}");
 }
 
-/// Looking leaves no trace, and a reader that is dropped holds nothing.
+/// Inspection leaves nothing behind, and a dropped reader holds no locks.
 pub async fn what_is_only_looked_at_stays_as_it_is(ground: &dyn Ground) {
     let Some(case) = Case::new(ground, "looked").await else {
         return;

@@ -1,4 +1,5 @@
-//! Rows of any type as changes into a target, for tables that an engine's own tests have.
+//! Shared checks for applying inserts, deletes, partial updates and schema changes. Engine-specific
+//! tests call them with tables of their own data types.
 
 use common::change::net::{NetChanges, Patch};
 use common::code::Code;
@@ -8,22 +9,23 @@ use worker::connector::{ApplyWork, Connector, ReadRequest, TargetApplier};
 
 use crate::net::{Cell, Row, none, push, rows, text};
 
-/// Fewer rows than this go another way into a server than more do.
+/// A batch size small enough to use the applier's code path for small batches.
 const FEW: usize = 50;
-/// So many are patched, each alone.
+/// The number of rows that each receive an individual partial update.
 const PATCHED: usize = 20;
 
-/// A table whose rows come and go.
+/// A target table and the rows to insert into and delete from it.
 pub struct Table<'a> {
     pub target: &'a dyn Connector,
     pub plan: &'a TablePlan,
-    /// All of its rows, sorted.
+    /// All test rows, sorted.
     pub rows: &'a [Row],
-    /// Columns that a unique index has; None = one has more than columns, so nothing is patched.
+    /// Positions of the columns in unique indexes. `None` means that an index is not on plain
+    /// columns, so partial updates are skipped.
     pub unique: Option<Vec<usize>>,
 }
 
-/// What a source or target has of a table, sorted; Err = its reader refuses a value.
+/// Reads and sorts the rows of a source or target table. Fails if the reader rejects a value.
 pub async fn read(
     end: &dyn Connector,
     request: ReadRequest,
@@ -37,8 +39,8 @@ pub async fn read(
     Ok(all)
 }
 
-/// Of a table without a key, whose columns take NULL, a text and a double: as many copies of a row go as are
-/// said, and none that the engine only takes for equal.
+/// Checks deletes from a keyless table with a nullable, a text and a double column. Exactly the
+/// requested number of duplicates is deleted, and rows that are equal only by collation remain.
 pub async fn copies_go_one_by_one(
     target: &dyn Connector,
     plan: &TablePlan,
@@ -61,8 +63,8 @@ pub async fn copies_go_one_by_one(
     assert_eq!(error.failure.code, Code::ReplayMismatch, "{error}");
 }
 
-/// The table (id, u, a, b) is to become `t`, with a column `c` that is 7 in rows that were there, and `t2`
-/// (id, x) is to come.
+/// Checks that the applier can alter table `(id, u, a, b)` into `t`, which adds column `c` with the
+/// value 7 in existing rows, and can create `t2 (id, x)`.
 pub async fn gets_what_came(
     target: &dyn Connector,
     applier: &mut dyn TargetApplier,
@@ -73,7 +75,7 @@ pub async fn gets_what_came(
     push(&mut net.inserts, &[text(1), text(1), text(1), None]);
     applier.apply(net).await.expect("applied");
     applier.commit(&[]).await.expect("committed");
-    // The second time there is nothing to do.
+    // The second pass must be a no-op.
     for _ in 0..2 {
         let altered = applier.alter(Some(before), t).await;
         altered.expect("altered");
@@ -104,14 +106,15 @@ pub async fn gets_what_came(
 }
 
 impl Table<'_> {
-    /// The places of these columns among the copied ones.
+    /// Returns the positions of the named columns among the copied columns.
     pub fn places<'n>(plan: &TablePlan, names: impl Iterator<Item = &'n String>) -> Vec<usize> {
         let copied = || plan.source.copied_columns();
         let place = |name: &String| copied().position(|column| column.name == *name);
         names.filter_map(place).collect()
     }
 
-    /// All rows come, few at a time and many; go by key, come again, are patched, go as whole rows.
+    /// Inserts all rows in small and large batches, deletes them by key and applies partial
+    /// updates. Then repeats the inserts and deletes with matching on whole rows.
     pub async fn comes_and_goes(&self, work: &ApplyWork) {
         let key = self.plan.change_key();
         let key = Table::places(self.plan, key.iter());
@@ -152,7 +155,8 @@ impl Table<'_> {
         assert!(there.expect("read") == rows, "{}: {what}", self.name());
     }
 
-    /// No change yet; `key` as what is deleted has it.
+    /// Returns an empty change set whose deletes hold the `key` columns, or whole rows if there is
+    /// no key.
     fn none(&self, key: Option<&[usize]>) -> NetChanges {
         let width = self.plan.source.copied_columns().count();
         let mut net = none(0, width, key.map_or(0, <[usize]>::len));
@@ -165,7 +169,7 @@ impl Table<'_> {
         applied.unwrap_or_else(|error| panic!("{}: {error}", self.name()));
     }
 
-    /// `key` = None: without one, as whole rows.
+    /// Inserts and then deletes all rows. If `key` is `None`, deletes match on whole rows.
     async fn moves(&self, applier: &mut dyn TargetApplier, key: Option<&[usize]>) {
         let sizes = if self.rows.len() > FEW {
             &[FEW, usize::MAX][..]
@@ -197,8 +201,8 @@ impl Table<'_> {
         }
     }
 
-    /// Every row comes with its keys alone that are real (the rest is another row's), then is patched;
-    /// then the table is emptied.
+    /// Inserts rows with their own keys but another row's values, corrects them with partial
+    /// updates, and finally truncates the table.
     async fn is_patched(&self, applier: &mut dyn TargetApplier, key: &[usize]) {
         let some = &self.rows[..self.rows.len().min(PATCHED)];
         let unique = self.unique.as_deref().unwrap_or_default();

@@ -1,4 +1,5 @@
-//! A partition's transaction T: all of it or nothing, once, and only by its present owner.
+//! Conformance tests for a partition's transaction, which commits atomically, exactly once and only
+//! for its current owner.
 
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ pub async fn rows_and_ledger_come_together_or_not_at_all(ground: &dyn Ground) {
     assert_eq!(case.rows().await, ROWS);
     let back = super::job::read_back(case.target.as_ref(), case.table()).await;
     assert_eq!(back, loaded.digest);
-    // Whoever comes later learns it from the ledger.
+    // Later writers learn of the commit from the ledger.
     let mut late = case.writer(1).await;
     late.commit().await.expect("the ledger should record the commit");
     let mut next = case.writer(2).await;
@@ -39,7 +40,7 @@ pub async fn a_lost_owner_s_transaction_ends_by_the_decision(ground: &dyn Ground
         let (mut writer, loaded) = case.loaded(1).await;
         writer.prepare(loaded).await.expect("prepared");
         drop(writer);
-        // Where nothing is durable before its commit, it is gone with its owner.
+        // Without durable prepared transactions, the transaction ends with its session.
         let kept = Vec::from_iter(case.is_durable().then(|| case.txn(1)));
         assert_eq!(case.prepared().await, kept);
         assert_eq!(case.rows().await, 0);
@@ -59,7 +60,8 @@ pub async fn a_lost_owner_s_transaction_ends_by_the_decision(ground: &dyn Ground
     }
 }
 
-/// What an engine says of itself decides what the other cases ask: if it said less, they would ask for less.
+/// The other tests adapt to the capabilities that an engine reports, so under-reporting would
+/// silently weaken them.
 pub async fn it_says_that_it_keeps_what_is_prepared(ground: &dyn Ground) {
     let Some(case) = Case::new(ground, "durable").await else {
         return;
@@ -67,7 +69,7 @@ pub async fn it_says_that_it_keeps_what_is_prepared(ground: &dyn Ground) {
     assert!(case.is_durable() && case.has_sessions());
 }
 
-/// While the owner is still connected, where that is possible.
+/// The original owner stays connected if prepared transactions are durable.
 pub async fn another_worker_commits_what_was_prepared(ground: &dyn Ground) {
     let Some(case) = Case::new(ground, "other").await else {
         return;
@@ -92,7 +94,7 @@ pub async fn another_worker_commits_what_was_prepared(ground: &dyn Ground) {
     assert_eq!(case.rows().await, ROWS);
 }
 
-/// It is ended by the next owner; or, where an engine has one writer, waited for.
+/// A new owner terminates the previous owner's session or, on a single-writer engine, waits for it.
 pub async fn a_live_owner_is_followed_by_one(ground: &dyn Ground) {
     let Some(case) = Case::new(ground, "zombie").await else {
         return;
@@ -125,7 +127,7 @@ pub async fn a_live_owner_is_followed_by_one(ground: &dyn Ground) {
     assert_eq!(case.prepared().await, []);
 }
 
-/// It lacked nothing but the decision.
+/// A superseded owner cannot commit, even if it had prepared and was only waiting for the decision.
 pub async fn an_owner_that_was_complete_commits_nothing_late(ground: &dyn Ground) {
     let Some(case) = Case::new(ground, "complete").await else {
         return;
@@ -133,7 +135,7 @@ pub async fn an_owner_that_was_complete_commits_nothing_late(ground: &dyn Ground
     let (mut zombie, loaded) = case.loaded(1).await;
     zombie.prepare(loaded).await.expect("complete");
     if !case.has_sessions() {
-        // Nobody could come after it while it lives.
+        // On a single-writer engine, no other owner can start while this transaction is open.
         return zombie.rollback().await.expect("rolled back");
     }
     case.copied(2).await;
@@ -142,7 +144,7 @@ pub async fn an_owner_that_was_complete_commits_nothing_late(ground: &dyn Ground
     assert_eq!(case.rows().await, ROWS);
 }
 
-/// As if ending its session had not been allowed: the fence alone is raised.
+/// Raises only the fence, as happens when terminating the old owner's session is not permitted.
 pub async fn a_zombie_that_was_not_killed_can_not_prepare(ground: &dyn Ground) {
     let Some(fence) = ground.fence() else { return };
     let Some(case) = Case::new(ground, "fence").await else {
@@ -164,7 +166,7 @@ pub async fn a_row_that_is_there_already_poisons_the_transaction(ground: &dyn Gr
         return;
     };
     let (mut writer, loaded) = case.loaded(1).await;
-    // Said at once, or at the end of the statement that it is part of.
+    // The error is reported either immediately or when the bulk load statement ends.
     let refused = match case.load(writer.as_mut()).await {
         Err(error) => error,
         Ok(mut more) => {
@@ -207,7 +209,7 @@ pub async fn rolling_back_leaves_nothing(ground: &dyn Ground) {
     assert_eq!(case.prepared().await, []);
     let mut fresh = case.writer(3).await;
     fresh.rollback().await.expect("nothing to roll back");
-    // The fence was raised before T was opened, so it stands although T is gone.
+    // The fence was raised before the transaction began, so it survives the rollback.
     let late = case.writer(2).await.begin(None).await;
     assert_eq!(late.expect_err("too old").class, ErrorClass::Fenced);
 }

@@ -1,4 +1,4 @@
-//! MySQL and MariaDB as targets of changes.
+//! Tests of applying CDC changes to MySQL and MariaDB targets.
 
 use common::epoch::Epoch;
 use common::id::{JobUid, TaskNo};
@@ -28,7 +28,7 @@ pub struct Case {
 }
 
 impl Case {
-    /// Tables made at the source by `ddl`, and by a create task at the target.
+    /// Runs `ddl` on the source and creates the named tables on the target with a create task.
     pub async fn new(port: u16, name: &str, ddl: &[&str], tables: &[&str]) -> Case {
         let (source, target) = pair_at(port, name).await;
         run_at(port, &format!("{name}_s"), ddl).await;
@@ -89,8 +89,8 @@ pub fn one(id: u64, strict: bool) -> common::change::net::NetChanges {
     net
 }
 
-/// Every table of the torture database, in `form`, all of whose rows come, go by key, come again,
-/// are patched, go as whole rows.
+/// Tests inserts, deletes by key, partial updates and deletes by whole row for every table of the
+/// edge-case database, with values in `form`.
 async fn every_type(port: u16, form: CellForm) {
     let _turn = torture::loaded(port).await;
     run_at(
@@ -128,7 +128,7 @@ async fn every_type(port: u16, form: CellForm) {
             skipped.push(table.name.clone());
             continue;
         };
-        // What copying refuses by name, a value that is no member of its ENUM, isn't tried here.
+        // Skip tables with invalid ENUM values, which a copy also rejects.
         let strays = ["pk_enum", "t_enumset"].contains(&table.name.as_str());
         if form == CellForm::Canonical && strays {
             skipped.push(table.name.clone());
@@ -139,7 +139,7 @@ async fn every_type(port: u16, form: CellForm) {
         let table = Table {
             target: &target,
             plan: &plan,
-            // Some of a long table's: every type is in the short ones.
+            // Use only the first rows of large tables. The small tables cover every type.
             rows: &all[..all.len().min(150)],
             unique: Some(Table::places(&plan, unique.map(|column| &column.name))),
         };
@@ -159,7 +159,7 @@ async fn every_type_in_native_form() {
 
 #[tokio::test]
 async fn every_type_in_canonical_form() {
-    // The other way round: a server has one such test at a time.
+    // Use reverse order, because each server runs only one such test at a time.
     for port in servers().into_iter().rev() {
         every_type(port, CellForm::Canonical).await;
     }

@@ -1,5 +1,5 @@
-//! Named checks: a scene for each in which it alone doesn't pass; what it tells to run is run by
-//! root as it stands, and then it passes. On MariaDB and on MySQL 9.
+//! Tests of the MariaDB and MySQL 9 preflight checks. Each scenario makes exactly one check warn or
+//! fail. The suggested fix is then run verbatim as root, after which all checks must pass.
 
 use std::time::{Duration, Instant};
 
@@ -16,11 +16,11 @@ use crate::mysql::server::{connect_at, endpoint_at, private, run_at};
 
 use Grade::{Failed, Warning};
 
-/// How long a scene or a fix may take to be seen by other sessions.
+/// The time allowed for a problem or its fix to become visible to other sessions.
 const DEADLINE: Duration = Duration::from_secs(120);
 const DATABASE: &str = "checked";
 
-/// A server on which every check passes.
+/// Statements that set up a server on which every check passes.
 const GOOD: &[&str] = &[
     "SET GLOBAL local_infile = 1",
     "SET GLOBAL max_connections = 150",
@@ -33,7 +33,7 @@ const GOOD: &[&str] = &[
     "INSERT INTO checked.t VALUES (1, 'one')",
 ];
 
-/// What is asked, of which end, as whom.
+/// The server, account, role and CDC mode for which checks are run.
 struct Scene {
     port: u16,
     user: &'static str,
@@ -41,7 +41,7 @@ struct Scene {
     follow: FollowMode,
 }
 
-/// One thing that is wrong.
+/// A misconfiguration and the check that must report it.
 struct Wrong {
     name: &'static str,
     grade: Grade,
@@ -49,7 +49,7 @@ struct Wrong {
     user: &'static str,
     follow: FollowMode,
     statements: &'static [&'static str],
-    /// What is left after the fix.
+    /// Cleanup statements to run after the fix.
     after: &'static [&'static str],
 }
 
@@ -91,7 +91,7 @@ impl Scene {
         let root = endpoint_at(self.port, DATABASE);
         let mut spec = JobSpec::new("check", root.clone(), endpoint_at(self.port, "nowhere"));
         let open = |endpoint| Mysql::new(&endpoint, &Secrets::default()).expect("a valid URL");
-        // What is there to be checked is root's to say.
+        // Inspect as root, so that all objects are checked regardless of the account's privileges.
         let there = open(root.clone()).inspect(Role::Source, &spec).await;
         let there = there.expect("inspected");
         spec.follow = self.follow;
@@ -116,7 +116,7 @@ impl Scene {
     async fn fails_alone(&self, name: &str, grade: Grade) -> Check {
         let deadline = Instant::now() + DEADLINE;
         let mut bad = self.bad().await;
-        // InnoDB's list of transactions is a moment old if somebody has just asked for it.
+        // InnoDB caches its transaction list briefly after each query of it.
         while bad.is_empty() && Instant::now() < deadline {
             tokio::time::sleep(Duration::from_millis(150)).await;
             bad = self.bad().await;
@@ -200,7 +200,7 @@ const EVERYWHERE: &[Wrong] = &[
         .by(&["SET GLOBAL binlog_row_image = 'MINIMAL'"]),
     Wrong::new("log-retention", Warning, Role::Source)
         .by(&["SET GLOBAL binlog_expire_logs_seconds = 3600"]),
-    // As Amazon's servers have it.
+    // Simulate the retention setting of Amazon RDS.
     Wrong::new("log-retention", Warning, Role::Source)
         .by(&[
             "CREATE TABLE mysql.rds_configuration (name VARCHAR(100), value VARCHAR(100))",
@@ -310,7 +310,7 @@ const ON_MYSQL: &[Wrong] = &[
         .by(&["CHANGE REPLICATION SOURCE TO SOURCE_HOST = '127.0.0.1', SOURCE_PORT = 1"]),
 ];
 
-/// What another session does meanwhile.
+/// Tests the checks for prepared and open transactions of other sessions.
 async fn of_others(port: u16) {
     let scene = |role| Scene {
         port,

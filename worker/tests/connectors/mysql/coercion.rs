@@ -1,5 +1,5 @@
-//! Values a server would cut, clamp, round or zero are errors that name them, on both servers and
-//! by every way of loading.
+//! Tests that a value which MySQL or MariaDB would truncate, clamp, round or zero causes an error
+//! that identifies it, with every load method.
 
 use common::code::Code;
 use common::schema::CellForm;
@@ -14,7 +14,7 @@ use crate::mysql::server::{
     ask_at, define, endpoint_at, job, plan_of, port, run_at, spec, txn, work,
 };
 
-/// Type of the column, and what it can't hold as it is.
+/// Column types, each with a value that it cannot store unchanged.
 const PLANTED: &[(&str, &[u8])] = &[
     ("TINYINT", b"999"),
     ("TINYINT", b"-129"),
@@ -86,7 +86,7 @@ async fn nothing_is_coerced(port: u16, own: &[(&str, &[u8])]) {
             let create = format!("CREATE TABLE t{at} (id INT PRIMARY KEY, c {kind})");
             run_at(port, &database, &[&create]).await;
             if tag == "file" {
-                // No rows go in bulk into a table with a trigger.
+                // A trigger disables bulk INSERT, which forces LOAD DATA.
                 let trigger = format!(
                     "CREATE TRIGGER g{at} AFTER DELETE ON t{at} FOR EACH ROW SET @gone = 1"
                 );
@@ -123,7 +123,7 @@ async fn nothing_is_coerced(port: u16, own: &[(&str, &[u8])]) {
             );
             let named =
                 what.contains(&format!("table t{at}: c = ")) && what.contains("id = \"42\"");
-            // Of these the server doesn't say where.
+            // For these types, the server does not report the row or column.
             let silent = matches!(*kind, "POINT" | "JSON" | "VECTOR(2)");
             assert!(named || silent, "{tag} {kind}: {what}");
             writer.rollback().await.expect("rolled back");
@@ -139,7 +139,8 @@ async fn mariadb_coerces_nothing() {
     nothing_is_coerced(port(), &own).await;
 }
 
-/// A batch is several statements in bulk. The words tell which way it went: LOAD DATA refuses nothing, it warns.
+/// Bulk INSERT splits a batch into several statements. The message reveals the load method, because
+/// LOAD DATA produces warnings instead of errors.
 #[tokio::test]
 async fn mariadb_names_a_row_far_into_a_batch_in_bulk_and_beside_a_trigger() {
     let (port, database) = (port(), "coerced_far");

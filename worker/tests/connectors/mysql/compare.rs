@@ -1,5 +1,5 @@
-//! Compares two databases by the servers' own words, with no code of the connector: the rows of
-//! every table as sorted lines of hexadecimal cells, and every definition as SHOW CREATE has it.
+//! Compares two MySQL or MariaDB databases without using connector code. Rows are compared as
+//! sorted lines of hexadecimal values, and definitions as SHOW CREATE output.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ async fn texts(conn: &mut Conn, sql: &str) -> Vec<Vec<String>> {
         .collect()
 }
 
-/// The columns of each table, with their types.
+/// Returns the column names and types of each table.
 pub async fn tables(conn: &mut Conn, database: &str) -> BTreeMap<String, Vec<(String, String)>> {
     let sql = format!(
         "SELECT c.table_name, c.column_name, LOWER(c.data_type) FROM information_schema.columns c \
@@ -42,7 +42,7 @@ pub async fn tables(conn: &mut Conn, database: &str) -> BTreeMap<String, Vec<(St
     tables
 }
 
-/// Every row of a table as a line, sorted.
+/// Returns all rows of a table as sorted lines.
 pub async fn rows(
     conn: &mut Conn,
     database: &str,
@@ -52,7 +52,8 @@ pub async fn rows(
     let hex = |(name, kind): &(String, String)| {
         let name = ident(name);
         let value = match kind.as_str() {
-            // As it comes: made a text by the server, MySQL cuts it at 22 characters.
+            // Select the number directly, because MySQL truncates a conversion to text at 22
+            // characters.
             "float" | "double" => return format!("{name} * 1e0"),
             "enum" | "set" => format!("CONCAT(CAST({name} AS UNSIGNED), ' ', {name})"),
             "bit" => format!("CONCAT({name} + 0)"),
@@ -64,7 +65,7 @@ pub async fn rows(
         };
         format!("HEX({value})")
     };
-    // In parts: CONCAT_WS over a thousand columns of a wide row has limits of its own.
+    // Join the values here, because CONCAT_WS has its own limits on rows with a thousand columns.
     let list: Vec<String> = columns.iter().map(hex).collect();
     let sql = format!(
         "SELECT {} FROM {}.{}",
@@ -81,7 +82,7 @@ pub async fn rows(
     rows
 }
 
-/// Every definition of a database, by kind and name, as lines.
+/// Returns the lines of every definition in a database, keyed by object kind and name.
 pub async fn definitions(
     conn: &mut Conn,
     database: &str,
@@ -140,7 +141,7 @@ pub async fn definitions(
                 .map(|line| without_implied_charset(line.trim_end_matches(',')))
                 .collect();
             if kind == "TABLE" {
-                // Indexes come after the data, in another order maybe.
+                // Indexes are created after the data is loaded, possibly in a different order.
                 lines.sort();
             }
             found.insert((kind.to_owned(), name), lines);
@@ -149,8 +150,9 @@ pub async fn definitions(
     found
 }
 
-/// MySQL writes the character set before a collation only if the column was made with one of them
-/// written out, which its own dump does: `COLLATE latin1_bin` says both.
+/// Removes a CHARACTER SET clause that the following collation implies. MySQL prints the clause
+/// only if the column was declared with an explicit character set or collation, as in its own
+/// dumps.
 fn without_implied_charset(line: &str) -> String {
     let Some((before, rest)) = line.split_once(" CHARACTER SET ") else {
         return line.to_owned();
@@ -163,7 +165,7 @@ fn without_implied_charset(line: &str) -> String {
     }
 }
 
-/// What differs between two databases' definitions, a line each.
+/// Returns one line for each difference between the definitions of two databases.
 pub fn differences(
     one: &BTreeMap<(String, String), Vec<String>>,
     other: &BTreeMap<(String, String), Vec<String>>,

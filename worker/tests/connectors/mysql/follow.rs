@@ -1,5 +1,5 @@
-//! The stream of changes of real servers: whole transactions, from any position, by name where it
-//! can't be.
+//! Tests of the binlog change stream on real servers: it delivers complete transactions from any
+//! position and reports schema changes.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::mysql::server::{connect_at, job, pair_at, plan, port, private, run_at
 
 const DEADLINE: Duration = Duration::from_secs(240);
 
-/// A job that follows one database of a server.
+/// A source database with a CDC job's tables and identity.
 pub struct Followed {
     pub port: u16,
     pub database: String,
@@ -27,11 +27,12 @@ pub struct Followed {
     pub identity: String,
 }
 
-/// A transaction as it is told here: `table+row`, `table-row`, `table:old>new`.
+/// The changes of one transaction, formatted as `table+row` (insert), `table-row` (delete) or
+/// `table:old>new` (update).
 pub type Told = Vec<String>;
 
 impl Followed {
-    /// Makes the tables, each by its statement, and secures P0.
+    /// Creates the tables from their statements and establishes the start position.
     pub async fn begin(port: u16, name: &str, tables: &[(&str, &str)]) -> (Followed, Secured) {
         let (source, _) = pair_at(port, name).await;
         let database = format!("{name}_s");
@@ -83,7 +84,8 @@ impl Followed {
         self.source.changes(request).await
     }
 
-    /// Everything from a position to where the log ends now, and the position there.
+    /// Returns all transactions from a position to the current end of the binlog, and the final
+    /// position.
     pub async fn all(&self, after: &Position) -> (Vec<Told>, Position) {
         let mut stream = self.open(after).await.expect("opened");
         self.rest(&mut stream).await
@@ -110,7 +112,7 @@ impl Followed {
         }
     }
 
-    /// The error that a stream from `after` ends with, or the statement of a drift.
+    /// Streams from `after` and returns the first schema-changing statement or error.
     pub async fn failure(&self, after: &Position) -> Result<String, worker::connector::Error> {
         let mut stream = self.open(after).await?;
         loop {
@@ -127,7 +129,7 @@ enum One {
     Drift(String),
 }
 
-/// The next transaction, whole; or what comes between.
+/// Reads the next complete transaction, idle position or schema change.
 async fn one(
     stream: &mut Box<dyn ChangeStream>,
     tables: &[TablePlan],
@@ -219,7 +221,7 @@ async fn whole_transactions(port: u16) {
     ]);
     let (found, end) = followed.all(&p0.position).await;
     assert_eq!(found, expected);
-    // From any position between, exactly what follows.
+    // Resuming from any commit position yields exactly the later transactions.
     let mut stream = followed.open(&p0.position).await.expect("opened");
     let mut positions = Vec::new();
     while positions.len() < expected.len() {
@@ -227,7 +229,7 @@ async fn whole_transactions(port: u16) {
             positions.push(position);
         }
     }
-    // MariaDB lets a job's next stream wait while it writes to the last one, which nobody reads.
+    // MariaDB blocks a job's next stream while it is still writing to the previous, unread one.
     drop(stream);
     for (at, position) in positions.iter().enumerate() {
         let (rest, _) = followed.all(position).await;
@@ -238,7 +240,7 @@ async fn whole_transactions(port: u16) {
         let state = followed.source.log_state(&followed.job, position).await;
         state.expect("known").behind_bytes
     };
-    // Other tests write to the server's log: what counts was read while none did.
+    // Other tests write to the same binlog, so retry until no write falls between the measurements.
     let (all, rest) = loop {
         let rest = behind(&end).await;
         let all = behind(&p0.position).await;
@@ -267,7 +269,8 @@ async fn whole_transactions_come_from_mysql() {
     whole_transactions(server.port).await;
 }
 
-/// A branch is prepared, others commit meanwhile, the stream is opened again, it is committed.
+/// Prepares XA transactions, commits other transactions, reopens the stream, and then commits or
+/// rolls back the XA transactions.
 async fn prepared_transactions(port: u16) {
     let (followed, p0) = Followed::begin(port, "xa_follow", &TABLES).await;
     let database = &followed.database;
@@ -292,7 +295,7 @@ async fn prepared_transactions(port: u16) {
     assert_eq!(found, told(&[&["a+10,x"]]));
     assert!(middle.text.contains(" from "), "{middle}");
     let finish = |sql: &'static str| async move {
-        // The server may still be busy with the session that prepared it.
+        // The server may still be closing the session that prepared the transaction.
         let deadline = std::time::Instant::now() + DEADLINE;
         let mut conn = connect_at(port, "").await;
         while let Err(error) = conn.query_drop(sql).await {
@@ -325,7 +328,8 @@ async fn prepared_transactions(port: u16) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn prepared_transactions_come_when_they_commit_at_mariadb() {
-    // Nobody else's server: whoever stops writers waits for a prepared transaction, and not for long.
+    // Use a private server, because write blocks in other tests would time out waiting for a
+    // prepared transaction.
     let server = private("").await;
     prepared_transactions(server.port).await;
 }
@@ -349,7 +353,7 @@ async fn drift(port: u16) {
         .await;
     let statement = followed.failure(&p0.position).await.expect("a drift");
     assert_eq!(statement, "ALTER TABLE a ADD COLUMN w INT");
-    // The tables as they are then, from beyond the statement.
+    // Resume after the statement with the new table definitions.
     let mut stream = followed.open(&p0.position).await.expect("opened");
     let beyond = loop {
         match timeout(DEADLINE, stream.next()).await.expect("in time") {

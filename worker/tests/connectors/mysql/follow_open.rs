@@ -1,4 +1,4 @@
-//! What is open at the source when a job's first position is taken.
+//! Tests of establishing the binlog start position while transactions are open on the source.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,8 @@ use crate::harness::mysql9::Mysql9;
 use crate::mysql::follow::{Followed, TABLES, told};
 use crate::mysql::server::{ask_at, connect_at, private};
 
-/// P0 waits for what was open at it, and only for that.
+/// Checks that establishing the start position waits for the transactions that are open at that
+/// position, and only for those.
 async fn open_transactions(port: u16, waits_for_ordinary: bool) {
     let (followed, _) = Followed::begin(port, "p0_wait", &TABLES).await;
     let mut conn = connect_at(port, &followed.database).await;
@@ -48,7 +49,8 @@ async fn open_transactions(port: u16, waits_for_ordinary: bool) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn securing_waits_for_prepared_transactions_of_mariadb() {
-    // Nobody else's server: whoever stops writers waits for a prepared transaction, and not for long.
+    // Use a private server, because write blocks in other tests would time out waiting for a
+    // prepared transaction.
     let server = private("").await;
     open_transactions(server.port, false).await;
 }
@@ -61,7 +63,8 @@ async fn securing_waits_for_open_transactions_of_mysql() {
     open_transactions(server.port, true).await;
 }
 
-/// MySQL lists no transactions while one of their statements holds a character of four bytes.
+/// MySQL fails to list transactions while one of them runs a statement that contains a four-byte
+/// character.
 #[tokio::test(flavor = "multi_thread")]
 async fn securing_gets_past_a_statement_with_an_emoji() {
     let Some(server) = Mysql9::shared() else {
@@ -81,11 +84,11 @@ async fn securing_gets_past_a_statement_with_an_emoji() {
             let deadline = Instant::now() + Duration::from_secs(20);
             let mut refused = false;
             while !refused && Instant::now() < deadline {
-                // Read more often the list stays as it was (see `binlog/secure.rs`).
+                // InnoDB does not refresh its cached transaction list if it is queried more often.
                 sleep(Duration::from_millis(130)).await;
                 refused = other.query_drop(list).await.is_err();
             }
-            // Until whoever secures has asked, too.
+            // Wait until the connector has also queried the list.
             let asked = format!(
                 "SELECT MAX(event_id) FROM performance_schema.events_statements_history JOIN \
                  performance_schema.threads USING (thread_id) WHERE processlist_db = '{}' AND sql_text \
@@ -108,7 +111,7 @@ async fn securing_gets_past_a_statement_with_an_emoji() {
         refused,
         "the server no longer has this bug, so the workaround can be removed"
     );
-    // Committed after P0 was read.
+    // The transaction committed after the start position was read.
     let (found, _) = followed.all(&secured.position).await;
     assert_eq!(found, told(&[&["a+1,x"]]));
 }

@@ -1,4 +1,5 @@
-//! What can't be followed is said by name, before it begins or where it comes in the log.
+//! Tests that settings, privileges and tables that prevent CDC cause specific errors, either before
+//! the job starts or when they appear in the binlog.
 
 use common::code::Code;
 use worker::connector::mysql::Mysql;
@@ -63,7 +64,8 @@ async fn a_statement_in_place_of_rows_is_told() {
     }
 }
 
-/// A server lists no table that its user has no right to: whoever drops what is gone at the source asks first.
+/// A server does not list tables on which the account has no privilege, so Sterna must confirm that
+/// a source table is gone before dropping its copy.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_table_that_is_not_shown_is_not_taken_for_one_that_is_gone() {
     for port in [Some(port()), Mysql9::shared().map(|server| server.port)] {
@@ -186,7 +188,7 @@ async fn facts_name_what_is_in_the_way() {
             .inspect(Role::Source, &spec())
             .await
             .expect("inspected");
-        // Measured on 9.7, see the test of cascades.
+        // MySQL 9.7 writes cascaded changes to the binlog, as the next test shows.
         let logs_cascades = Mysql9::shared().is_some_and(|server| server.port == port);
         for (name, words) in [("m", "MyISAM"), ("c", "foreign key gone of c")] {
             let table = inspected.tables.iter().find(|table| table.name == name);

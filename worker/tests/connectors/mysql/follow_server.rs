@@ -1,4 +1,5 @@
-//! Following a server that restarts, forgets its log, writes it in another way, or writes for others.
+//! Tests of the binlog stream under server restarts, purged binlogs, checksum and compression
+//! settings, and writes to unrelated databases.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -44,7 +45,8 @@ async fn a_log_is_read_whatever_its_checksums_and_compression() {
     }
 }
 
-/// A restart ends the stream with an error that passes; from the last position nothing is missed.
+/// A restart ends the stream with a transient error, and resuming from the last position misses no
+/// changes.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restarted_mariadb_is_followed_on() {
     let mut server = private("").await;
@@ -75,7 +77,7 @@ async fn a_restarted_mariadb_is_followed_on() {
     }
 }
 
-/// Whoever waits for a place in the log hears of it there, however much others write beyond it.
+/// The stream reports an awaited position on reaching it, even if unrelated writes follow.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_place_that_is_waited_for_is_told_where_it_is() {
     for port in servers() {
@@ -120,7 +122,7 @@ async fn a_restarted_mysql_is_followed_on() {
     server.run();
     followed.run(&["INSERT INTO a VALUES (2, 'more')"]).await;
     assert_eq!(followed.all(&position).await.0, told(&[&["a+2,more"]]));
-    // Its log begins anew: other files, other numbers.
+    // Resetting the binlog restarts its file names and GTIDs.
     run_at(server.port, "", &["RESET BINARY LOGS AND GTIDS"]).await;
     followed.run(&["INSERT INTO a VALUES (3, 'x')"]).await;
     let error = followed.failure(&position).await.expect_err("refused");
@@ -140,7 +142,7 @@ async fn a_log_that_is_gone_is_an_error_by_name() {
         ])
         .await;
     let (_, end) = followed.all(&p0.position).await;
-    // The server keeps a file that a session of its still reads.
+    // The server does not purge a file that a session is still reading.
     let deadline = Instant::now() + Duration::from_secs(120);
     let error = loop {
         followed.run(&["PURGE BINARY LOGS TO 'bin.000002'"]).await;
@@ -157,7 +159,7 @@ async fn a_log_that_is_gone_is_an_error_by_name() {
     );
     assert_eq!(error.class, ErrorClass::Permanent);
     assert_eq!(followed.all(&end).await.0, told(&[]));
-    // A new log with files of the same names and lengths beyond our position.
+    // Create a new binlog whose files have the same names and extend beyond the saved position.
     followed.run(&["RESET MASTER", "FLUSH BINARY LOGS"]).await;
     let row = "INSERT INTO b VALUES (1, REPEAT('x', 100000))";
     followed.run(&[row]).await;
@@ -191,7 +193,7 @@ async fn a_position_is_between_transactions_while_others_write() {
             said
         };
         let ((), said) = tokio::join!(writing, reading);
-        // Unread, it would be in the way of the next one.
+        // An unread stream would block the next one.
         drop(stream);
         for position in said {
             assert_eq!(followed.all(&position).await.0, told(&[]), "{position}");
@@ -199,7 +201,8 @@ async fn a_position_is_between_transactions_while_others_write() {
     }
 }
 
-/// As of a worker that is frozen or cut off, with more of the log on its way than sockets hold.
+/// Simulates a frozen or partitioned worker with more binlog data pending than the socket buffers
+/// hold.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reader_that_stands_still_does_not_keep_the_log_from_the_next() {
     let server = private("--binlog-checksum=CRC32").await;

@@ -1,5 +1,6 @@
-//! Stopping the writers of real servers while they write: nothing comes late, nothing gets around, and it
-//! lasts.
+//! Tests of the MySQL and MariaDB write block under concurrent writes: no write commits late, DML
+//! cannot bypass the block, and it survives a crash. Also tests AUTO_INCREMENT and sequence
+//! synchronization.
 
 use std::sync::Arc;
 
@@ -33,7 +34,8 @@ const TABLES: [(&str, &str); 3] = [
     ("c", "CREATE TABLE c (id INT PRIMARY KEY, v INT NOT NULL)"),
 ];
 
-/// What each writer does again and again: at once, later by an old snapshot, in two tables.
+/// The transactions that writers repeat: an autocommit insert, an insert under an earlier snapshot,
+/// and inserts into two tables.
 const STORIES: [&[&str]; 3] = [
     &["INSERT INTO a (v) VALUES (1)"],
     &[
@@ -67,7 +69,8 @@ async fn write(port: u16, database: String, writer: Arc<Writer>) {
             };
             match said.code {
                 READ_ONLY => assert!(said.message.contains("job shop"), "{said}"),
-                // It waited for a moment, or two waited for each other, or it stood still for longer than guards wait.
+                // Lock wait timeout (1205), deadlock (1213), or a snapshot that stayed open longer
+                // than trigger installation waits (1412).
                 1205 | 1213 | 1412 => continue,
                 _ => panic!("{error}"),
             }
@@ -81,7 +84,8 @@ fn schemas(followed: &Followed) -> Vec<TableSchema> {
     tables.map(|plan| plan.source.clone()).collect()
 }
 
-/// Stops and lets go on, again and again, and counts.
+/// Blocks and unblocks writes repeatedly, and checks that row counts do not change while writes are
+/// blocked.
 async fn nothing_comes_late(port: u16, name: &str) {
     let (followed, p0) = Followed::begin(port, name, &TABLES).await;
     let source = &followed.source;
@@ -111,7 +115,7 @@ async fn nothing_comes_late(port: u16, name: &str) {
     }
     let (end, rows) = last.expect("some rounds");
     let mut stream = followed.open(&p0.position).await.expect("a stream");
-    // Our own DDL and the gate are in the log, and are nothing to whoever follows.
+    // The write block's own DDL and updates are in the binlog but must not appear in the stream.
     assert_eq!(inserted(stream.as_mut(), &end).await.to_string(), rows);
     drop(stream);
     source.disarm(&work).await.expect("disarmed");
@@ -144,7 +148,7 @@ async fn no_write_comes_after_mysqls_gate_has_closed() {
 async fn a_guard_that_was_removed_is_missed_before_anybody_is_stopped() {
     let (followed, _) = Followed::begin(port(), "unguarded", &TABLES).await;
     let source = &followed.source;
-    // Servers on Linux tell it from `a`, whose guards stand.
+    // On Linux, table `A` is distinct from table `a`, whose triggers remain in place.
     followed.run(&["CREATE TABLE A (id INT PRIMARY KEY)"]).await;
     let mut tables = schemas(&followed);
     let mut upper = tables[0].clone();
@@ -153,7 +157,7 @@ async fn a_guard_that_was_removed_is_missed_before_anybody_is_stopped() {
     let work = guard_work(&followed.job, 1, &tables);
     source.arm(&work, false).await.expect("armed");
     source.still_guarded(&work).await.expect("all triggers should exist");
-    // The first is that of `A`.
+    // The first trigger belongs to `A`.
     let removed = format!("DROP TRIGGER sterna_guard_{}_1", followed.job);
     followed.run(&[removed.as_str()]).await;
     let error = source.still_guarded(&work).await;
@@ -171,7 +175,7 @@ fn number(table: u32, next: u64) -> Number {
     }
 }
 
-/// Leaves a transaction prepared that has written.
+/// Prepares an XA transaction that inserts a row, and returns its connection.
 async fn prepared(followed: &Followed) -> mysql_async::Conn {
     let mut conn = connect_at(followed.port, &followed.database).await;
     for sql in [
@@ -185,7 +189,8 @@ async fn prepared(followed: &Followed) -> mysql_async::Conn {
     conn
 }
 
-/// A crash, an older turn, a foreign key, and what was prepared before the gate had closed.
+/// Covers a server crash, a stale fencing token, a foreign key cascade and a transaction prepared
+/// before the write block.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_closed_gate_lasts_and_nothing_gets_around_it() {
     let mut server = private("").await;
@@ -210,7 +215,7 @@ async fn a_closed_gate_lasts_and_nothing_gets_around_it() {
     let error = source.close(&work).await.expect_err("the write block is not installed");
     assert_eq!(error.failure.code, Code::CheckFound, "{error}");
     source.arm(&work, false).await.expect("armed");
-    // MariaDB lets go of its locks when it is prepared: it could be committed at any time.
+    // MariaDB releases the transaction's locks when it is prepared, so it could commit at any time.
     let mut other = prepared(&followed).await;
     let found = source.findings(&work, Place::Old).await;
     let bad = found.iter().filter(|check| check.grade == Grade::Failed);
@@ -254,8 +259,9 @@ async fn a_closed_gate_lasts_and_nothing_gets_around_it() {
     source.open(&work).await.expect("unblocking should succeed without a write block");
 }
 
-/// Numbers that were given out and whose rows are gone, in tables that refuse half a row. After a restart
-/// nobody has opened the tables: MySQL's catalogue then has the last number for the next one.
+/// Checks that counters advance past values whose rows were deleted, in tables that reject
+/// incomplete rows. After a restart, MySQL's catalog reports the last used value instead of the
+/// next one until a table is opened.
 async fn numbers(port: u16, name: &str, restarted: Option<&Mysql9>) {
     let tables = [
         (
@@ -300,7 +306,7 @@ async fn numbers(port: u16, name: &str, restarted: Option<&Mysql9>) {
     let sql = "SELECT CONCAT((SELECT id FROM t), ' ', (SELECT id FROM u))";
     assert_eq!(ask_at(port, &target.database, sql).await, "71 81");
     if restarted.is_none() {
-        // Beyond the thousand that the source's server had kept ready.
+        // The sequences continue after the 1,000 values that the source had cached.
         let sql = "SELECT CONCAT(NEXTVAL(one), ' ', NEXTVAL(ten))";
         assert_eq!(ask_at(port, &target.database, sql).await, "1001 10001");
     }
@@ -314,7 +320,8 @@ async fn numbers_go_on_beyond_what_was_given_out() {
     }
 }
 
-/// What Sterna applies goes through a closed gate, and its triggers aren't taken for the application's.
+/// Changes applied by Sterna pass through the write block, whose triggers are not mistaken for
+/// application triggers.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_a_stream_applies_passes() {
     let case = Case::new(port(), "passes", &[SIMPLE], &["t"]).await;
@@ -334,7 +341,8 @@ async fn what_a_stream_applies_passes() {
     case.target.disarm(&work).await.expect("disarmed");
 }
 
-/// Who wrote to a target before its log was purged is told of by what is left of the log.
+/// After the target's binlog is partly purged, earlier external writes are still detected in the
+/// remaining files.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_purged_log_still_tells_of_a_stranger() {
     let server = private("").await;
@@ -354,7 +362,7 @@ async fn a_purged_log_still_tells_of_a_stranger() {
         "INSERT INTO t VALUES (1, 'stranger', 1, NULL)",
     ];
     run_at(server.port, "purged_t", &written).await;
-    // The server keeps a file for a moment longer than it writes to it.
+    // The server retains a binlog file briefly after rotating it.
     let anew = until("the binlog to be purged", secs(30), || async {
         let purge = "PURGE BINARY LOGS BEFORE '2037-01-01'";
         run_at(server.port, "purged_t", &[purge]).await;

@@ -1,4 +1,5 @@
-//! Transactions that are open when guards are made or writers are stopped: they are waited for, and no longer.
+//! Tests that installing or enabling the write block waits for open transactions and continues as
+//! soon as they end.
 
 use std::time::Instant;
 
@@ -17,7 +18,8 @@ const LOG_ON: [&str; 2] = [
     "SET GLOBAL general_log = 1",
 ];
 
-/// Until Sterna has asked twice who is at work, or has made its guards without asking.
+/// Waits until Sterna has polled the open transactions twice or has created its triggers without
+/// waiting.
 async fn it_waits(port: u16) {
     let sql = "SELECT SUM(argument LIKE 'SELECT trx_id%') > 1 OR (SELECT COUNT(*) FROM \
                information_schema.triggers WHERE trigger_name LIKE 'sterna%') = 3 FROM mysql.general_log";
@@ -42,7 +44,7 @@ async fn a_snapshot_that_is_older_than_the_gate_still_writes() {
         let written = app.query_drop("INSERT INTO t VALUES (1)").await;
         let took = started.elapsed();
         app.query_drop("COMMIT").await.expect("committed");
-        // Longer than that nobody is waited for.
+        // Sterna waits at most five seconds for such transactions.
         assert!(written.is_ok() || took > secs(5), "{written:?}");
     };
     let (armed, ()) = tokio::join!(followed.source.arm(&work, false), writing);

@@ -1,4 +1,5 @@
-//! What tells how busy a server is: a lock is no load, and a server is one by any name.
+//! Tests of the MySQL load probe: a lock wait does not count as load, and a server is recognized
+//! under any host name.
 
 use common::schema::TableRef;
 use common::throttle::Level;
@@ -38,7 +39,7 @@ async fn a_server_is_told_from_its_locks_and_known_by_any_name() {
     assert!(one.read(Some(&table)).await.expect("answered"));
     other.disconnect().await.expect("closed");
 
-    // Whoever asks is at work.
+    // The probe's own session counts as running.
     let running = one.level("Threads_running").await;
     assert!(running.expect("a status variable") >= Level(1_000));
 

@@ -1,4 +1,4 @@
-//! MariaDB and MySQL 9 in the conformance suite.
+//! The MariaDB and MySQL 9 backends of the conformance suite.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -45,7 +45,7 @@ impl Ground for OnServer {
         let fences = format!("SELECT unit FROM sterna.fence WHERE job = '{job}'");
         let ledger = format!("SELECT CONCAT('p', part) FROM sterna.ledger WHERE job = '{job}'");
         for ours in [tables, &fences, &ledger] {
-            // The books of all jobs go with the last of them.
+            // The shared metadata tables are dropped with the last job, so they may not exist.
             found.extend(conn.query::<String, _>(ours).await.unwrap_or_default());
         }
         conn.disconnect().await.expect("closed");

@@ -1,4 +1,4 @@
-//! A change hits the row of its key, and no other, whatever types the key has.
+//! Tests that an applied change affects exactly the row with its key, for every key type.
 
 use common::id::JobUid;
 use common::plan::TablePlan;
@@ -10,7 +10,7 @@ use crate::mysql::server::{define, job, pair_at, plan_of, run_at, spec, work};
 use crate::mysql::two_phase::servers;
 use crate::net::{Row, none, push, rows, text};
 
-/// A type, and values that are apart by no more than it tells apart.
+/// Key types, each with values that are barely distinct in that type.
 const TYPES: [(&str, &[&str]); 22] = [
     ("ENUM('0','1','2')", &["'0'", "'1'", "'2'"]),
     ("ENUM('b','a','')", &["'b'", "'a'", "''"]),
@@ -67,7 +67,8 @@ async fn read(connector: &Mysql, request: ReadRequest) -> Vec<Row> {
     all
 }
 
-/// Copies the rows as changes, then takes every second one away at once and changes the others.
+/// Inserts the rows through an applier, then deletes every second row and updates the others in one
+/// change set.
 async fn check(target: &Mysql, job: &JobUid, plans: &[TablePlan], no: usize, all: &[Row]) {
     let plan = &plans[no];
     let key = plan.change_key();

@@ -1,4 +1,5 @@
-//! What only MySQL and MariaDB have: binary logs, XA, character sets, two servers that disagree.
+//! Connector tests specific to MySQL and MariaDB: binlogs, XA transactions, character sets and
+//! differences between the two flavors.
 
 mod apply;
 mod check;

@@ -1,4 +1,5 @@
-//! A whole server that takes no writes but ours, and who is told that it can't be had.
+//! Tests of blocking writes with the server-wide `read_only` setting, and of the cases in which
+//! that method is rejected.
 
 use common::check::Grade;
 use common::code::{Code, ErrorClass};
@@ -25,7 +26,8 @@ fn work(followed: &Followed) -> GuardWork {
     }
 }
 
-/// Others at work on the server are no matter here.
+/// Returns the result of the `write-stop-rights` check, ignoring checks about other activity on the
+/// server.
 async fn rights(followed: &Followed) -> (Grade, String) {
     let found = followed.source.findings(&work(followed), Place::Old).await;
     let mut found = found.into_iter();
@@ -34,7 +36,8 @@ async fn rights(followed: &Followed) -> (Grade, String) {
     (rights.grade, rights.found)
 }
 
-/// Whoever ended first would let the other's writers go on.
+/// Asserts that a second job cannot use `read_only` on the same server. The first job to finish
+/// would unblock the other job's writers.
 async fn is_refused(neighbour: &Followed) {
     let (source, work) = (&neighbour.source, work(neighbour));
     let taken = source.close(&work).await;
@@ -43,7 +46,7 @@ async fn is_refused(neighbour: &Followed) {
     source.disarm(&work).await.expect("cleanup of the rejected job should succeed");
 }
 
-/// An application that isn't root.
+/// Connects as an unprivileged application account.
 async fn app(followed: &Followed) -> mysql_async::Conn {
     let options = mysql_async::OptsBuilder::default()
         .ip_or_hostname("127.0.0.1")
@@ -75,7 +78,7 @@ async fn a_read_only_mysql_takes_writes_of_ours_alone() {
     let may_come = (Grade::Warning, "'nightly'@'%'".to_owned());
     assert_eq!(rights(&followed).await, may_come);
     let (neighbour, _) = Followed::begin(server.port, "beside", &TABLES).await;
-    // One that has written and not committed comes too late.
+    // A transaction that has written but not yet committed must fail to commit.
     app.query_drop("BEGIN").await.expect("begun");
     let row = app.query_drop("INSERT INTO t VALUES (1)").await;
     row.expect("written");
@@ -83,7 +86,8 @@ async fn a_read_only_mysql_takes_writes_of_ours_alone() {
     let refused = app.query_drop("COMMIT").await.expect_err("too late");
     assert!(refused.to_string().contains("read-only"), "{refused}");
     is_refused(&neighbour).await;
-    // By the gate alone, as when both begin at once.
+    // The write block's metadata alone must reject the second job, as when both jobs start
+    // simultaneously.
     followed.run(&["SET GLOBAL read_only = OFF"]).await;
     is_refused(&neighbour).await;
     followed.run(&["SET GLOBAL read_only = ON"]).await;
@@ -101,7 +105,8 @@ async fn a_read_only_mysql_takes_writes_of_ours_alone() {
     assert_eq!(ask_at(server.port, "", KEPT).await, "0");
     let rows = "SELECT GROUP_CONCAT(id ORDER BY id) FROM t";
     assert_eq!(ask_at(server.port, &followed.database, rows).await, "2,3");
-    // Where others stop the writers, whoever has written is waited for, and one that is prepared refused.
+    // With a manual write block, Sterna waits for open write transactions and rejects prepared
+    // ones.
     let others = GuardWork {
         stop: Stop::ByHand,
         ..work
@@ -116,7 +121,7 @@ async fn a_read_only_mysql_takes_writes_of_ours_alone() {
     ] {
         prepared.query_drop(sql).await.expect(sql);
     }
-    // Once its session is gone nobody is listed who has written.
+    // Once the session ends, the prepared transaction is no longer listed as an active writer.
     drop(prepared);
     let error = source.close(&others).await.expect_err("a prepared transaction exists");
     assert_eq!(error.failure.code, Code::OpenTransaction, "{error}");

@@ -1,4 +1,5 @@
-//! What a server's administrator does in the middle of a partition, and numbers that are given again.
+//! Tests of recovery when an administrator revokes access or kills a load, and when session IDs are
+//! reused.
 
 use common::code::{Code, ErrorClass};
 use common::job::{Endpoint, SecretRef};
@@ -11,7 +12,8 @@ use worker::secret::Secrets;
 use crate::mysql::server::run_at;
 use crate::mysql::two_phase::{Case, servers};
 
-/// A session of a server's other life is nobody's: its number may be anybody's by now.
+/// A session ID recorded before a server restart must not be killed, because it may now belong to
+/// an unrelated session.
 #[tokio::test]
 async fn a_session_of_another_life_is_not_killed() {
     for port in servers() {
@@ -30,7 +32,7 @@ async fn a_session_of_another_life_is_not_killed() {
     }
 }
 
-/// The connector of a user who is not root.
+/// Creates an account other than root and makes the fixture's target connector use it.
 async fn as_user(port: u16, case: &mut Case, user: &str) {
     let drop = format!("DROP USER IF EXISTS '{user}'@'%'");
     let create = format!("CREATE USER '{user}'@'%' IDENTIFIED BY 'pw'");
@@ -45,7 +47,8 @@ async fn as_user(port: u16, case: &mut Case, user: &str) {
     case.target = Mysql::new(&endpoint, &secrets).expect("valid");
 }
 
-/// What an administrator does in the middle is named, or waited for; then the next owner goes on.
+/// Account changes during a job cause specific permanent or transient errors. Once they are undone,
+/// the next owner continues.
 #[tokio::test]
 async fn rights_taken_away_are_named_and_come_back() {
     for port in servers() {
@@ -80,7 +83,7 @@ async fn rights_taken_away_are_named_and_come_back() {
             run_at(port, "", &[take]).await;
             let mut denied = case.writer(1).await;
             if class == ErrorClass::Transient {
-                // The first one of the hour.
+                // Use up the one connection allowed per hour.
                 drop(denied.begin(None).await);
                 denied = case.writer(1).await;
             }
@@ -96,13 +99,14 @@ async fn rights_taken_away_are_named_and_come_back() {
     }
 }
 
-/// The server rolls the whole of T back, for a deadlock or at a word of its administrator.
+/// A load that the server aborts, because of a deadlock or an administrator's KILL, is a transient
+/// failure.
 #[tokio::test]
 async fn a_killed_load_is_tried_again() {
     for port in servers() {
         let case = Case::new(port, "rc_killed").await;
         let (mut writer, _) = case.loaded(1).await;
-        // The load waits for this lock, and is killed while it does.
+        // The load blocks on this row lock and is killed while waiting.
         let mut rival = crate::mysql::server::connect_at(port, "rc_killed_t").await;
         for sql in ["BEGIN", "INSERT INTO t VALUES (5000, 'rival')"] {
             rival.query_drop(sql).await.expect(sql);
@@ -110,7 +114,7 @@ async fn a_killed_load_is_tried_again() {
         let mut batch = common::value::RowBatch::new(2);
         batch.push(b"5000");
         batch.push_null();
-        // One that wasn't killed in time has waited too long for its lock, which is as good.
+        // If the KILL is too late, the lock wait times out, which has the same effect.
         let loaded = tokio::select! {
             loaded = writer.load(batch) => loaded,
             () = kill_loads(&mut rival) => unreachable!("the kill loop never returns"),
@@ -127,7 +131,7 @@ async fn a_killed_load_is_tried_again() {
     }
 }
 
-/// Kills whatever loads into `rc_killed_t`, until it is dropped.
+/// Kills every statement that loads into `rc_killed_t`, until the future is dropped.
 async fn kill_loads(rival: &mut mysql_async::Conn) {
     let find = "SELECT CONCAT('KILL QUERY ', id) FROM information_schema.processlist WHERE info LIKE \
                 'LOAD DATA%rc_killed_t%' OR info LIKE 'INSERT INTO %rc_killed_t%'";

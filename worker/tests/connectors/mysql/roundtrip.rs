@@ -1,4 +1,5 @@
-//! Every supported type travels unchanged, and a value the server would change stops the load.
+//! Tests that every supported MySQL type is copied unchanged, and that a value which the server
+//! would alter fails the load.
 
 use common::code::Code;
 use common::job::TargetMode;
@@ -13,7 +14,8 @@ use crate::mysql::server::{
     ask, define, digest, endpoint, job, load, pair, plan, prepared, run, txn, whole, work, work_in,
 };
 
-/// Everything a table of one of these tests is made of, loaded once more by INSERT.
+/// Creates the source table and copies it twice: with INSERT, then with the default load method.
+/// Returns the target database name and row count.
 async fn copies(name: &str, statements: &[&str]) -> (String, u64) {
     let (source, target) = pair(name).await;
     run(&format!("{name}_s"), statements).await;
@@ -24,7 +26,7 @@ async fn copies(name: &str, statements: &[&str]) -> (String, u64) {
     copy(name, &source, &target).await
 }
 
-/// Copies one table natively and compares the digest read back with the one that was loaded.
+/// Copies one table in native format and asserts that the target's digest matches the loaded rows.
 async fn copy(name: &str, source: &Mysql, target: &Mysql) -> (String, u64) {
     let (job, plan) = (job(), plan(source, "t").await);
     let tables = [plan.clone()];
@@ -39,7 +41,7 @@ async fn copy(name: &str, source: &Mysql, target: &Mysql) -> (String, u64) {
     let back = digest(target, whole(&plan.target, &plan.source, CellForm::Native)).await;
     assert_eq!(back, loaded.digest, "{name}");
     assert_eq!(prepared(target, &job).await, []);
-    // By other code than the copier's: the server's own comparison.
+    // Also let the server compare the tables, independently of Sterna's code.
     let difference = format!(
         "SELECT COUNT(*) FROM (SELECT * FROM {name}_s.t EXCEPT SELECT * FROM {name}_t.t) AS d"
     );
@@ -85,7 +87,8 @@ async fn floats_keep_every_bit() {
     )
     .await;
     assert_eq!(rows, 2007);
-    // MariaDB 10.11.19 keeps no -0 in a DOUBLE (10.11.14 does); loading one must be no reason to stop.
+    // MariaDB 10.11.19 does not preserve -0 in a DOUBLE, although 10.11.14 does. Loading -0 must
+    // not fail on either.
     let zero = ask(&target, "SELECT d FROM t WHERE id = 4").await;
     assert!(matches!(zero.as_str(), "0" | "-0"), "{zero}");
 }
@@ -151,7 +154,7 @@ async fn a_row_of_64_mib_travels() {
     assert_eq!(length, (64 << 20).to_string());
 }
 
-/// Loads one planted row of text cells into a table; the error's code.
+/// Loads one invalid row of text values and returns the resulting error code.
 async fn planted(name: &str, create: &str, cells: &[Option<&str>]) -> Code {
     let (source, target) = pair(name).await;
     run(&format!("{name}_s"), &[create]).await;

@@ -1,5 +1,5 @@
-//! Rows of the binary log against rows of the reader, byte by byte: every change since the log began,
-//! netted by whole rows, must leave exactly what the reader yields now.
+//! Compares decoded binlog row images with the output of the table reader, byte for byte. Replaying
+//! all changes on whole rows must produce exactly the rows that the reader returns.
 
 mod pinned;
 mod values;
@@ -25,7 +25,7 @@ use crate::mysql::server::{as_it_is, connect_at, endpoint_at, port, spec, whole}
 use crate::mysql::torture;
 
 type Row = Vec<Option<Vec<u8>>>;
-/// How often each row is there.
+/// The number of occurrences of each row.
 type Rows = BTreeMap<Row, i64>;
 
 const FORMS: [CellForm; 2] = [CellForm::Native, CellForm::Canonical];
@@ -36,7 +36,7 @@ fn rows_of(batch: &RowBatch) -> Vec<Row> {
     rows.map(<[Option<Vec<u8>>]>::to_vec).collect()
 }
 
-/// What the reader yields; Err = what it says.
+/// Returns the rows from the table reader, or its error message.
 async fn read(source: &Mysql, table: &TableSchema, form: CellForm) -> Result<Rows, String> {
     let mut rows = Rows::new();
     let mut reader = source
@@ -51,7 +51,8 @@ async fn read(source: &Mysql, table: &TableSchema, form: CellForm) -> Result<Row
     Ok(rows)
 }
 
-/// To another engine generated columns are ordinary ones.
+/// Returns the schema as read in `form`. For other engines, generated columns are read as ordinary
+/// columns.
 fn as_read(table: &TableSchema, form: CellForm) -> TableSchema {
     let mut table = table.clone();
     if form == CellForm::Canonical {
@@ -62,7 +63,7 @@ fn as_read(table: &TableSchema, form: CellForm) -> TableSchema {
     table
 }
 
-/// One table's changes in one form.
+/// The result of replaying one table's changes in one value format.
 struct Net {
     decoder: RowDecoder,
     columns: usize,
@@ -94,7 +95,7 @@ impl Net {
         }
     }
 }
-/// A net for each table, in both forms.
+/// Creates an empty replay state for each table in both value formats.
 fn empty(tables: &[TableSchema], mariadb: bool) -> BTreeMap<String, [Net; 2]> {
     let mut nets: BTreeMap<String, [Net; 2]> = BTreeMap::new();
     for table in tables {
@@ -121,7 +122,8 @@ fn empty(tables: &[TableSchema], mariadb: bool) -> BTreeMap<String, [Net; 2]> {
     nets
 }
 
-/// Changes of `database` by table and form, from a place in the log to another, or its end.
+/// Replays the changes of `database` per table and value format, from a binlog position up to
+/// `until` or the end of the binlog.
 async fn net(
     port: u16,
     database: &str,
@@ -142,7 +144,7 @@ async fn net(
             .await
             .expect("set");
     }
-    // The server ends an older reader of the same number.
+    // The server disconnects an older reader that has the same server ID.
     static NUMBER: AtomicU32 = AtomicU32::new(4_000_000_000);
     let request = BinlogStreamRequest::new(NUMBER.fetch_add(1, Ordering::Relaxed))
         .with_filename(&from.0)
@@ -155,7 +157,7 @@ async fn net(
             break;
         }
         let last = u64::from(event.header().log_pos()) == until.1;
-        // An event the library has no name for has no data.
+        // Event types unknown to the library have no data.
         match event.read_data().expect("known") {
             Some(EventData::TableMapEvent(map)) => {
                 maps.insert(map.table_id(), map.into_owned());
@@ -191,7 +193,7 @@ async fn is_mariadb(conn: &mut Conn) -> bool {
     version.is_some_and(|version| version.contains("MariaDB"))
 }
 
-/// Where the log ends.
+/// Returns the current binlog file and offset.
 async fn end(port: u16) -> (Vec<u8>, u64) {
     let mut conn = connect_at(port, "").await;
     let sql = if is_mariadb(&mut conn).await {
@@ -203,7 +205,7 @@ async fn end(port: u16) -> (Vec<u8>, u64) {
     (row.get(0).expect("a file"), row.get(1).expect("an offset"))
 }
 
-/// What differs between the log and the reader, table by table.
+/// Returns the differences between the replayed binlog and the table reader for each table.
 async fn differences(port: u16, database: &str, from: &(Vec<u8>, u64)) -> Vec<String> {
     let source = Mysql::new(&endpoint_at(port, database), &Secrets::default()).expect("valid");
     let inspection = source
@@ -231,7 +233,7 @@ async fn differences(port: u16, database: &str, from: &(Vec<u8>, u64)) -> Vec<St
                         gone(&net.rows, &read)
                     ));
                 }
-                // Both refuse the same value.
+                // Both reject the same value.
                 (Err(one), Some(other)) if one == *other => {}
                 (read, error) => {
                     differences.push(format!("{place}: {:?} {error:?}", read.err()));

@@ -1,4 +1,5 @@
-//! Catalogue, definitions, key ranges, and errors of endpoints.
+//! Tests of MySQL key ranges, table definitions, target modes, connection errors and write
+//! detection.
 
 use common::code::{Code, ErrorClass};
 use common::digest::Digest;
@@ -18,7 +19,8 @@ use crate::mysql::server::{
     run_at, spec, work, work_in,
 };
 
-/// Ranges over sampled bounds read every row once, from the index.
+/// Asserts that the ranges between sampled key bounds cover every row exactly once and are
+/// reasonably balanced.
 async fn partitions_exactly(name: &str, statements: &[&str], rows: u64) {
     let (source, _) = pair(name).await;
     run(&format!("{name}_s"), statements).await;
@@ -183,7 +185,7 @@ async fn definitions_are_copied_and_repeatable() {
     assert_eq!(zombie.expect_err("fenced").class, ErrorClass::Fenced);
 }
 
-/// SHOW CREATE TABLE, its index lines sorted: they may be in another order.
+/// Returns the lines of SHOW CREATE TABLE, sorted because index order may differ.
 async fn create_of(database: &str, table: &str) -> Vec<String> {
     use mysql_async::prelude::Queryable;
     let mut conn = crate::mysql::server::connect(database).await;
@@ -254,7 +256,7 @@ async fn what_can_not_be_moved_is_named() {
     let (source, _) = pair("odd").await;
     run("odd_s", &["CREATE TABLE t (id INT PRIMARY KEY, place INT)"]).await;
     let mut table = plan(&source, "t").await.source;
-    // As a type that nobody knows yet is inspected.
+    // Simulate the inspection result for an unknown type.
     table.columns[1].canonical = CanonicalType::Any;
     let error = source.sample(table, 1).await.expect_err("not supported");
     assert_eq!(error.failure.code, Code::UnsupportedType);
@@ -326,7 +328,7 @@ async fn a_reader_dropped_half_way_is_gone_at_once() {
     }
 }
 
-/// On a server of its own: others write to the shared one.
+/// Uses a private server, because other tests write to the shared one.
 #[tokio::test]
 async fn a_mark_moves_with_what_is_written_and_with_nothing_else() {
     let server = private("--innodb-stats-auto-recalc=OFF").await;
@@ -357,7 +359,8 @@ async fn a_mark_moves_with_what_is_written_and_with_nothing_else() {
         run_at(port, database, &statements).await;
         assert_ne!(mark().await, before, "{written}");
     }
-    // What the server tidies up after it moves its log, and no row. If it has done so before we look: once more.
+    // Background purging advances the redo log without changing rows. Retry if it finished before
+    // the first measurement.
     for round in 0..20 {
         let many = format!("INSERT INTO t (a) SELECT seq + {round} * 100000 FROM seq_1_to_100000");
         run_at(port, database, &[&many]).await;
@@ -373,7 +376,7 @@ async fn a_mark_moves_with_what_is_written_and_with_nothing_else() {
     panic!("no background activity advanced the redo log");
 }
 
-/// Where the log of a server ends.
+/// Returns the current LSN of the InnoDB redo log.
 async fn log_of(port: u16) -> String {
     let end = "SELECT variable_value FROM information_schema.global_status WHERE variable_name = \
                'Innodb_lsn_current'";

@@ -1,4 +1,5 @@
-//! The MariaDB that all tests of this binary share, and helpers to talk to it.
+//! The MariaDB server shared by all tests in this binary, and helpers for queries, plans and
+//! digests.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -21,7 +22,7 @@ use worker::secret::Secrets;
 
 use crate::harness::server::Server;
 
-/// The MariaDB of all tests.
+/// Returns the port of the shared MariaDB server, which starts on first use.
 pub fn port() -> u16 {
     static SERVER: OnceLock<Server> = OnceLock::new();
     let start = || {
@@ -31,23 +32,23 @@ pub fn port() -> u16 {
             .expect("a runtime");
         runtime.block_on(Server::start(&[]))
     };
-    // In a thread of its own: this one may be within a runtime.
+    // Start in a separate thread, because the current thread may already be inside a runtime.
     let started = || std::thread::spawn(start).join().expect("MariaDB starts");
     SERVER.get_or_init(started).port
 }
 
-/// A MariaDB of one test's own, with options, that can be killed and come back.
+/// Starts a MariaDB server with the given options for a single test, which may kill and restart it.
 pub async fn private(options: &str) -> Server {
     let options: Vec<&str> = options.split_whitespace().collect();
     Server::start(&options).await
 }
 
-/// A connection of the test's own, into `database` ("" = none).
+/// Connects to `database` on the shared server. An empty name selects no database.
 pub async fn connect(database: &str) -> mysql_async::Conn {
     connect_at(port(), database).await
 }
 
-/// As [`connect`], to another server.
+/// Connects to `database` on the server at `port`.
 pub async fn connect_at(port: u16, database: &str) -> mysql_async::Conn {
     let options = mysql_async::OptsBuilder::default()
         .ip_or_hostname("127.0.0.1")
@@ -60,12 +61,12 @@ pub async fn connect_at(port: u16, database: &str) -> mysql_async::Conn {
         .expect("the test's server answers")
 }
 
-/// Runs statements, one a line, in `database`.
+/// Runs statements in `database` on the shared server.
 pub async fn run(database: &str, statements: &[&str]) {
     run_at(port(), database, statements).await;
 }
 
-/// As [`run`], on another server.
+/// Runs statements in `database` on the server at `port`.
 pub async fn run_at(port: u16, database: &str, statements: &[&str]) {
     let mut conn = connect_at(port, database).await;
     conn.query_drop("SET NAMES utf8mb4").await.expect("set");
@@ -80,12 +81,12 @@ pub async fn run_at(port: u16, database: &str, statements: &[&str]) {
     conn.disconnect().await.expect("closed");
 }
 
-/// The first cell of an answer.
+/// Runs a query on the shared server and returns its first value.
 pub async fn ask(database: &str, sql: &str) -> String {
     ask_at(port(), database, sql).await
 }
 
-/// As [`ask`], of another server.
+/// Runs a query on the server at `port` and returns its first value.
 pub async fn ask_at(port: u16, database: &str, sql: &str) -> String {
     let mut conn = connect_at(port, database).await;
     let cell: Option<Option<String>> = conn
@@ -96,12 +97,14 @@ pub async fn ask_at(port: u16, database: &str, sql: &str) -> String {
     cell.flatten().unwrap_or_default()
 }
 
-/// A database pair `NAME_s`, `NAME_t`, empty, and the connectors to them.
+/// Creates the empty databases `NAME_s` and `NAME_t` on the shared server and returns their
+/// connectors.
 pub async fn pair(name: &str) -> (Mysql, Mysql) {
     pair_at(port(), name).await
 }
 
-/// As [`pair`], on another server.
+/// Creates the empty databases `NAME_s` and `NAME_t` on the server at `port` and returns their
+/// connectors.
 pub async fn pair_at(port: u16, name: &str) -> (Mysql, Mysql) {
     let (source, target) = (format!("{name}_s"), format!("{name}_t"));
     run_at(
@@ -126,7 +129,7 @@ pub fn endpoint(database: &str) -> Endpoint {
     endpoint_at(port(), database)
 }
 
-/// `database` as a URL has it.
+/// Returns the endpoint of `database`, whose name must already be percent-encoded.
 pub fn endpoint_at(port: u16, database: &str) -> Endpoint {
     Endpoint {
         url: format!("mysql://root@127.0.0.1:{port}/{database}"),
@@ -138,7 +141,7 @@ pub fn connector(database: &str) -> Mysql {
     Mysql::new(&endpoint(database), &Secrets::default()).expect("a valid URL")
 }
 
-/// A job's name nobody else has.
+/// Returns a unique job ID.
 pub fn job() -> JobUid {
     static NEXT: AtomicU32 = AtomicU32::new(1);
     let number = NEXT.fetch_add(1, Ordering::Relaxed);
@@ -153,13 +156,13 @@ pub fn txn(job: &JobUid, partition: u32, epoch: u32) -> TxnId {
     }
 }
 
-/// The plan of one table, copied as it is.
+/// Inspects the source and returns a plan that copies one table unchanged.
 pub async fn plan(source: &Mysql, table: &str) -> TablePlan {
     let inspection = source.inspect(Role::Source, &spec()).await;
     plan_of(&inspection.expect("inspected"), table)
 }
 
-/// As [`plan`], of what was seen before.
+/// Returns a plan that copies one table of an existing inspection unchanged.
 pub fn plan_of(inspection: &Inspection, table: &str) -> TablePlan {
     let mut tables = inspection.tables.iter();
     let schema = tables
@@ -168,7 +171,7 @@ pub fn plan_of(inspection: &Inspection, table: &str) -> TablePlan {
     as_it_is(schema)
 }
 
-/// The plan of a table that is copied as it is.
+/// Returns a plan that copies a table unchanged.
 pub fn as_it_is(schema: &TableSchema) -> TablePlan {
     TablePlan {
         binary: false,
@@ -186,7 +189,7 @@ pub fn spec() -> JobSpec {
     JobSpec::new("test", endpoint("x"), endpoint("y"))
 }
 
-/// A task's work.
+/// Builds the request for a DDL task.
 pub fn work(
     job: &JobUid,
     task: u32,
@@ -206,7 +209,7 @@ pub fn work(
     }
 }
 
-/// As [`work`], in a mode.
+/// Sets the target mode of a DDL request.
 pub fn work_in(mode: TargetMode, mut work: DefineWork) -> DefineWork {
     work.spec.target_mode = mode;
     work
@@ -228,13 +231,13 @@ pub fn whole(table: &TableSchema, canonical: &TableSchema, form: CellForm) -> Re
     }
 }
 
-/// Runs a task at the target as a worker does: again, if it was a deadlock's victim.
+/// Runs a DDL task on the target and retries transient errors such as deadlocks, as a worker does.
 pub async fn define(target: &Mysql, work: DefineWork) {
     let defined = crate::conformance::job::define(target, work).await;
     defined.expect("defined");
 }
 
-/// The digest of what `request` reads.
+/// Computes the digest of the rows that `request` reads.
 pub async fn digest(connector: &Mysql, request: ReadRequest) -> Digest {
     let columns: Vec<DigestColumn> = request
         .canonical
@@ -249,7 +252,7 @@ pub async fn digest(connector: &Mysql, request: ReadRequest) -> Digest {
     digest
 }
 
-/// The digest of ranges of a table.
+/// Computes the digest of the given key ranges of a table.
 pub async fn digest_of(
     connector: &Mysql,
     table: &TableSchema,
@@ -262,7 +265,8 @@ pub async fn digest_of(
     digest(connector, request).await
 }
 
-/// Reads `table` at the source and loads it into `writer`; the caller prepares.
+/// Reads the planned table from the source and loads it into `writer`. The caller must prepare the
+/// transaction.
 pub async fn load(source: &Mysql, plan: &TablePlan, writer: &mut dyn TargetWriter) -> Loaded {
     let columns: Vec<DigestColumn> = plan
         .source
@@ -280,7 +284,7 @@ pub async fn load(source: &Mysql, plan: &TablePlan, writer: &mut dyn TargetWrite
     loaded
 }
 
-/// Prepared transactions of one job.
+/// Returns the prepared transactions of one job.
 pub async fn prepared(target: &Mysql, job: &JobUid) -> Vec<TxnId> {
     let mut listed = target.prepared().await.expect("listed");
     listed.retain(|txn| txn.job == *job);

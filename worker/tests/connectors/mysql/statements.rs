@@ -1,5 +1,5 @@
-//! What becomes of statements (`statements.txt`): each is run at a real server, and what the stream of
-//! changes makes of it must be what the rows say. None that changed rows may pass.
+//! Tests how the binlog stream classifies the statements in `statements.txt`. Each runs on a real
+//! server and must have its listed effect. No statement that changes rows may go unnoticed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,16 +19,16 @@ use crate::mysql::server::{connect_at, plan_of, port, spec};
 const STATEMENTS: &str = include_str!("statements.txt");
 const DEADLINE: Duration = Duration::from_secs(240);
 
-/// One line of the table: what is made before, the statements, what MariaDB's and MySQL's log tell.
+/// One test case: setup SQL, the statements to test, and the expected effects on MariaDB and MySQL.
 struct Line {
     before: String,
     sql: String,
     told: [String; 2],
-    /// The names of its two tables.
+    /// The names of the case's two tables.
     tables: [String; 2],
 }
 
-/// As they are written: what is made before, the statements, what both logs tell.
+/// Parses `statements.txt` into setup SQL, statements and the expected effects on both servers.
 pub fn written() -> Vec<(&'static str, &'static str, [&'static str; 2])> {
     let (mut found, mut before) = (Vec::new(), "");
     for line in STATEMENTS.lines().filter(|line| !line.is_empty()) {
@@ -56,7 +56,7 @@ fn lines() -> Vec<Line> {
     numbered.map(line).collect()
 }
 
-/// Each line has tables of its own.
+/// Adds the case number to table names, so that each case has its own tables.
 fn named(sql: &str, no: usize) -> String {
     let is_word = |c: char| c.is_ascii_alphanumeric() || c == '_';
     let mut out = String::new();
@@ -80,13 +80,13 @@ async fn run(conn: &mut Conn, statements: &str) {
     }
 }
 
-/// The rows as they were seen before, by their columns' names.
+/// Reads a table by its original column names. Returns `None` if the query fails.
 async fn rows(conn: &mut Conn, table: &str) -> Option<Vec<(String, Option<String>)>> {
     let sql = format!("SELECT CAST(id AS CHAR), CAST(v AS CHAR) FROM {table} ORDER BY id, v");
     conn.query(sql).await.ok()
 }
 
-/// What the stream makes of the log between two places.
+/// Returns the effect that the stream reports between two binlog positions.
 async fn told(followed: &Followed, after: Position, end: &Position) -> String {
     let request = StreamRequest {
         job: followed.job.clone(),

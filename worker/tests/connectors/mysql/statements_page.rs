@@ -1,5 +1,5 @@
-//! docs/statements.md: the part about MySQL and MariaDB is `statements.txt`, as people read it. That it is
-//! so is tested in `statements.rs`, at real servers.
+//! Generates the MySQL and MariaDB section of docs/reference/ddl-statements.md from
+//! `statements.txt`. Separate tests verify the listed effects on real servers.
 
 use std::fmt::Write;
 
@@ -9,7 +9,7 @@ const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/statements.md")
 const BEGIN: &str = "<!-- written by worker/tests/connectors/mysql/statements_page.rs -->\n";
 const END: &str = "<!-- end -->\n";
 
-/// What the page calls it.
+/// Returns the page's label for an effect.
 fn named(told: &str) -> String {
     let (effect, new) = told.split_once('+').unwrap_or((told, ""));
     let effect = match effect.trim() {

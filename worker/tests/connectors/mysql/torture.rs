@@ -1,4 +1,5 @@
-//! The torture database, copied whole on each server: no row and no definition may differ.
+//! Copies the whole edge-case database on and between MySQL and MariaDB servers, and checks that
+//! rows and definitions are preserved.
 
 use std::process::{Command, Stdio};
 use std::time::Instant;
@@ -16,16 +17,19 @@ const SQL: &str = concat!(
     "/../tests/torture/mysql_torture.sql"
 );
 
-/// Whether a server has the torture database as it was loaded.
+/// An exclusive lock on a server's edge-case database. The value is true if the database is loaded
+/// and unmodified.
 type Turn = MutexGuard<'static, bool>;
 
-/// The databases have fixed names: one test at a time on a server. Who changes them says so.
+/// Locks a server's edge-case databases, whose names are fixed. A test that modifies them must set
+/// the value to false.
 pub async fn turn(server: u16) -> Turn {
     static TURNS: [Mutex<bool>; 2] = [Mutex::const_new(false), Mutex::const_new(false)];
     TURNS[usize::from(server != port())].lock().await
 }
 
-/// The same, with the torture database there: it takes seconds to load, and most tests only read it.
+/// Locks the edge-case database and loads it if necessary. It is reused because loading takes
+/// seconds and most tests only read it.
 pub async fn loaded(server: u16) -> Turn {
     let mut turn = turn(server).await;
     if !*turn {
@@ -35,7 +39,7 @@ pub async fn loaded(server: u16) -> Turn {
     turn
 }
 
-/// Loads the torture database (and a second one with a hostile name) into a server.
+/// Loads the edge-case database and a second database with special characters in its name.
 pub fn load(port: u16) {
     let sql = std::fs::File::open(SQL).expect("the edge-case SQL script should exist");
     let loaded = Command::new("mariadb")
@@ -49,7 +53,8 @@ pub fn load(port: u16) {
     assert!(loaded.status.success(), "{words}");
 }
 
-/// Copies `from` to `to` on one server and compares; the differences of the definitions.
+/// Copies `from` to `to` on one server and asserts that the rows match. Returns the differences in
+/// definitions and the copy summary.
 async fn copied(port: u16, from: (&str, &str), to: (&str, &str)) -> (Vec<String>, job::Copied) {
     let started = Instant::now();
     let mut spec = JobSpec::new("t", endpoint_at(port, from.1), endpoint_at(port, to.1));
@@ -107,7 +112,8 @@ async fn torture(port: u16) -> Vec<String> {
     differences
 }
 
-/// Tables of engines without transactions become InnoDB's, see the plan's notes.
+/// Returns whether a difference concerns a non-transactional table. Those are converted to InnoDB,
+/// as the plan's notes report.
 fn is_of_an_engine(line: &str) -> bool {
     line.starts_with("TABLE eng_myisam:") || line.starts_with("TABLE eng_memory:")
 }
@@ -129,7 +135,8 @@ async fn the_torture_database_is_copied_on_mysql_9() {
     assert_eq!(differences, Vec::<String>::new());
 }
 
-/// MariaDB to MySQL 9, or back: every row as it was, in the target's nearest types.
+/// Copies between MariaDB and MySQL 9 using the target's closest types, and asserts that every row
+/// is preserved.
 async fn crossed(from: u16, to: u16, excluded: &[&str]) {
     let sql = ["DROP DATABASE IF EXISTS crossed", "CREATE DATABASE crossed"];
     run_at(to, "", &sql).await;
@@ -161,9 +168,9 @@ async fn the_torture_database_crosses_from_mariadb_to_mysql_9_and_back() {
     };
     let _turn = loaded(port()).await;
     let _other = loaded(server.port).await;
-    // MySQL's TIME ends at 838:59:59.000000: the load stops and names the value.
+    // Exclude values above MySQL's maximum TIME of 838:59:59.000000, which fail the load.
     crossed(port(), server.port, &["pk_time", "t_time"]).await;
-    // MariaDB's DOUBLE has no -0: verification tells. And its JSON_VALUE has no RETURNING: the
-    // table can't be made, before any row is copied.
+    // Exclude -0, which MariaDB's DOUBLE loses and verification reports, and JSON_VALUE with
+    // RETURNING, which fails at table creation on MariaDB.
     crossed(server.port, port(), &["t_num", "gen_cols"]).await;
 }

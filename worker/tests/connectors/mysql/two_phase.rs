@@ -1,4 +1,5 @@
-//! A partition's transaction where the server has words of its own for it.
+//! Tests of partition transactions that are specific to MySQL and MariaDB: duplicate key errors and
+//! the location of the metadata tables.
 
 use common::code::ErrorClass;
 use common::epoch::Epoch;
@@ -17,7 +18,7 @@ use crate::mysql::server::{
     ask_at, define, job, load, pair_at, plan, port, run_at, spec, txn, work,
 };
 
-/// Both servers; MySQL's may be off.
+/// Returns the ports of the shared MariaDB server and, if available, the shared MySQL server.
 pub fn servers() -> Vec<u16> {
     let mysql = Mysql9::shared().map(|server| server.port);
     [port()].into_iter().chain(mysql).collect()
@@ -64,7 +65,7 @@ impl Case {
         writer.await.expect("opened")
     }
 
-    /// A writer that has loaded everything.
+    /// Returns a writer that has loaded all rows but has not prepared its transaction.
     pub async fn loaded(&self, epoch: u32) -> (Box<dyn TargetWriter>, Loaded) {
         let mut writer = self.writer(epoch).await;
         let begun = writer.begin(None).await.expect("begun");
@@ -112,7 +113,7 @@ async fn without_a_database_of_its_own_the_books_stand_beside_the_data() {
                 "DROP USER IF EXISTS 'humble'@'%'",
                 "CREATE USER 'humble'@'%' IDENTIFIED BY 'pw'",
                 "GRANT ALL ON tp_beside_t.* TO 'humble'@'%'",
-                // MariaDB lists prepared transactions to everybody.
+                // MariaDB requires no privilege to list prepared transactions.
                 "/*!80000 GRANT XA_RECOVER_ADMIN ON *.* TO 'humble'@'%' */ /*M! SELECT 1 */",
             ],
         )

@@ -1,4 +1,4 @@
-//! PostgreSQL as a target of changes.
+//! Tests of applying CDC changes to a PostgreSQL target.
 
 use common::change::Mark;
 use common::check::End;
@@ -52,7 +52,7 @@ fn work(job: &JobUid, task: u32, kind: TaskKind, tables: &[TablePlan]) -> Define
 }
 
 impl Case {
-    /// Tables made at the source by `ddl`, and by a create task at the target.
+    /// Runs `ddl` on the source and creates the named tables and their primary keys on the target.
     async fn new(name: &str, ddl: &str, tables: &[&str]) -> Case {
         let (from, to) = (format!("{name}_s"), format!("{name}_t"));
         let (source, target) = (database(server(), &from), database(server(), &to));
@@ -115,7 +115,7 @@ async fn a_table_gets_what_the_source_added() {
     gets_what_came(target, applier.as_mut(), before, (&t, &t2)).await;
 }
 
-/// A partitioned table is a table of the job, and so are its partitions.
+/// A partitioned table and each of its table partitions are separate tables of the job.
 #[tokio::test]
 async fn a_row_of_a_partition_is_no_stranger_s_in_the_table_above_it() {
     let ddl = "CREATE TABLE r (id INT PRIMARY KEY) PARTITION BY RANGE (id); CREATE TABLE r1 PARTITION OF r FOR \

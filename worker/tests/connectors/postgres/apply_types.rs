@@ -1,4 +1,4 @@
-//! Every type of the torture database into PostgreSQL as a target of changes.
+//! Tests of applying changes of every data type in the edge-case database to PostgreSQL.
 
 use common::epoch::Epoch;
 use common::id::TaskNo;
@@ -11,12 +11,12 @@ use crate::postgres::support::{books, connector, database, job, plan, server};
 
 const TORTURE: &str = include_str!("../../../../tests/torture/pg_torture.sql");
 
-/// What the books of a job that follows have beside the others.
+/// SQL that adds the metadata table and column that CDC jobs need.
 const MORE_BOOKS: &str = "CREATE TABLE IF NOT EXISTS sterna.follow (job text, lane bigint, mark text \
                           NOT NULL, PRIMARY KEY (job, lane)); ALTER TABLE sterna.ledger ADD COLUMN \
                           IF NOT EXISTS snapshot text";
 
-/// Every table, in `form`, is a target of its own rows.
+/// Reads each table in `form`, empties it, and applies its rows back to it as changes.
 async fn every_type(form: CellForm) {
     let name = format!("ap_types_{form:?}").to_lowercase();
     database(server(), &name);
@@ -31,7 +31,8 @@ async fn every_type(form: CellForm) {
         let is_root = table.member == Some(Member::Root);
         match read(&end, request).await {
             Err(_) => skipped.push(table.name.clone()),
-            // Its row is older than the check that it violates: no change can bring it again.
+            // The row of `fk_notvalid` predates a constraint that it violates, so it cannot be
+            // inserted again.
             Ok(_) if is_root || table.name == "fk_notvalid" => {}
             Ok(rows) => tables.push((plan, rows)),
         }
@@ -43,7 +44,8 @@ async fn every_type(form: CellForm) {
     for (epoch, (plan, rows)) in (1..).zip(&tables) {
         let schema = plan.target.schema.as_deref().unwrap_or("public");
         let (schema, table) = (quote(schema), quote(&plan.target.name));
-        // Right before its turn: a trigger that always fires writes to another table.
+        // Empty the table just before its test, because an ENABLE ALWAYS trigger on one table
+        // writes to another.
         server().sql(
             &name,
             &format!("SET session_replication_role = replica; DELETE FROM ONLY {schema}.{table}"),
@@ -52,7 +54,7 @@ async fn every_type(form: CellForm) {
         let table = Table {
             target: &end,
             plan,
-            // Some of a long table's: every type is in the short ones.
+            // Use only the first rows of large tables. The small tables cover every type.
             rows: &rows[..rows.len().min(150)],
             unique: (!has_unique).then(Vec::new),
         };

@@ -1,6 +1,6 @@
-//! Named checks: a scene for each in which it alone doesn't pass; what it tells to run is run by the
-//! superuser as it stands, and then it passes. Those about the server's own settings are in
-//! `check_settings`.
+//! Tests of the PostgreSQL preflight checks for privileges, objects and sessions. Each scenario
+//! makes exactly one check warn or fail. The suggested fix is then run verbatim as a superuser,
+//! after which all checks must pass.
 
 use std::process::{Child, Command, Stdio};
 use std::sync::OnceLock;
@@ -15,16 +15,16 @@ use worker::connector::{CheckRequest, Connector, Role};
 use crate::harness::postgres::{Server, bin};
 use crate::postgres::support::{connector, endpoint};
 
-/// How long a scene or a fix may take to be seen by other sessions.
+/// The time allowed for a problem or its fix to become visible to other sessions.
 const DEADLINE: Duration = Duration::from_secs(120);
 
-/// A server that passes every check.
+/// Returns a shared server on which every check passes.
 fn good() -> &'static Server {
     static SERVER: OnceLock<Server> = OnceLock::new();
     SERVER.get_or_init(|| Server::start(&["fsync=on"]))
 }
 
-/// Whom and what a check is about.
+/// The database, account and job options for which checks are run.
 #[derive(Clone)]
 pub struct Scene<'a> {
     pub server: &'a Server,
@@ -51,7 +51,8 @@ impl<'a> Scene<'a> {
 
     pub async fn checks(&self) -> Vec<Check> {
         let url = self.server.url(self.database);
-        // What is there to be checked is the superuser's to say.
+        // Inspect as the superuser, so that all tables are checked regardless of the account's
+        // privileges.
         let mut spec = JobSpec::new("check", endpoint(&url), endpoint("sqlite:/nowhere"));
         let tables = match self.server.try_sql(self.database, "SELECT 1") {
             Ok(_) => connector(&url).inspect(Role::Source, &spec).await,
@@ -71,7 +72,8 @@ impl<'a> Scene<'a> {
         connector(&url).check(request).await
     }
 
-    /// Exactly this one doesn't pass; its fixes are run, and all pass.
+    /// Asserts that only the named check does not pass, runs its fixes, and waits until all checks
+    /// pass.
     pub async fn mends(&self, name: &str, grade: Grade) -> Check {
         let bad = self.fails_alone(name, grade).await;
         self.run(&bad);
@@ -117,7 +119,7 @@ impl<'a> Scene<'a> {
     }
 }
 
-/// Asks until the answer is `t`.
+/// Repeats a query until it returns true.
 pub fn until(server: &Server, database: &str, sql: &str) {
     let deadline = Instant::now() + DEADLINE;
     while server.sql(database, sql) != "t" {
@@ -126,7 +128,7 @@ pub fn until(server: &Server, database: &str, sql: &str) {
     }
 }
 
-/// A database with a table that is as it should be.
+/// Creates a database with one table that passes every check, and returns its server.
 fn database(name: &str) -> &'static Server {
     let server = good();
     server.create(name);
@@ -138,7 +140,7 @@ fn database(name: &str) -> &'static Server {
     server
 }
 
-/// A session that stays until it is ended.
+/// A background `psql` session that is killed on drop.
 struct Busy(Child);
 
 impl Busy {
@@ -247,7 +249,7 @@ async fn indexes_that_are_not_what_they_say() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn transactions_in_the_way() {
-    // Prepared transactions are the whole server's.
+    // Use a private server, because prepared transactions are visible server-wide.
     let server = Server::start(&["fsync=on"]);
     let name = "postgres";
     server.sql(name, "CREATE TABLE orders (id int PRIMARY KEY)");
@@ -319,7 +321,8 @@ async fn a_role_that_may_not_write() {
     scene.mends("connections", Grade::Warning).await;
 }
 
-/// A verify asks for nothing but to read; a repair for rows, not for tables' owners.
+/// Verification requires only read access. Repair requires write access to rows, but not table
+/// ownership.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_role_that_may_not_compare_or_mend() {
     let server = database("check_compare");

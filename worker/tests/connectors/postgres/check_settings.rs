@@ -1,5 +1,5 @@
-//! Checks of the server's own settings: servers that were set up badly, mended as the check says,
-//! with a restart where it says so.
+//! Tests of the preflight checks for PostgreSQL server settings. Each misconfiguration is fixed as
+//! the check suggests, including a restart if required.
 
 use common::change::FollowMode;
 use common::check::Grade;

@@ -1,5 +1,5 @@
-//! PostgreSQL as a source of changes: what the stream says is what happened, cell by cell as the
-//! reader gives it; what is in the way is named.
+//! Tests of the PostgreSQL logical replication stream, and shared helpers for it. The stream must
+//! report every change with values in the table reader's format, and must report schema changes.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -22,10 +22,11 @@ use crate::harness::postgres::Server;
 use crate::postgres::support::{connector, endpoint, job, plan};
 
 pub type Row = Vec<Option<Vec<u8>>>;
-/// Changed rows by table: (old, new).
+/// The old and the new row images of each table.
 pub type Sides = BTreeMap<String, (Vec<Row>, Vec<Row>)>;
 
-/// A server of its own: a slot waits for every transaction that is open anywhere on its server.
+/// Returns the server reserved for CDC tests. Creating a replication slot waits for every open
+/// transaction on the server.
 pub fn server() -> &'static Server {
     static SERVER: OnceLock<Server> = OnceLock::new();
     SERVER.get_or_init(|| Server::start_shared(&[]))
@@ -33,7 +34,7 @@ pub fn server() -> &'static Server {
 
 pub const PATIENCE: Duration = Duration::from_secs(240);
 
-/// Every table of a database in its native form, but those the job leaves out.
+/// Returns a plan for each inspected table of a database, with values in `form`.
 pub async fn plans(source: &Postgres, url: &str, form: CellForm) -> Vec<TablePlan> {
     let target = match form {
         CellForm::Native => url,
@@ -87,7 +88,8 @@ pub async fn open(
     stream.expect("a stream")
 }
 
-/// All events until the stream is beyond `end`.
+/// Collects all events except idle positions, until the stream reaches `end` or reports a schema
+/// change.
 pub async fn until(stream: &mut dyn ChangeStream, end: &Position) -> Vec<Event> {
     let mut events = Vec::new();
     let all = async {
@@ -120,7 +122,7 @@ pub fn rows(batch: &RowBatch) -> Vec<Row> {
     (0..batch.rows()).map(|_| row()).collect()
 }
 
-/// All that the reader gives.
+/// Returns all rows from the table reader.
 pub async fn read(source: &Postgres, plan: &TablePlan) -> Vec<Row> {
     let request = ReadRequest::source(plan, Vec::new(), Vec::new());
     let mut reader = source.read(request).await.expect("opened");
@@ -131,7 +133,7 @@ pub async fn read(source: &Postgres, plan: &TablePlan) -> Vec<Row> {
     all
 }
 
-/// (operation, its rows) of a batch.
+/// Returns each operation of a batch with its row images.
 pub fn changes(batch: &ChangeBatch) -> Vec<(Op, Vec<Row>)> {
     let mut rows = rows(&batch.rows).into_iter();
     let each = batch.ops.iter();
@@ -139,7 +141,8 @@ pub fn changes(batch: &ChangeBatch) -> Vec<(Op, Vec<Row>)> {
         .collect()
 }
 
-/// The changed rows of all batches; what they leave unchanged must have come from the old rows.
+/// Collects the old and new row images of all batches. Asserts that every unchanged TOAST value was
+/// filled in from the old row.
 pub fn sides(plans: &[TablePlan], events: &[Event]) -> Sides {
     let mut sides = Sides::new();
     for event in events {
@@ -170,7 +173,7 @@ fn text(row: &Row) -> String {
     row.iter().map(cell).collect::<Vec<_>>().join("|")
 }
 
-/// A batch in words: `update key 1|NULL -> 1|b`.
+/// Formats each change of a batch, for example as `update key 1|NULL -> 1|b`.
 fn words(batch: &ChangeBatch) -> Vec<String> {
     let key = if batch.old_is_key { " key" } else { "" };
     let each = changes(batch).into_iter();
@@ -183,7 +186,7 @@ fn words(batch: &ChangeBatch) -> Vec<String> {
     .collect()
 }
 
-/// All events in words, a transaction a list.
+/// Formats events as one line per row change, commit or schema change.
 pub fn story(plans: &[TablePlan], events: &[Event]) -> Vec<String> {
     let mut story = Vec::new();
     for event in events {
@@ -201,7 +204,8 @@ pub fn story(plans: &[TablePlan], events: &[Event]) -> Vec<String> {
     story
 }
 
-/// What `script` does, in words; the database is there, `tables` are all of it.
+/// Runs `script` in an existing database while capturing all its tables, and returns the formatted
+/// events.
 async fn told(server: &Server, name: &str, form: CellForm, script: &str) -> Vec<String> {
     let source = connector(&server.url(name));
     let plans = plans(&source, &server.url(name), form).await;
@@ -220,13 +224,13 @@ async fn told(server: &Server, name: &str, form: CellForm, script: &str) -> Vec<
     story(&plans, &events)
 }
 
-/// Without partitions, which are read with their roots.
+/// Removes the plans of table partitions, whose rows are read through their root tables.
 pub fn roots(plans: Vec<TablePlan>) -> Vec<TablePlan> {
     let is_leaf = |plan: &TablePlan| plan.source.member == Some(common::schema::Member::Leaf);
     plans.into_iter().filter(|plan| !is_leaf(plan)).collect()
 }
 
-/// The job's slot and publication, those that are there.
+/// Returns the names of the job's replication slot and publication, if they still exist.
 pub fn left(server: &Server, job: &JobUid) -> String {
     let sql = format!(
         "SELECT slot_name FROM pg_replication_slots WHERE slot_name = 'sterna_{job}' UNION ALL \
@@ -327,7 +331,7 @@ async fn big_values_that_did_not_change_are_not_in_the_log() {
             .map(|cell| cell.as_ref().map_or(0, Vec::len))
             .collect()
     };
-    // With the whole old row in the log there is nothing that isn't in it.
+    // With REPLICA IDENTITY FULL, the old row supplies every unchanged value.
     assert_eq!(lengths(batches[1]), [1, 1, 0, 9000]);
     assert_eq!(lengths(batches[2]), [1, 1, 9000, 9000]);
     assert!(batches[0].old_is_key && !batches[3].old_is_key);
@@ -364,7 +368,7 @@ async fn partitions_are_their_roots_rows_for_another_engine() {
             "commit"
         ]
     );
-    // With one table for each partition a new one is a change of the schema.
+    // When each table partition is copied separately, a new one is a schema change.
     server.sql("parts", "DROP TABLE r3");
     let native = told(server, "parts", CellForm::Native, script).await;
     let expected = [

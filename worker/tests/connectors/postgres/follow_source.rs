@@ -1,5 +1,5 @@
-//! PostgreSQL as a server that is followed: slots and their owners, restarts, what is in the way,
-//! snapshots among its transactions.
+//! Tests of PostgreSQL as a CDC source: replication slot ownership, server restarts, unmet
+//! prerequisites and the visibility of transactions in snapshots.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ use crate::postgres::follow::{
 };
 use crate::postgres::support::{connector, job};
 
-/// The error that ends a stream.
+/// Reads a stream until it fails, and returns the error.
 async fn ends(stream: &mut dyn ChangeStream) -> Error {
     let ended = async {
         loop {
@@ -103,7 +103,7 @@ async fn a_quiet_slot_moves_on() {
         }
     };
     timeout(PATIENCE, moved).await.expect("the replication slot should advance");
-    // The server is shared: others write to its log meanwhile.
+    // Other tests write to the WAL of this shared server concurrently.
     let behind = format!("SELECT pg_wal_lsn_diff(pg_current_wal_insert_lsn(), '{end}')::bigint");
     let behind = || -> u64 { server.sql("quiet", &behind).parse().expect("bytes") };
     let least = behind();
@@ -111,7 +111,7 @@ async fn a_quiet_slot_moves_on() {
     let near = (least..=behind()).contains(&state.behind_bytes);
     assert!(near && state.headroom_bytes.is_none(), "{state:?}");
     drop(stream);
-    // What was confirmed can't be had again.
+    // Changes before the confirmed position cannot be streamed again.
     let error = source.changes(request(&job, &tables, &from)).await.err();
     let failure = error.expect("gone").failure;
     assert_eq!(failure.code, Code::LogLost, "{failure}");
@@ -140,7 +140,7 @@ async fn a_server_that_was_killed_goes_on_where_it_was() {
     let events = until(open(&source, &job, &tables, &from).await.as_mut(), &end).await;
     let all = ["t: insert 1", "commit", "t: insert 2", "commit"];
     assert_eq!(story(&tables, &events), all);
-    // The same positions on another server are nothing.
+    // The position is not valid on a different server.
     let other = Server::start(&[]);
     other.create("killed");
     let other = connector(&other.url("killed"));
@@ -148,7 +148,7 @@ async fn a_server_that_was_killed_goes_on_where_it_was() {
     assert_eq!(error.expect("another").failure.code, Code::SourceOther);
 }
 
-/// A log that was removed, because the slot was too far behind.
+/// The server removes WAL because the replication slot is too far behind.
 #[tokio::test]
 async fn a_slot_that_was_invalidated_is_named() {
     let settings = ["max_slot_wal_keep_size=16MB", "min_wal_size=32MB"];
@@ -217,7 +217,7 @@ ALTER TABLE other REPLICA IDENTITY USING INDEX other_u_key;
 CREATE ROLE plain LOGIN; GRANT USAGE ON SCHEMA public TO plain;
 ";
 
-/// One that doesn't set replica identities.
+/// Returns a job specification that does not set replica identities.
 fn any_job() -> JobSpec {
     JobSpec::new(
         "j",
@@ -253,7 +253,7 @@ async fn what_is_in_the_way_is_named_with_what_mends_it() {
     for name in named {
         assert!(found.what.contains(name), "{name}: {found}");
     }
-    // The last one is an option of the job's.
+    // The last fix is a job option, not SQL.
     let (option, statements) = found.fixes.split_last().expect("some");
     assert!(option.contains("--set-replica-identity"), "{option}");
     assert_eq!(statements.len(), named.len(), "{statements:?}");
@@ -296,7 +296,7 @@ async fn rows_come_by_key_as_the_reader_gives_them() {
         for cell in all.iter().skip(10).flat_map(|row| &row[..5]) {
             keys.push(cell.as_ref().expect("a key"));
         }
-        // A key that isn't there.
+        // Add a key that does not exist.
         for cell in all[0][..4].iter().chain(&all[1][4..5]) {
             keys.push(cell.as_ref().expect("a key"));
         }
@@ -369,7 +369,7 @@ async fn securing_waits_for_open_transactions_and_can_be_repeated() {
     server.sql("open", prepare);
     let (other, again) = (connector(&server.url("open")), work(&job, &tables));
     let securing = tokio::spawn(async move { other.secure(again).await });
-    // It is there, and waits.
+    // Wait until slot creation blocks on the prepared transaction.
     let waits = async {
         let sql = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'transactionid'";
         while server.sql("open", sql) != "1" {

@@ -1,4 +1,5 @@
-//! Every type of the torture database: each cell of the stream is the one the reader gives.
+//! Tests that logical replication and the table reader produce identical values for every type in
+//! the edge-case database.
 
 use common::schema::CellForm;
 use worker::connector::Followable;
@@ -9,8 +10,8 @@ use crate::postgres::support::{connector, job};
 
 const TORTURE: &str = include_str!("../../../../tests/torture/pg_torture.sql");
 
-/// Deletes every row, inserts it again, and updates it to what it is; a table a transaction.
-/// Answers with the tables for which that can be done.
+/// SQL that deletes, reinserts and updates every row without changing its values, one table at a
+/// time. It returns the number of tables for which this succeeded.
 const CHURN: &str = r#"
 SET session_replication_role = replica; SET client_min_messages = error; SET TimeZone = 'UTC';
 CREATE TEMP TABLE churned (name text);
@@ -47,7 +48,7 @@ END $do$;
 SELECT count(*) FROM churned;
 "#;
 
-/// Both images of a row are whole then.
+/// SQL that sets REPLICA IDENTITY FULL on all tables, so that both row images are complete.
 const WHOLE_ROWS: &str = r#"
 SET client_min_messages = error;
 DO $do$ DECLARE t record; BEGIN
@@ -69,7 +70,7 @@ fn shown(row: Option<&Row>) -> String {
     format!("{cells:?}")
 }
 
-/// The first rows that aren't the same.
+/// Describes the first differing row in sorted order, if any.
 fn difference(found: &[Row], expected: &[Row]) -> Option<String> {
     let (mut found, mut expected) = (found.to_vec(), expected.to_vec());
     found.sort();
@@ -110,11 +111,12 @@ async fn same_cells(form: CellForm) {
             continue;
         };
         let mut expected = read(&source, plan).await;
-        // Another table's trigger writes to it whatever the session's role is.
+        // A trigger on another table writes to this table regardless of `session_replication_role`.
         if name == "torture.trg_log" {
             continue;
         }
-        // Once deleted and inserted; once updated, where there is a column that can be.
+        // Each row appears once for the delete and insert, and again for the update if the table
+        // has an updatable column.
         if old.len() == 2 * expected.len() {
             expected.extend(expected.clone());
         }

@@ -1,4 +1,5 @@
-//! Stopping PostgreSQL's writers while they write: nothing comes late, nothing gets around, and it lasts.
+//! Tests of the PostgreSQL write block under concurrent writes: no write commits late, DML cannot
+//! bypass the block, and it survives a crash. Also tests sequence synchronization.
 
 use std::sync::Arc;
 
@@ -18,8 +19,8 @@ use crate::writers::{Writer, Writers, guard_work, inserted};
 const ROUNDS: usize = 10;
 const READ_ONLY: &str = "25006";
 
-/// What each writer does again and again: at once, later by an old snapshot, in two tables, as a superuser
-/// that doesn't wait for its commits.
+/// The transactions that writers repeat: an autocommit insert, an insert under an earlier snapshot,
+/// writes to two tables, and an insert with a CTE. All run as a superuser with asynchronous commit.
 const STORIES: [&[&str]; 4] = [
     &["INSERT INTO a (v) VALUES (1)"],
     &[
@@ -57,7 +58,7 @@ async fn write(url: String, writer: Arc<Writer>) {
                 Some(READ_ONLY) => {
                     assert!(said.message().contains("job shop"), "{said}");
                 }
-                // Two that changed the same row.
+                // A serialization failure or deadlock between two writers of the same row.
                 Some("40001" | "40P01") => continue,
                 _ => panic!("{error}"),
             }
@@ -114,7 +115,8 @@ async fn no_write_comes_after_the_gate_has_closed() {
     }
     let (end, rows) = last.expect("some rounds");
     let mut stream = open(&source, &job, &plans, &from).await;
-    // Also what was committed without waiting is before the end; and nothing of ours is a change.
+    // Asynchronous commits must also precede the end position, and Sterna's own writes must not
+    // appear in the stream.
     assert_eq!(inserted(stream.as_mut(), &end).await.to_string(), rows);
     drop(stream);
     source.disarm(&work).await.expect("disarmed");
@@ -129,7 +131,8 @@ async fn no_write_comes_after_the_gate_has_closed() {
     source.release(&job).await.expect("released");
 }
 
-/// A crash, an older turn, and everything that people do to a table besides naming it.
+/// Covers a server crash, a stale fencing token and indirect writes, such as cascades and writes to
+/// table partitions.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_closed_gate_lasts_and_nothing_gets_around_it() {
     let server = Server::start(&[]);
@@ -167,7 +170,7 @@ async fn a_closed_gate_lasts_and_nothing_gets_around_it() {
         assert!(said.contains("read-only"), "{sql}: {said}");
     }
     server.sql("shut", "INSERT INTO free VALUES (1)");
-    // What streams apply passes, whether or not the role may turn triggers off.
+    // Changes applied by CDC pass through, whether or not the role may disable triggers.
     server.sql(
         "shut",
         "SET session_replication_role = replica; INSERT INTO child VALUES (2, 1)",
@@ -212,7 +215,7 @@ async fn what_is_in_the_way_is_found_before_anybody_is_stopped() {
     );
     let error = small.arm(&work, false).await.expect_err("the role lacks the required privileges");
     assert_eq!(error.failure.code, Code::Privileges, "{error}");
-    // A reader that stays is nobody's hindrance, a writer that stays is named.
+    // Unlike an open write transaction, an open read transaction does not delay the write block.
     let mut reader = PgConnection::connect(&url).await.expect("connected");
     let read = sqlx::raw_sql("BEGIN; SELECT * FROM t");
     read.execute(&mut reader).await.expect("read");
@@ -225,8 +228,8 @@ async fn what_is_in_the_way_is_found_before_anybody_is_stopped() {
     source.disarm(&work).await.expect("disarmed");
 }
 
-/// Who was led to the wrong side tries again and again, and its gate refuses that: no reason against leading
-/// applications back there.
+/// A client connected to the inactive side keeps retrying writes, which the write block rejects.
+/// Such attempts must not prevent a failback to that side.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_writer_is_who_has_written() {
     let server = server();
@@ -275,14 +278,14 @@ async fn numbers_go_on_beyond_what_was_given_out() {
         next,
     };
     assert!(numbers.contains(&of(0, 51)), "{numbers:?}");
-    // Rows may have come with numbers of their own.
+    // Rows may have been inserted with explicit key values.
     server.sql(
         "numbers_b",
         "INSERT INTO u VALUES (7); INSERT INTO v VALUES ('A1')",
     );
     let target = connector(&urls[1]);
     target.raise(&work, &numbers).await.expect("raised");
-    // Never back.
+    // A sequence never moves backward.
     target
         .raise(&work, &[of(0, 3)])
         .await
@@ -290,7 +293,7 @@ async fn numbers_go_on_beyond_what_was_given_out() {
     let next = "INSERT INTO t DEFAULT VALUES RETURNING id; INSERT INTO u DEFAULT VALUES RETURNING id; \
                 SELECT nextval('free'), nextval('down'), nextval('named')";
     assert_eq!(server.sql("numbers_b", next), "51\n8\n51|-3|2");
-    // Rows that came from elsewhere, where nobody says what comes next.
+    // Without a value from the source, the sequence still advances past existing rows.
     server.sql("numbers_b", "INSERT INTO t VALUES (70)");
     target.raise(&work, &[]).await.expect("raised");
     let next = "INSERT INTO t DEFAULT VALUES RETURNING id";

@@ -1,5 +1,6 @@
-//! What tells how busy a server is: a lock is no load, a server is one by any name, and a replica that says
-//! nothing is behind. A target that is to be spared has done its work when a batch is loaded.
+//! Tests of the PostgreSQL load probe and of throttled loading. A lock wait does not count as load,
+//! a server is recognized under any host name, and a silent replica counts as lagging. A throttled
+//! target finishes inserting each batch before the load call returns.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -16,7 +17,7 @@ use crate::postgres::support::{
     books, column, connector, database, held_server, job, plan, server, table, text, txn,
 };
 
-/// Seconds from 1970 to 2000, when PostgreSQL's time begins.
+/// Seconds from the Unix epoch to the PostgreSQL epoch, 2000-01-01.
 const EPOCH: u64 = 946_684_800;
 
 async fn gauge(url: &str) -> Box<dyn Gauge> {
@@ -41,7 +42,7 @@ async fn a_server_is_told_from_its_locks_and_known_by_any_name() {
     server.sql("gauge", "ROLLBACK PREPARED 'gauge'");
     assert!(one.read(Some(&table)).await.expect("answered"));
 
-    // A number is one however the server prints it.
+    // Numbers in scientific notation are accepted.
     let level = one.level("SELECT 0.00001::float8").await;
     assert_eq!(level.expect("a number"), Level(0));
 
@@ -57,7 +58,8 @@ async fn a_server_is_told_from_its_locks_and_known_by_any_name() {
 async fn a_target_that_is_spared_is_left_no_rows_to_insert_later() {
     let server = server();
     let target = database(server, "at_once");
-    // A key that can be deferred keeps foreign keys on, as a role does that may not turn them off.
+    // A deferrable key keeps foreign key checks enabled, as they are for a role that may not
+    // disable them.
     let make = "CREATE TABLE plain (id text, up text); CREATE TABLE tree (id text PRIMARY KEY, \
                 up text REFERENCES tree, UNIQUE (up, id) DEFERRABLE)";
     server.sql("at_once", make);
@@ -73,7 +75,7 @@ async fn a_target_that_is_spared_is_left_no_rows_to_insert_later() {
         let portion = Portion::default();
         writer.keep_to(portion.clone());
         let mut loaded = Loaded::default();
-        // The job is held back after its first row; each refers to the last.
+        // Throttling starts after the first row. Every row references the last one.
         for (id, open) in [("a", Some("1")), ("b", Some(open)), ("c", None)] {
             let mut batch = RowBatch::new(2);
             batch.push(id.as_bytes());
@@ -92,7 +94,8 @@ async fn a_target_that_is_spared_is_left_no_rows_to_insert_later() {
     }
 }
 
-/// Where a socket gathers small writes, the end of a COPY waits for the server's delayed ACK: 40 ms at least.
+/// With Nagle's algorithm, the end of a COPY would wait at least 40 ms for the server's delayed
+/// ACK.
 #[tokio::test]
 async fn a_short_statement_waits_for_no_timer() {
     let server = server();
@@ -109,7 +112,8 @@ async fn a_short_statement_waits_for_no_timer() {
     let portion = Portion::default();
     portion.set(1);
     writer.keep_to(portion);
-    // On a busy machine some take their time; the first of a connection are answered at once in any case.
+    // Take the minimum to tolerate machine load. Skip the first loads, because a new connection is
+    // always acknowledged immediately.
     let mut quickest = Duration::MAX;
     for no in 0..60 {
         let mut batch = RowBatch::new(1);
@@ -124,7 +128,7 @@ async fn a_short_statement_waits_for_no_timer() {
     writer.rollback().await.expect("rolled back");
 }
 
-/// A replica, as far as the server can tell.
+/// A minimal replication client that the server treats as a physical replica.
 struct Replica(TcpStream);
 
 impl Replica {
@@ -173,7 +177,7 @@ impl Replica {
         }
     }
 
-    /// Says, as of so long ago, up to where it has applied the log.
+    /// Sends a standby status update with the given replay position, timestamped `ago` in the past.
     async fn tells(&mut self, applied: u64, ago: Duration) {
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
         let at = now.expect("after 1970") - secs(EPOCH) - ago;
@@ -186,7 +190,8 @@ impl Replica {
     }
 }
 
-/// As a subscriber whose apply waits for a lock: the server goes on showing what it told last.
+/// Simulates a subscriber whose apply worker is blocked on a lock, so that the server keeps showing
+/// its last status.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_that_falls_silent_is_behind_since_then() {
     let server = server();
@@ -194,13 +199,13 @@ async fn a_replica_that_falls_silent_is_behind_since_then() {
     let lsn = server.sql("postgres", "SELECT pg_current_wal_flush_lsn()");
     let mut replica = Replica::start(server.port, "silent", lsn.trim()).await;
     let (nothing, everything) = (1, u64::MAX);
-    // The server itself counts how long a replica has applied nothing: no longer than this test takes.
+    // The lag that the server itself measures cannot exceed the duration of this test.
     for (applied, ago, behind) in [
         (nothing, 60, 60_000..90_000),
-        // However long it has been silent.
+        // A replica that has applied everything is not lagging, however long it is silent.
         (everything, 60, 0..50_000),
         (nothing, 60, 60_000..90_000),
-        // Who told something just now isn't silent.
+        // A replica that has just reported is not silent.
         (nothing, 0, 0..50_000),
     ] {
         replica.tells(applied, secs(ago)).await;

@@ -1,4 +1,5 @@
-//! Generated columns aren't in the log; to another engine they are ordinary ones with the source's values.
+//! Tests of CDC for generated columns, which PostgreSQL does not stream before version 18. Other
+//! engines receive them as ordinary columns with the source's values.
 
 use common::id::TableNo;
 use common::schema::CellForm;
@@ -8,7 +9,8 @@ use worker::connector::{FetchRequest, Followable};
 use crate::postgres::follow::{open, plans, read, rows, secure, server, sides, story, until};
 use crate::postgres::support::{connector, job};
 
-/// Casts that no expression shows, collations, types and functions of the user's.
+/// A table whose generated columns use implicit casts, collations, and user-defined types and
+/// functions.
 const TABLE: &str = r#"
 CREATE TYPE mood AS ENUM ('sad', 'ok');
 CREATE FUNCTION twice(n int) RETURNS int LANGUAGE sql IMMUTABLE AS 'SELECT n * 2';
@@ -60,13 +62,14 @@ async fn they_have_the_values_that_the_source_gave_them() {
     source.release(&job).await.expect("released");
 }
 
-/// Whether the server's log has generated columns.
+/// Returns whether the server includes generated columns in logical replication.
 fn are_logged() -> bool {
     let is_new = "SELECT current_setting('server_version_num') >= '180000'";
     server().sql("postgres", is_new) == "t"
 }
 
-/// The expression is read from the catalogue as it is now, the row from the log as it was.
+/// The expression comes from the current catalog, but the row in the WAL has the earlier column
+/// names.
 #[tokio::test]
 async fn an_input_that_is_renamed_before_its_row_is_read_is_drift() {
     if are_logged() {
@@ -99,7 +102,8 @@ async fn an_input_that_is_renamed_before_its_row_is_read_is_drift() {
     source.release(&job).await.expect("released");
 }
 
-/// The value of an update that leaves out a part of what it is made from only the row can tell.
+/// If an update changes one input of a generated column and omits another as an unchanged TOAST
+/// value, the result must be fetched from the source.
 #[tokio::test]
 async fn what_the_log_can_t_tell_is_named() {
     if are_logged() {

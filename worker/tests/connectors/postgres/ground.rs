@@ -1,4 +1,4 @@
-//! PostgreSQL in the conformance suite: with prepared transactions, and without.
+//! The PostgreSQL backends of the conformance suite, with and without prepared transactions.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -21,7 +21,7 @@ fn database(server: &Server, name: &str) -> Option<Place> {
     Some(Place::at(server.url(&name)))
 }
 
-/// The server of a place, and the place's database.
+/// Returns the server that hosts a test database, and the database's name.
 fn parts(at: &Place) -> (&'static Server, &str) {
     let url = at.endpoint.url.as_str();
     let servers = [support::server, follow::server, support::held_server];

@@ -1,5 +1,6 @@
-//! Statements that leave no trace in PostgreSQL's log, or none before the next row: what may have
-//! changed rows is told, with the table, also if nobody was there; what can't is passed.
+//! Tests of catalog polling for DDL that logical replication reveals late or never. A statement
+//! that may have changed rows is reported with its table, even if it ran while no stream was open.
+//! Other statements are ignored.
 
 use common::change::{Position, Secured};
 use common::id::JobUid;
@@ -25,7 +26,8 @@ CREATE TABLE r_empty (LIKE r INCLUDING ALL); CREATE TABLE r_filled (LIKE r INCLU
 INSERT INTO t VALUES (1, 1, 'a', 'calm'); INSERT INTO r VALUES (1, 1), (101, 1);
 INSERT INTO r_filled VALUES (501, 1)";
 
-/// (statement, what it passes for: the table and a part of what is told, or nothing), one after the other.
+/// Statements to run in order, each with the expected table names and message fragment, or `None`
+/// if it must be ignored.
 const STATEMENTS: &[(&str, Option<(&str, &str)>)] = &[
     ("ALTER TABLE t ALTER v SET DEFAULT 'y'", None),
     (
@@ -85,7 +87,8 @@ const STATEMENTS: &[(&str, Option<(&str, &str)>)] = &[
     ("DROP TABLE c", Some(("c", "dropped"))),
 ];
 
-/// What the stream says up to the log's end, and where it is then.
+/// Reads until the stream reaches `end` or reports a schema change. Returns the position reached
+/// and the change, if any.
 async fn told(stream: &mut dyn ChangeStream, end: &Position) -> (Position, Option<Drift>) {
     let told = async {
         loop {
@@ -133,20 +136,22 @@ impl Scene {
         scene
     }
 
-    /// The job's tables, in the order in which messages name them.
+    /// Keeps only the job's tables, in the order in which messages list them.
     fn choose(&mut self) {
         if self.form == CellForm::Canonical {
             self.plans = roots(std::mem::take(&mut self.plans));
         }
         let order = ["t", "other", "c", "r", "r1", "r2"];
         let place = |plan: &TablePlan| order.iter().position(|name| *name == plan.source.name);
-        // What was a partition when the job began is none of its tables later.
+        // A table that was a table partition when the job started does not join the job after being
+        // detached.
         self.plans
             .retain(|plan| place(plan).is_some_and(|at| at < 4 || self.form == CellForm::Native));
         self.plans.sort_by_key(place);
     }
 
-    /// Runs it while nobody is there, and follows from where it was.
+    /// Runs `sql` while no stream is open, resumes from the last position, and returns any reported
+    /// schema change.
     async fn run(&mut self, sql: &str) -> Option<Drift> {
         let server = server();
         server.sql(self.name, sql);
@@ -227,7 +232,7 @@ async fn partitions_that_come_and_go_are_told_where_rows_do() {
     scene.end().await;
 }
 
-/// The stream stays open, and no row comes.
+/// An open stream detects DDL even if no row change follows.
 #[tokio::test]
 async fn a_stream_looks_by_itself() {
     let scene = Scene::new("looks_open", CellForm::Native).await;
@@ -251,8 +256,8 @@ async fn a_stream_looks_by_itself() {
     scene.end().await;
 }
 
-/// The log still has rows of a partition that is gone: its table is told of in their place, and once that one
-/// is left out, the others go on.
+/// If the WAL has rows of a dropped table partition, a schema change is reported for its root
+/// table. Once that table is suspended, the other tables continue.
 #[tokio::test]
 async fn rows_of_a_partition_that_is_gone_are_its_tables() {
     let mut scene = Scene::new("looks_gone", CellForm::Canonical).await;
@@ -274,8 +279,8 @@ async fn rows_of_a_partition_that_is_gone_are_its_tables() {
     scene.end().await;
 }
 
-/// A table that has another name, or a partition that was detached, is still there and still in the log: the job's
-/// own table is told of, once, and the others go on beside it.
+/// A renamed table or detached table partition still appears in the WAL. The affected table of the
+/// job is reported once, and the other tables continue.
 #[tokio::test]
 async fn rows_of_a_table_that_left_the_job_are_passed_over() {
     let scene = Scene::new("looks_left", CellForm::Canonical).await;

@@ -1,4 +1,5 @@
-//! What only PostgreSQL has: slots, snapshots, values beside their rows, types of the user's.
+//! Connector tests specific to PostgreSQL: replication slots, snapshots, TOAST values and
+//! user-defined types.
 
 mod apply;
 mod apply_types;

@@ -1,5 +1,5 @@
-//! Cells that are texts travel as their types receive them; from the first one on that only the server can read, as
-//! they are.
+//! Tests that the writer encodes text values for binary COPY, and switches to text COPY from the
+//! first value that only the server can parse.
 
 use common::plan::Loaded;
 use common::schema::CellForm;
@@ -8,7 +8,7 @@ use worker::connector::Writable;
 
 use crate::postgres::support::{books, column, database, job, plan, server, table, text, txn};
 
-/// What the last ones are made of.
+/// SQL that creates the extension and user-defined types at the end of [`TYPES`].
 const MADE: &str = "CREATE EXTENSION citext; CREATE TYPE mood AS ENUM ('sad', 'glad'); CREATE DOMAIN amount AS \
                     numeric(6,2); CREATE DOMAIN price AS amount CHECK (VALUE > 0)";
 
@@ -34,7 +34,8 @@ const TYPES: [&str; 19] = [
     "citext",
 ];
 
-/// Plain ones, then odd ones, then plain ones again; the server rounds some.
+/// A row of ordinary values, a row of special values and another ordinary row. The server rounds
+/// some of the values.
 const ROWS: [&str; 3] = [
     "1|1|-32768|9223372036854775807|-1234.5675|0.1|1e300|2024-02-29|23:59:59.999999|\
      1999-12-31 23:59:59.9996|0001-01-01 00:00:00|a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11|é|\\N|\

@@ -1,5 +1,5 @@
-//! A whole database that takes no writes but ours: nothing comes late, it lasts, and whoever may write again
-//! can do so.
+//! Tests of blocking writes with `default_transaction_read_only`: no write commits late, the block
+//! survives a crash, and applications can write again after it is lifted.
 
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ fn read_only(work: GuardWork) -> GuardWork {
     }
 }
 
-/// As applications do it whose sessions may end: they connect again.
+/// Writes continuously and, like an application, reconnects when its session is terminated.
 async fn write(url: String, writer: Arc<Writer>) {
     while writer.goes_on() {
         let Ok(mut conn) = PgConnection::connect(&url).await else {
@@ -84,7 +84,7 @@ async fn no_write_comes_after_a_database_was_made_read_only() {
     assert_eq!(inserted(stream.as_mut(), &end).await.to_string(), rows);
     drop(stream);
     source.disarm(&work).await.expect("disarmed");
-    // Those that had connected meanwhile, too.
+    // Writers that connected while writes were blocked must also be able to write again.
     writers.write().await;
     writers.end();
     for task in tasks {
@@ -97,7 +97,8 @@ async fn no_write_comes_after_a_database_was_made_read_only() {
     source.release(&job).await.expect("released");
 }
 
-/// A crash, an older turn, and settings that would hold instead.
+/// Covers a server crash, a stale fencing token and role settings that override the database
+/// setting.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_read_only_database_stays_so_and_says_who_gets_past() {
     let server = Server::start(&[]);
@@ -125,13 +126,14 @@ async fn a_read_only_database_stays_so_and_says_who_gets_past() {
         found.len() == 1 && found[0].found == "role app",
         "{found:?}"
     );
-    // The statement that is said mends it.
+    // Apply the suggested fix.
     server.sql("closed", &found[0].fixes[0]);
     let mut busy = PgConnection::connect(&url).await.expect("connected");
     let begun = sqlx::raw_sql("BEGIN; INSERT INTO t (v) VALUES (1)");
     begun.execute(&mut busy).await.expect("begun");
     source.close(&work).await.expect("closed");
-    // Whoever ended first would let the other's writers go on.
+    // A second job is rejected, because the first job to finish would unblock the other job's
+    // writers.
     let other = read_only(guard_work(&job(), 1, &tables));
     let taken = source.close(&other).await;
     let taken = taken.expect_err("another job has made the database read-only");

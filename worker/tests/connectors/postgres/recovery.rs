@@ -1,4 +1,5 @@
-//! What an administrator does in the middle of a partition.
+//! Tests of recovery when an administrator removes metadata, revokes privileges or cancels a
+//! statement while a partition is loading.
 
 use common::code::{Code, ErrorClass};
 use common::plan::Loaded;
@@ -6,7 +7,7 @@ use common::plan::Loaded;
 use crate::postgres::support::{connector, refusal, server};
 use crate::postgres::two_phase::Case;
 
-/// Bookkeeping that somebody removed stops the job by name: an owner is told, not only a zombie.
+/// Removing a job's metadata causes a specific, permanent error, even for the current owner.
 #[tokio::test]
 async fn bookkeeping_that_is_gone_is_named() {
     let case = Case::new(server(), "rc_gone");
@@ -31,7 +32,8 @@ async fn bookkeeping_that_is_gone_is_named() {
     }
 }
 
-/// What an administrator does in the middle is named, or waited for; then the next owner goes on.
+/// Role changes during a job cause specific permanent or transient errors. Once they are undone,
+/// the next owner continues.
 #[tokio::test]
 async fn rights_taken_away_are_named_and_come_back() {
     let mut case = Case::new(server(), "rc_rights");
@@ -92,7 +94,8 @@ async fn rights_taken_away_are_named_and_come_back() {
     assert_eq!(case.rows(), "1000");
 }
 
-/// A statement that waits is cancelled, or waits too long: T is rolled back and begins again.
+/// If a load is canceled or times out while waiting for a lock, its transaction is rolled back and
+/// can be retried.
 #[tokio::test]
 async fn a_cancelled_load_is_tried_again() {
     let case = Case::new(server(), "rc_cancel");
@@ -110,7 +113,7 @@ async fn a_cancelled_load_is_tried_again() {
                              WHERE datname = current_database() AND wait_event_type = 'Lock');
                          END LOOP; END $$;"
                 } else {
-                    // Until it is ended below.
+                    // Hold the lock until the session is terminated below.
                     "SELECT pg_sleep(600);"
                 };
                 let script =
@@ -129,7 +132,7 @@ async fn a_cancelled_load_is_tried_again() {
         let error = refusal(writer.as_mut(), batch, Loaded::default()).await;
         assert_eq!(error.class, ErrorClass::Transient, "{error}");
         assert_eq!(error.failure.code, Code::TargetRejected, "{error}");
-        // Gone, not only told to go: the next one looks for the same lock.
+        // Wait for the backend to exit, because the next iteration checks for the same lock.
         let end = format!("SELECT pg_terminate_backend(l.pid, 60000) {holder}");
         server.sql(&name, &end);
         let _ = lock.join().expect("unlocked");

@@ -1,4 +1,5 @@
-//! Sessions that are used again: by whom, and with nothing of their last use.
+//! Tests of the PostgreSQL connection pool: which callers may reuse a session, and that no state
+//! carries over.
 
 use common::epoch::Epoch;
 use common::id::TaskNo;
@@ -15,7 +16,7 @@ const OURS: &str =
 const LOCKS: &str = "FROM pg_locks WHERE locktype = 'advisory' AND mode = 'ShareLock' AND database = \
     (SELECT oid FROM pg_database WHERE datname = current_database())";
 
-/// The first answer that isn't empty.
+/// Repeats a query until its result is not empty, and returns that result.
 async fn answer(name: &str, sql: &str) -> String {
     until(sql, secs(60), || async {
         Some(server().sql(name, sql)).filter(|answer| !answer.is_empty())
@@ -23,7 +24,8 @@ async fn answer(name: &str, sql: &str) -> String {
     .await
 }
 
-/// Holds a lock while `meanwhile` runs, which is given the session that has it.
+/// Holds a job's advisory lock while `meanwhile` runs, and passes it the PID of the session that
+/// holds the lock.
 async fn attending<T>(of: &Postgres, name: &str, meanwhile: impl AsyncFnOnce(String) -> T) -> T {
     let job = job();
     let then = async { meanwhile(answer(name, &format!("SELECT pid {LOCKS}")).await).await };
@@ -50,7 +52,7 @@ async fn questions_share_sessions_and_those_that_were_ended_are_not_missed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_that_rests_holds_no_lock() {
     let source = database(server(), "unlocked");
-    // On a slow machine it may be gone before it is seen.
+    // On a slow machine, the pooled session may expire before it is observed.
     until("a pooled session that has released its lock", secs(60), || async {
         let pid = attending(&source, "unlocked", async |pid| pid).await;
         let rests = format!(
@@ -62,7 +64,7 @@ async fn a_session_that_rests_holds_no_lock() {
     .await;
 }
 
-/// The end of a job ends every session that its fence names.
+/// Job cleanup terminates every session recorded in the job's fence rows.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_that_has_worked_for_a_job_is_lent_to_nobody_else() {
     let target = database(server(), "lent");

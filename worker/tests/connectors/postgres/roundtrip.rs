@@ -1,4 +1,5 @@
-//! Hard values there and back, in both forms.
+//! Tests of reading and loading PostgreSQL edge-case values in the native, canonical and binary
+//! formats.
 
 use common::code::Code;
 use common::plan::Loaded;
@@ -119,7 +120,7 @@ fn columns() -> Vec<Column> {
     .collect()
 }
 
-/// As the plan has it between two PostgreSQL servers, for types that both have built in.
+/// Between two PostgreSQL servers, the plan uses binary COPY for built-in types.
 #[tokio::test]
 async fn hard_values_come_back_in_the_binary_format() {
     const BUILT_IN: &str = "id, b, t, c, by, n, nd, f4, f8, d, ts, tz, ti, j, jb, u";
@@ -146,7 +147,7 @@ async fn hard_values_come_back_in_the_binary_format() {
     read.binary = true;
     assert_eq!(digest(&target, read.clone()).await, loaded.digest);
     assert_eq!(digest(&target, by_one(&read)).await, loaded.digest);
-    // In one snapshot the driver reads, in portions as small as a limit asks for.
+    // Pinned reads go through the driver and must also respect the throttled batch size.
     read.pinned = true;
     assert_eq!(digest(&source, read.clone()).await, loaded.digest);
     read.portion.set(1);
@@ -182,7 +183,7 @@ async fn hard_values_come_back_in_both_forms() {
     }
 }
 
-/// The same in portions as small as a limit may ask for, over ranges of which one has no rows.
+/// Returns the request with the smallest batch size, split into key ranges of which one is empty.
 fn by_one(request: &ReadRequest) -> ReadRequest {
     let small = Portion::default();
     small.set(1);
@@ -194,7 +195,7 @@ fn by_one(request: &ReadRequest) -> ReadRequest {
     }
 }
 
-/// Everything, in ranges between these ids.
+/// Returns ranges that cover all keys, split at the given IDs.
 fn cut_at(ids: &[&str]) -> Vec<KeyRange> {
     let bounds = ids.iter().map(|id| Some(KeyBound(vec![(*id).to_owned()])));
     let from = std::iter::once(None).chain(bounds.clone());
@@ -203,7 +204,8 @@ fn cut_at(ids: &[&str]) -> Vec<KeyRange> {
     from.zip(until).map(range).collect()
 }
 
-/// What a COPY sends runs ahead into the buffers on its way.
+/// A throttled read cannot use COPY, which runs ahead of the client until the network buffers are
+/// full.
 #[tokio::test]
 async fn a_server_that_is_spared_works_only_when_it_is_asked() {
     let server = server();
@@ -219,11 +221,12 @@ async fn a_server_that_is_spared_works_only_when_it_is_asked() {
     };
     let columns = vec![column("id", "integer", int), column("v", "text", text())];
     let plan = plan(&table("t", columns), CellForm::Native);
-    // What comes after the first range is read by a COPY.
+    // Ranges after the first are read with COPY, once throttling has ended.
     let request = ReadRequest::source(&plan, vec!["id".into()], cut_at(&["15000"]));
     let portion = request.portion.clone();
     portion.set(16 << 10);
-    // The first session is the driver's: it looks whether others get it as well.
+    // The first read uses the driver, which checks whether direct protocol connections are also
+    // possible.
     drop(source.read(request.clone()).await.expect("opened"));
     let mut reader = source.read(request).await.expect("opened");
     let mut rows = 0;
@@ -234,7 +237,8 @@ async fn a_server_that_is_spared_works_only_when_it_is_asked() {
     };
     let waits = "SELECT wait_event FROM pg_stat_activity WHERE datname = 'spared' AND query LIKE '%FROM ONLY%' \
          AND pid <> pg_backend_pid()";
-    // How large rows are is known behind the first portion. Of a COPY it would wait to write, all the time.
+    // The row size is known after the first batch. With COPY, the server would always be in
+    // ClientWrite instead.
     let mut is_spared = false;
     for _ in 0..100 {
         assert!(next().await.expect("rows") < 40 << 10);
@@ -244,7 +248,7 @@ async fn a_server_that_is_spared_works_only_when_it_is_asked() {
         }
     }
     assert!(is_spared);
-    // Nobody is to be spared any more.
+    // Stop throttling.
     portion.set(1 << 20);
     while next().await.is_some() {}
     assert_eq!(rows, 20_000);
@@ -293,7 +297,7 @@ async fn canonical_cells_are_as_documented() {
             "10.0.0.1"
         ]
     );
-    // The second was updated: it comes last.
+    // The second row was updated, so it is returned last.
     let last = row(3);
     assert_eq!(last[6], "-0");
     assert_eq!(last[7..9], ["0044-03-15 BC", "-infinity"]);

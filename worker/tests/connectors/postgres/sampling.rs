@@ -1,4 +1,5 @@
-//! Bounds cut a table without a gap, whatever the order of its key.
+//! Tests of key sampling and write detection on a PostgreSQL source. Sampled ranges must cover a
+//! table without gaps for every key type and collation.
 
 use common::partition::Split;
 use common::schema::{CellForm, KeyRange, KeySample};
@@ -45,7 +46,7 @@ CREATE TABLE n_defer (k int NOT NULL UNIQUE DEFERRABLE, x text);
 CREATE TABLE n_money (k money PRIMARY KEY, x text);
 "#;
 
-/// The ranges between the bounds, first and last unbounded.
+/// Returns the ranges between the sampled bounds. The first and last ranges are unbounded.
 fn ranges(key: &KeySample) -> Vec<KeyRange> {
     let mut from = None;
     let mut ranges = Vec::new();
@@ -114,7 +115,7 @@ async fn a_mark_moves_with_a_write_and_not_without() {
     server.sql("marks", "CREATE TABLE t (i int); CHECKPOINT");
     let mark = async || source.mark().await.expect("asked").expect("a mark");
     let mut before = mark().await;
-    // The server is shared: other tests and background work move it too.
+    // Other tests and background activity on the shared server also change the counters.
     let mut still = false;
     for _ in 0..10_000 {
         let again = mark().await;
@@ -149,7 +150,7 @@ async fn nothing_is_said_of_rows_that_lie_at_another_server() {
 #[tokio::test]
 async fn asking_for_the_log_s_end_moves_no_mark() {
     let source = database(server(), "own_marks");
-    // The server is shared: others write to it, too.
+    // Retry, because other tests also write to the shared server.
     let began = std::time::Instant::now();
     while began.elapsed().as_secs() < 120 {
         let before = source.mark().await.expect("asked").expect("a mark");

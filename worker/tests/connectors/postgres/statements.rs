@@ -1,4 +1,5 @@
-//! What becomes of statements at a PostgreSQL source: docs/statements.md has this table.
+//! Tests how CDC classifies statements on a PostgreSQL source, and generates the matching section
+//! of docs/reference/ddl-statements.md.
 
 use common::schema::CellForm;
 use tokio::time::timeout;
@@ -88,7 +89,7 @@ const STATEMENTS: &[Group] = &[
     ),
 ];
 
-/// Up to the log's end.
+/// Reads the stream up to `end` and returns the label of the observed effect.
 async fn told(stream: &mut dyn ChangeStream, end: common::change::LogOrder) -> &'static str {
     let mut told = PASSED;
     loop {
@@ -114,7 +115,8 @@ async fn told(stream: &mut dyn ChangeStream, end: common::change::LogOrder) -> &
 async fn what_becomes_of_a_statement() {
     let server = server();
     for (group, (before, statements)) in STATEMENTS.iter().enumerate() {
-        // Partitions come with their root to another engine; to PostgreSQL each is a table of its own.
+        // For other engines, table partitions are read through their root. For a PostgreSQL target,
+        // each is a separate table.
         let form = if before.contains("PARTITION") {
             CellForm::Canonical
         } else {

@@ -1,5 +1,5 @@
-//! One server for each mode of two-phase commit, started once for all tests of this binary, and
-//! helpers to talk to it.
+//! The PostgreSQL servers shared by all tests in this binary, one per two-phase commit mode, and
+//! helpers for plans, loads and digests.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -18,19 +18,19 @@ use worker::secret::Secrets;
 
 use crate::harness::postgres::Server;
 
-/// With prepared transactions.
+/// Returns the shared server that supports prepared transactions.
 pub fn server() -> &'static Server {
     static SERVER: OnceLock<Server> = OnceLock::new();
     SERVER.get_or_init(|| Server::start_shared(&[]))
 }
 
-/// Without.
+/// Returns the shared server on which prepared transactions are disabled.
 pub fn held_server() -> &'static Server {
     static SERVER: OnceLock<Server> = OnceLock::new();
     SERVER.get_or_init(|| Server::start_shared(&["max_prepared_transactions=0"]))
 }
 
-/// An empty database and the connector to it.
+/// Creates an empty database and returns its connector.
 pub fn database(server: &Server, name: &str) -> Postgres {
     server.create(name);
     connector(&server.url(name))
@@ -47,7 +47,7 @@ pub fn endpoint(url: &str) -> Endpoint {
     }
 }
 
-/// The bookkeeping a create task makes.
+/// Creates the metadata tables and fence row that a create task would create.
 pub fn books(server: &Server, database: &str, job: &JobUid) {
     server.sql(
         database,
@@ -64,7 +64,7 @@ pub fn books(server: &Server, database: &str, job: &JobUid) {
     );
 }
 
-/// A job's name nobody else has.
+/// Returns a unique job ID.
 pub fn job() -> JobUid {
     static NEXT: AtomicU32 = AtomicU32::new(1);
     let number = NEXT.fetch_add(1, Ordering::Relaxed);
@@ -120,7 +120,7 @@ pub fn table(name: &str, columns: Vec<Column>) -> TableSchema {
     }
 }
 
-/// The plan of one table, copied as it is.
+/// Returns a plan that copies one table unchanged.
 pub fn plan(schema: &TableSchema, form: CellForm) -> TablePlan {
     TablePlan {
         binary: false,
@@ -134,7 +134,7 @@ pub fn plan(schema: &TableSchema, form: CellForm) -> TablePlan {
     }
 }
 
-/// The digest of what `request` reads.
+/// Computes the digest of the rows that `request` reads.
 pub async fn digest(connector: &Postgres, request: ReadRequest) -> Digest {
     let columns = digest_columns(&request);
     let mut reader = connector.read(request).await.expect("opened");
@@ -157,7 +157,8 @@ pub fn digest_columns(request: &ReadRequest) -> Vec<DigestColumn> {
     columns.map(digested).collect()
 }
 
-/// Reads the plan's table at the source and loads it into `writer`; the caller prepares.
+/// Reads the planned table from the source and loads it into `writer`. The caller must prepare the
+/// transaction.
 pub async fn load(source: &Postgres, plan: &TablePlan, writer: &mut dyn TargetWriter) -> Loaded {
     let mut request = ReadRequest::source(plan, Vec::new(), Vec::new());
     request.binary = plan.binary;
@@ -172,8 +173,8 @@ pub async fn load(source: &Postgres, plan: &TablePlan, writer: &mut dyn TargetWr
     loaded
 }
 
-/// The error of rows that the server refuses: said at once, or at the end of the statement they are
-/// part of. `before` is what was loaded.
+/// Loads a batch that the server must reject and returns the error, which may be deferred until the
+/// COPY ends. `before` holds the totals of earlier batches.
 pub async fn refusal(writer: &mut dyn TargetWriter, batch: RowBatch, before: Loaded) -> Error {
     let mut loaded = before;
     loaded.digest.rows += batch.rows() as u64;

@@ -1,4 +1,5 @@
-//! Every row of the torture database, in both forms, cut by its keys.
+//! Copies every row of the PostgreSQL edge-case database by key ranges, in the native and canonical
+//! formats.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,7 @@ use crate::postgres::support::{connector, digest, digest_columns, endpoint, job,
 
 const TORTURE: &str = include_str!("../../../../tests/torture/pg_torture.sql");
 
-/// A fingerprint of every table's own rows, by name.
+/// Returns the row count and checksum of each table by name, excluding rows of child tables.
 fn fingerprints(server: &Server, database: &str) -> BTreeMap<String, String> {
     let tables = server.sql(
         database,
@@ -49,7 +50,7 @@ async fn create(target: &Postgres, job: &JobUid, plans: &[TablePlan], objects: &
     target.define(work).await.expect("created");
 }
 
-/// The ranges between the sampled bounds.
+/// Returns the ranges between the sampled bounds.
 fn ranges(sampled: &InspectedTable) -> Vec<KeyRange> {
     let bounds = || sampled.key.bounds.iter().map(Some);
     let from = [None].into_iter().chain(bounds());
@@ -94,7 +95,8 @@ async fn copy_all(source: &Postgres, target: &Postgres, job: &JobUid, plans: &[T
 }
 
 fn form(schema: &TableSchema, wanted: CellForm) -> CellForm {
-    // Read whole in canonical form, beside its leaves it would give every row twice.
+    // In canonical format, a root table includes the rows of its table partitions, which would copy
+    // each row twice.
     match schema.member {
         Some(Member::Root) => CellForm::Native,
         _ => wanted,

@@ -1,4 +1,5 @@
-//! A partition's transaction where PostgreSQL is unlike others, with prepared transactions and without.
+//! Tests of partition transactions that are specific to PostgreSQL, with and without prepared
+//! transactions.
 
 use std::time::Duration;
 
@@ -56,7 +57,7 @@ impl Case {
         writer.await.expect("opened")
     }
 
-    /// A writer that has loaded everything.
+    /// Returns a writer that has loaded all rows but has not prepared its transaction.
     pub async fn loaded(&self, epoch: u32) -> (Box<dyn TargetWriter>, Loaded) {
         let mut writer = self.writer(epoch).await;
         let begun = writer.begin(None).await.expect("begun");
@@ -79,7 +80,7 @@ impl Case {
         self.target.prepared().await.expect("listed")
     }
 
-    /// Ends every session of Sterna in the target.
+    /// Terminates all of Sterna's sessions in the target database.
     fn terminate(&self) {
         let name = &self.name;
         self.server.sql(
@@ -117,7 +118,7 @@ async fn a_session_killed_before_the_commit() {
 
 #[tokio::test]
 async fn a_server_killed_between_prepare_and_commit() {
-    // A server of its own: it is killed.
+    // Use a private server, because the test kills it.
     let server: &'static Server = Box::leak(Box::new(Server::start(&[])));
     let case = Case::new(server, "tp_crash");
     let (mut owner, loaded) = case.loaded(1).await;
@@ -151,7 +152,7 @@ async fn a_failed_transaction_is_neither_prepared_nor_committed() {
     }
 }
 
-/// One statement ends and the next begins between them.
+/// Loads enough data that the writer ends one COPY and starts another.
 #[tokio::test]
 async fn batches_of_more_than_one_statement_arrive_whole() {
     let case = Case::new(server(), "tp_many");

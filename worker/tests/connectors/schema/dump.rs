@@ -1,12 +1,12 @@
-//! What `pg_dump -s` says of a database, by object.
+//! Runs `pg_dump` and compares its output object by object.
 
 use std::collections::BTreeMap;
 use std::process::Command;
 
 use crate::harness::postgres::{Server, bin};
 
-/// Each object's header (`Name; Type; Schema`) with its statements, comments and blank lines
-/// left out.
+/// Returns the DDL of each object, without comments and blank lines, keyed by its dump header
+/// (`Name; Type; Schema`).
 pub fn schema(server: &Server, database: &str) -> BTreeMap<String, String> {
     let text = dump(server, database, &["-s"]);
     let mut objects: BTreeMap<String, String> = BTreeMap::new();
@@ -23,7 +23,7 @@ pub fn schema(server: &Server, database: &str) -> BTreeMap<String, String> {
     objects
 }
 
-/// The `setval` of every sequence.
+/// Returns the sorted `setval` statements of all sequences.
 pub fn sequences(server: &Server, database: &str) -> Vec<String> {
     let text = dump(server, database, &["-a"]);
     let values = text
@@ -34,7 +34,7 @@ pub fn sequences(server: &Server, database: &str) -> Vec<String> {
     values
 }
 
-/// The rows, as a script that another database takes.
+/// Returns a script that loads the database's rows into another database.
 pub fn rows(server: &Server, database: &str) -> String {
     dump(
         server,
@@ -56,7 +56,7 @@ fn dump(server: &Server, database: &str, options: &[&str]) -> String {
     String::from_utf8(output.stdout).expect("UTF-8")
 }
 
-/// What differs, an object a line, for an assertion.
+/// Describes each object that is missing, different or extra in `target`.
 pub fn differences(
     source: &BTreeMap<String, String>,
     target: &BTreeMap<String, String>,

@@ -1,5 +1,5 @@
-//! PostgreSQL's catalogue and definitions: what is inspected at one database and defined at another
-//! is, as `pg_dump` sees it, the same.
+//! Tests of PostgreSQL catalog inspection and DDL generation. A schema that is inspected in one
+//! database and created in another must produce the same `pg_dump` output.
 
 mod dump;
 mod modes;

@@ -1,4 +1,5 @@
-//! Target modes, jobs about some of the tables, tables of other engines, and what is refused.
+//! Tests of schema creation on PostgreSQL: target modes, table filters, tables from other engines,
+//! catalog inspection and unusable targets.
 
 use common::code::{Code, ErrorClass};
 use common::job::{JobSpec, TargetMode};
@@ -62,7 +63,7 @@ async fn a_second_job_recreates_truncates_or_refuses() {
         let differences = dump::differences(&differences[0], &differences[1]);
         assert!(differences.is_empty(), "{}", differences.join("\n"));
     }
-    // Its partitions refer to the other table too, and are the job's as it is.
+    // The table partition also references the other table and, like its parent, belongs to the job.
     server.sql(
         "t",
         "DROP TABLE c; CREATE TABLE c (id int PRIMARY KEY, p int REFERENCES p, v text) PARTITION BY RANGE (id); \
@@ -101,7 +102,7 @@ async fn objects_about_tables_that_are_not_copied_are_left_out_and_named() {
         assert!(notes.contains(name), "{notes}");
     }
     assert!(!notes.contains("trigger"), "{notes}");
-    // The inspect task cuts the key to the table that stays behind.
+    // The inspect task would remove the foreign key to the excluded table.
     job.plan.tables[0].target.foreign_keys.clear();
     job.create(1).await.expect("created");
     job.finish(1).await.expect("finished");
@@ -195,7 +196,7 @@ async fn the_catalogue_says_what_a_plan_needs() {
     for named in ["1 large objects", "cast (point AS date)", "publication pub"] {
         assert!(notes.contains(named), "{named}: {notes}");
     }
-    // Whoever may read sees the same.
+    // A read-only role gets the same inspection result.
     server.sql(
         "s",
         "CREATE ROLE reader LOGIN; GRANT pg_read_all_data TO reader",

@@ -1,5 +1,5 @@
-//! Definitions are tried before they are made. There is one version of PostgreSQL here: what another one would refuse
-//! is written into the plan.
+//! Tests of the DDL dry run that precedes schema creation. Only one PostgreSQL version is
+//! available, so incompatibilities are simulated by editing the plan.
 
 use worker::connector::{Rehearsed, Writable};
 
@@ -41,7 +41,7 @@ async fn what_is_refused_is_named_without_what_follows_from_it() {
     assert!(what.starts_with("index lowered of t: "), "{what}");
     let after = (dump::schema(&server, "t"), dump::sequences(&server, "t"));
     assert!(before == after);
-    // Nothing is tried on what somebody has there.
+    // The dry run is skipped if a table already exists on the target.
     server.sql("t", "CREATE TABLE u (id int)");
     assert!(rehearsed(&job).await.is_none());
 }

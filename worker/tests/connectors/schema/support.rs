@@ -1,4 +1,4 @@
-//! Jobs of one PostgreSQL database to another, definitions only.
+//! A fixture for schema-only jobs between two PostgreSQL databases.
 
 use common::epoch::Epoch;
 use common::id::{JobUid, TableNo, TaskNo};
@@ -11,7 +11,7 @@ use worker::connector::postgres::Postgres;
 use worker::connector::{Connector, DefineWork, Inspection, Result, Role, Writable};
 use worker::secret::Secrets;
 
-/// Both ends of a job, and what was found at its source.
+/// A schema-only job with its target connector, source inspection and plan.
 pub struct Job {
     pub target: Postgres,
     pub spec: JobSpec,
@@ -31,7 +31,7 @@ pub fn endpoint(url: &str) -> Endpoint {
     }
 }
 
-/// A table that goes to the target as it is.
+/// Returns a plan that copies a table unchanged.
 pub fn as_it_is(table: &TableSchema) -> TablePlan {
     TablePlan {
         binary: false,
@@ -51,7 +51,7 @@ impl Job {
         Job::of(spec).await
     }
 
-    /// Inspects both ends of `spec`.
+    /// Inspects the source and target of `spec` and builds a plan.
     pub async fn of(spec: JobSpec) -> Job {
         let source = connector(&spec.source.url);
         let target = connector(&spec.target.url);
@@ -101,10 +101,10 @@ impl Job {
         self.define(0, epoch, TaskKind::Create).await
     }
 
-    /// Everything that follows the rows.
+    /// Runs the post-data tasks: indexes, foreign keys and other objects.
     pub async fn finish(&self, epoch: u32) -> Result<()> {
         let tables = 0..self.plan.tables.len() as u32;
-        // Backwards: nothing may depend on the order of tables.
+        // Use reverse order to check that nothing depends on the order of the tables.
         for table in tables.clone().rev() {
             let kind = TaskKind::Index {
                 table: TableNo(table),

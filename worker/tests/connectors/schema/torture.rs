@@ -1,4 +1,4 @@
-//! The torture database, defined a second time.
+//! Recreates the schema of the PostgreSQL edge-case database and compares it with the original.
 
 use crate::harness::postgres::Server;
 use crate::schema::dump;
@@ -6,7 +6,7 @@ use crate::schema::support::Job;
 
 const TORTURE: &str = include_str!("../../../../tests/torture/pg_torture.sql");
 
-/// Differences that are right; none so far.
+/// Prefixes of differences that are acceptable. There are currently none.
 const JUSTIFIED: &[&str] = &[];
 
 async fn same_again(schema: &str) {

@@ -1,4 +1,4 @@
-//! What a PostgreSQL database can hold that the torture database doesn't.
+//! Recreates the kinds of PostgreSQL objects that the edge-case database does not contain.
 
 use worker::connector::{Rehearsed, Writable};
 
@@ -72,7 +72,7 @@ async fn everything_else_is_defined_again_as_it_is() {
     assert!(differences.is_empty(), "{}", differences.join("\n"));
     assert_eq!(dump::sequences(&server, "s"), dump::sequences(&server, "t"));
     assert_eq!(server.sql("t", "SELECT count(*) FROM mv2"), "2");
-    // What `sterna plan` shows does the same on an empty database.
+    // The DDL that `sterna plan` prints must produce the same schema in an empty database.
     server.create("planned");
     run_planned(&server, job.target.ddl(&job.plan));
     let differences = dump::differences(
@@ -82,7 +82,8 @@ async fn everything_else_is_defined_again_as_it_is() {
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 }
 
-/// A function about a table's rows comes before the table: it is run again after the others.
+/// Runs the planned DDL. Functions that use a table's row type precede that table, so they are
+/// retried at the end.
 fn run_planned(server: &Server, statements: Vec<String>) {
     let mut failed = Vec::new();
     let run = |statement: &str| {

@@ -1,5 +1,5 @@
-//! A MySQL table in an SQLite file: the table Sterna makes for it, and every canonical text back as
-//! it came.
+//! Tests of storing a MySQL table in SQLite: the generated table definition, and that every
+//! canonical value is read back unchanged.
 
 use common::code::Code;
 use common::digest::{Digest, RowHasher};
@@ -47,7 +47,7 @@ fn int(bits: u8, unsigned: bool) -> CanonicalType {
     CanonicalType::Int { bits, unsigned }
 }
 
-/// A column and its canonical texts in two rows.
+/// A column and its canonical text values for two rows.
 type Case = (Column, [&'static [u8]; 2]);
 
 fn numbers() -> Vec<Case> {
@@ -209,7 +209,7 @@ fn source_table() -> (TableSchema, Vec<[&'static [u8]; 2]>) {
     (table, texts)
 }
 
-/// Two rows of values and one of NULLs (the key aside).
+/// Builds two rows of values and one row that is NULL except for its key.
 fn batch(texts: &[[&'static [u8]; 2]]) -> RowBatch {
     let mut batch = RowBatch::new(texts.len());
     for row in 0..2 {
@@ -232,7 +232,7 @@ async fn every_mysql_type_comes_back_as_it_went() {
     };
     let back: Digest = digest(&target, request).await.expect("read back");
     assert_eq!(back, loaded.digest);
-    // And once more by what the file's own catalogue says, as when it becomes a source.
+    // Read again using the file's own catalog, as when the file is used as a source.
     let inspected = inspect_for(&to, "mysql://u@h/d").await;
     check_catalogue(&inspected.tables[0], &source);
     let again = whole(&inspected.tables[0], CellForm::Canonical);
@@ -241,7 +241,7 @@ async fn every_mysql_type_comes_back_as_it_went() {
     assert_eq!(texts(&to, sql).await, ["by_v", "uniq"]);
 }
 
-/// The plan of a job from MySQL for one table.
+/// Plans the copy of one MySQL table to SQLite.
 fn planned(source: &TableSchema) -> TablePlan {
     let catalog = Catalog {
         source: facts(Engine::Mysql),
@@ -261,7 +261,7 @@ fn planned(source: &TableSchema) -> TablePlan {
     plan.tables.into_iter().next().expect("one table")
 }
 
-/// Create, one partition of three rows, indexes and foreign keys.
+/// Creates the table, loads one partition of three rows, and adds the indexes and foreign keys.
 async fn fill(
     target: &Sqlite,
     source: &TableSchema,
@@ -324,7 +324,7 @@ fn check_catalogue(found: &TableSchema, source: &TableSchema) {
         mapped_back.filter(|(_, source)| !matches!(source.name.as_str(), "id" | "e" | "s"))
     {
         let same = match (&found.canonical, &source.canonical) {
-            // A declared type without digits stands for any fraction.
+            // A declared type without a precision allows any number of fractional digits.
             (CanonicalType::Timestamp { .. }, CanonicalType::Timestamp { .. }) => true,
             (found, source) => found == source,
         };

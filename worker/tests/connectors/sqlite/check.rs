@@ -1,5 +1,5 @@
-//! Named checks of SQLite files: a scene for each in which it alone doesn't pass; what it tells to run
-//! is run as it stands, and then it passes.
+//! Tests of the SQLite preflight checks. Each scenario makes exactly one check warn or fail. The
+//! suggested fix is then run verbatim, after which all checks must pass.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -26,7 +26,7 @@ struct Scene {
 }
 
 impl Scene {
-    /// A file with a table, made by `more` into what the scene is about.
+    /// Creates a source file with one table, then runs the scenario's SQL in `more`.
     async fn source(dir: &Path, more: &str) -> Scene {
         let path = dir.join("it's a shop.db");
         script(&path, &format!("{ORDERS}{more}")).await;
@@ -67,7 +67,7 @@ impl Scene {
         checks
     }
 
-    /// Exactly this one doesn't pass.
+    /// Asserts that the named check is the only one that does not pass, and returns it.
     async fn fails_alone(&self, name: &str, grade: Grade) -> Check {
         let mut bad = self.bad().await;
         let names: Vec<_> = bad.iter().map(|bad| (&*bad.name, bad.grade)).collect();
@@ -78,7 +78,8 @@ impl Scene {
         bad
     }
 
-    /// Its fixes are run, and all pass.
+    /// Asserts that only the named check does not pass, and that all checks pass after its fixes
+    /// are run.
     async fn mends(&self, name: &str, grade: Grade) -> Check {
         let bad = self.fails_alone(name, grade).await;
         for fix in &bad.fixes {
@@ -100,7 +101,7 @@ async fn tables(path: &Path) -> Vec<TableSchema> {
     seen.expect("inspected").tables
 }
 
-/// A statement at the file, or a command of the shell.
+/// Runs a suggested fix, which is an SQL statement or a shell command.
 async fn run(path: &Path, fix: &str) {
     match fix.split(' ').next() {
         Some("chmod" | "sqlite3") => {
@@ -174,7 +175,7 @@ async fn a_damaged_file() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut scene = Scene::source(dir.path(), "").await;
     let mut bytes = std::fs::read(&scene.path).expect("read");
-    // A leaf of the table: its head says how many cells it has.
+    // Overwrite the header of a leaf page of the table, which holds the cell count.
     let page = bytes.len() / 4096 / 2 * 4096;
     bytes[page..page + 200].fill(0xa5);
     std::fs::write(&scene.path, bytes).expect("written");

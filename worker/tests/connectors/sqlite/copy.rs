@@ -1,5 +1,5 @@
-//! SQLite to SQLite: every value in every affinity, every kind of table, and what is said about
-//! what is not copied.
+//! Tests of SQLite-to-SQLite copies: values in every affinity, every kind of table, catalog
+//! inspection and errors for unusable files.
 
 use common::code::Code;
 use common::schema::{CanonicalType, CellForm, TableRef};
@@ -38,8 +38,8 @@ PRAGMA user_version = 7;
 const AFFINITIES: &str = "CREATE TABLE affinity (id INTEGER PRIMARY KEY, i INTEGER, t TEXT, r REAL, \
     n NUMERIC, b BLOB, x, vc VARCHAR(3), dt DATETIME, bo BOOLEAN, dc DECIMAL(10,5), st STRING);";
 
-/// Each value in each column: SQLite converts some on the way in, and what it made of them is what
-/// must arrive.
+/// Returns SQL that inserts every value into every column. SQLite converts some values on insert,
+/// and the copy must preserve the converted values.
 fn affinity_script() -> String {
     let values = [
         "1",
@@ -175,7 +175,7 @@ async fn the_catalogue_says_what_the_file_holds() {
 async fn a_log_in_write_ahead_mode_is_read_too() {
     let (_keep, from, to) = files();
     script(&from, "PRAGMA journal_mode = WAL;").await;
-    // The connection stays open, so that the rows are in the log alone.
+    // Keep the connection open, so that the rows exist only in the WAL file.
     let mut writer = connect(&from).await;
     for sql in ["CREATE TABLE t (a)", "INSERT INTO t VALUES (1), (2)"] {
         sqlx::query(sql)
@@ -326,7 +326,8 @@ async fn canonical_cells_are_exact_or_named() {
     assert!(failure.what.contains("bad.at"), "{failure}");
 }
 
-/// The hostile database: chaos of affinities, NULL keys, rowid gaps, STRICT, WITHOUT ROWID.
+/// The edge-case database has mixed affinities, NULL keys, rowid gaps, and STRICT and WITHOUT ROWID
+/// tables.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_torture_database_arrives_exactly() {
     let (_keep, from, to) = files();

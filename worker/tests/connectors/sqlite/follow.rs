@@ -1,4 +1,5 @@
-//! Following SQLite files: every way to change a row, writers at work meanwhile, a follower that dies.
+//! Tests of trigger-based CDC from SQLite: every kind of row change, concurrent writers, restarts
+//! and schema changes.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -12,7 +13,7 @@ use crate::conformance::follower::Follower;
 use crate::sqlite::follower::*;
 use crate::sqlite::support::*;
 
-/// Tables of every kind of key there is.
+/// Tables with every kind of key.
 const TABLES: &str = "PRAGMA journal_mode = WAL;
     CREATE TABLE alias (id INTEGER PRIMARY KEY, u INT UNIQUE, v);
     CREATE TABLE word (k TEXT COLLATE NOCASE PRIMARY KEY NOT NULL, v);
@@ -68,14 +69,14 @@ async fn a_file_that_is_written_to_in_every_way_is_followed() {
         };
         let pair = copied(&from, &to, beside).await;
         pair.catch_up(1, false).await.expect("replayed");
-        // Strictly from here, by one follower after another, while the writers go on.
+        // From here on, apply in strict mode with successive owners while the writers continue.
         for epoch in 2..6 {
             pair.catch_up(epoch, true).await.expect("followed");
         }
         let committed = ended(writers);
         assert!(committed > 100, "{committed}");
         let end = pair.catch_up(7, true).await.expect("CDC should catch up");
-        // As those see it who only look; nobody follows into the source.
+        // Read the checkpoint without opening an applier. The source must not have one.
         let mark = pair
             .case
             .writable()
@@ -191,7 +192,8 @@ async fn an_altered_table_stops_the_stream_by_name() {
     );
 }
 
-/// A job that has ended leaves its last entry, and the next one gets its number: as one reload after another.
+/// A finished job leaves its last log entry behind, and the next job reuses its job number, as with
+/// consecutive reloads.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_log_does_not_go_back_when_jobs_come_and_go() {
     let (_keep, from, to) = files();
@@ -216,7 +218,7 @@ async fn the_log_does_not_go_back_when_jobs_come_and_go() {
     }
 }
 
-/// Whatever may have changed rows without a trigger knowing it.
+/// Covers operations that can change rows without firing a trigger.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_no_trigger_sees_is_named_with_its_table() {
     for (sql, told) in [
@@ -253,7 +255,7 @@ async fn what_no_trigger_sees_is_named_with_its_table() {
     }
 }
 
-/// A table is made anew while another one's new copy is taken in.
+/// One table is recreated while the reloaded copy of another is being swapped in.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reload_does_not_hide_that_another_table_was_made_anew() {
     let (_keep, from, to) = files();
@@ -275,7 +277,7 @@ async fn a_reload_does_not_hide_that_another_table_was_made_anew() {
     );
 }
 
-/// What changes no row is no reason to stop.
+/// DDL that changes no rows must not stop the stream.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_changes_no_row_is_passed() {
     let (_keep, from, to) = files();

@@ -1,4 +1,4 @@
-//! A followed pair of SQLite files.
+//! A fixture for CDC between two SQLite files.
 
 use std::path::Path;
 
@@ -11,7 +11,8 @@ use crate::conformance::ground::Place;
 use crate::sqlite::ground::OnFiles;
 use crate::sqlite::support::*;
 
-/// Secures the source and copies it. `meanwhile` runs before each table.
+/// Establishes the start position and copies the source. Calls `meanwhile` before copying each
+/// table.
 pub async fn copied(
     from: &Path,
     to: &Path,
@@ -23,7 +24,7 @@ pub async fn copied(
     Pair::copied(Case::between(&OnFiles, from, to, spec).await, meanwhile).await
 }
 
-/// That both files hold the same rows in every table.
+/// Asserts that both files have the same rows in every table.
 pub async fn assert_equal(from: &Path, to: &Path, plans: &[TablePlan]) {
     for plan in plans {
         let (source, target) = (dump(from, &plan.source).await, dump(to, &plan.source).await);

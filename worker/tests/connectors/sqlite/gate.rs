@@ -1,4 +1,4 @@
-//! Stopping a file's writers while they write, with a job that follows the file and one that writes to it.
+//! Tests of the SQLite write block under concurrent writes, on both a CDC source and a CDC target.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,7 +22,8 @@ const TABLES: &str = "PRAGMA journal_mode = WAL;
     CREATE TABLE b (id INTEGER PRIMARY KEY AUTOINCREMENT, v);";
 const COUNT: &str = "SELECT (SELECT count(*) FROM a) + (SELECT count(*) FROM b)";
 
-/// At once, and in two tables after a look.
+/// The transactions that writers repeat: an autocommit insert, and a read followed by inserts into
+/// two tables.
 const STORIES: [&[&str]; 2] = [
     &["INSERT INTO a (v) VALUES (1)"],
     &[
@@ -58,7 +59,8 @@ async fn write(path: PathBuf, writer: Arc<Writer>) {
     }
 }
 
-/// The new side: closed, and followed by triggers already, for the way back.
+/// Prepares the target for cutover: installs the capture triggers for reverse replication and
+/// blocks writes.
 async fn make_ready(to: &Path, new: &GuardWork, back: &JobUid, plans: &[TablePlan]) {
     let target = connector(to);
     let secure = SecureWork {
@@ -91,7 +93,7 @@ async fn no_write_comes_after_the_gate_has_closed_and_ours_go_on() {
         ..work.clone()
     };
     let back = JobUid::parse(&"9".repeat(32)).expect("32 hex digits");
-    // At work before there is a gate, as whoever follows a job is.
+    // Start CDC before the target's write block exists, as in a real job.
     let mut follower = Follower::new(&pair, 1).await;
     make_ready(&to, &new, &back, plans).await;
     let mut end = pair.p0.position.clone();
@@ -119,7 +121,7 @@ async fn no_write_comes_after_the_gate_has_closed_and_ours_go_on() {
     let other = sqlx::raw_sql("DELETE FROM a").execute(&mut other).await;
     let said = other.expect_err("writes are blocked").to_string();
     assert!(said.contains("read-only"), "{said}");
-    // The numbers that were given out, not the rows that are there.
+    // The counter must reflect all issued values, including those of deleted rows.
     source.open(&work).await.expect("opened");
     script(
         &from,
@@ -200,7 +202,7 @@ async fn a_guard_that_was_removed_is_missed_before_anybody_is_stopped() {
     assert_eq!(error.failure.code, Code::CheckFound, "{error}");
     assert!(error.failure.what.starts_with("b lacks"), "{error}");
     script(&from, "INSERT INTO a (v) VALUES (1)").await;
-    // Made anew, they all stand.
+    // Installing the write block again restores all triggers.
     source.arm(&work, false).await.expect("armed");
     source.close(&work).await.expect("closed");
 }

@@ -1,4 +1,4 @@
-//! SQLite in the conformance suite: a file that isn't there yet.
+//! The SQLite backend of the conformance suite. Each database is a new temporary file.
 
 use async_trait::async_trait;
 use common::id::JobUid;

@@ -1,4 +1,4 @@
-//! What only SQLite has: any value in any column, rowids, triggers in place of a log.
+//! Connector tests specific to SQLite: dynamic typing, rowids and trigger-based change capture.
 
 mod canonical;
 mod check;

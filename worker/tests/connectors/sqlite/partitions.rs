@@ -1,4 +1,5 @@
-//! Ranges partition exactly, whatever the key; estimates and samples cost no pass over a rowid.
+//! Tests of SQLite row estimates, key sampling and range reads. The ranges must cover every row
+//! exactly once for every kind of key.
 
 use common::digest::Digest;
 use common::partition::Split;
@@ -148,7 +149,7 @@ async fn a_reader_that_is_dropped_half_way_lets_go_of_the_file() {
     script(&from, "DELETE FROM wide").await;
 }
 
-/// A limit lets a batch through as a whole.
+/// A rate limit admits whole batches, so the reader must honor the requested batch size.
 #[tokio::test(flavor = "multi_thread")]
 async fn rows_come_in_portions_as_small_as_a_limit_asks_for() {
     let (_keep, from, _) = files();

@@ -1,5 +1,5 @@
-//! SQLite to SQLite under a rule: the table keeps every clause it had, under its new names; what
-//! else the file holds is carried if its table is.
+//! Tests of schema preservation between SQLite files. A transformed table keeps all its clauses
+//! under the new names, and dependent objects are migrated only with their tables.
 
 use common::plan::TablePlan;
 use common::rules::{ColumnRule, TableRule};
@@ -52,7 +52,8 @@ async fn a_renamed_table_keeps_its_clauses() {
     let inspection = source.inspect(Role::Source, &job).await.expect("a source");
     let parent = { inspection.tables.iter() }.find(|table| table.name == "parent");
     let parent = parent.expect("the table should exist").clone();
-    // Only what the rule is about has a type of its own; the rest stays SQLite's.
+    // Only columns whose values the rule transforms get a fixed type. The others remain dynamically
+    // typed.
     let kinds: Vec<&CanonicalType> = { parent.columns.iter() }
         .map(|column| &column.canonical)
         .collect();
@@ -94,7 +95,7 @@ async fn rowids_and_triggers_go_with_their_tables() {
     copy(&from, &to).await.expect("copied");
     let rowids = "SELECT rowid || '' FROM other ORDER BY rowid";
     assert_eq!(texts(&to, rowids).await, ["-3", "7"]);
-    // A table that the job leaves out takes its triggers with it.
+    // Excluding a table also excludes its triggers.
     let mut job = spec(&from, "sqlite:/t");
     job.exclude = vec!["other".into()];
     let inspected = connector(&from).inspect(Role::Source, &job).await;
@@ -107,8 +108,8 @@ async fn rowids_and_triggers_go_with_their_tables() {
     assert!(inspected.notes.iter().any(said), "{:?}", inspected.notes);
 }
 
-/// Those with rows of their own are copied, an index of another table is made of it, and what can't be read
-/// is named.
+/// Virtual tables that store rows are copied, external-content indexes are rebuilt, and unreadable
+/// tables are reported.
 #[tokio::test(flavor = "multi_thread")]
 async fn virtual_tables_go_with_what_they_hold() {
     let (_keep, from, to) = files();

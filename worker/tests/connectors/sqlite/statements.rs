@@ -1,4 +1,5 @@
-//! What becomes of statements at an SQLite source: docs/statements.md has this table.
+//! Tests how CDC classifies statements on an SQLite source, and generates the matching section of
+//! docs/reference/ddl-statements.md.
 
 use std::time::Duration;
 
@@ -44,7 +45,7 @@ const STATEMENTS: &[Group] = &[
     ),
 ];
 
-/// Up to the log's end.
+/// Reads the stream up to `end` and returns the label of the observed effect.
 async fn told(stream: &mut dyn ChangeStream, end: LogOrder) -> &'static str {
     let mut told = PASSED;
     loop {

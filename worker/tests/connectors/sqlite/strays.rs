@@ -1,5 +1,6 @@
-//! SQLite to another engine: what a column really holds decides what it is, what isn't of its type
-//! stops the job by name or becomes what the user has accepted, and nothing is changed silently.
+//! Tests of type inference when copying from SQLite to another engine. A column's stored values
+//! determine its type. A mismatched value causes an error unless the user has accepted the
+//! conversion, so no value changes silently.
 
 use common::code::Code;
 use common::fidelity::{Loss, PossibleLoss};
@@ -18,7 +19,8 @@ fn table<'a>(tables: &'a [TableSchema], name: &str) -> &'a TableSchema {
     tables.find(|table| table.name == name).expect("there")
 }
 
-/// Every row as text, NULL as `-`, as a job reads it that accepts `accepted` for every column.
+/// Reads all rows as text, with NULL shown as `-`, while accepting the given losses for every
+/// column.
 async fn read(source: &Sqlite, table: &TableSchema, accepted: &[Loss]) -> Result<Vec<String>> {
     let mut plan = plan(table, table, CellForm::Canonical);
     let losses = accepted.iter().map(|loss| PossibleLoss {
@@ -157,7 +159,8 @@ async fn a_stray_stops_the_job_by_name_unless_it_is_accepted() {
         read(&source, keyless, &both).await.expect("read"),
         ["ok", "\u{fffd}(", "\u{fffd}("]
     );
-    // Rows that came after the look: a bound that SQLite doesn't keep is kept here.
+    // For rows written after inspection, the reader enforces the declared limits that SQLite
+    // ignores.
     let late = table(&inspection.tables, "late");
     assert!(read(&source, late, &[]).await.is_ok());
     for (set, part) in [
@@ -210,14 +213,14 @@ async fn declared_bounds_give_way_to_the_values() {
     let made = nokey.indexes.last().expect("the primary key should become an index");
     assert!(made.unique && made.columns[0].name == "k");
     assert!(read(&source, nokey, &[]).await.is_ok());
-    // A generated column is an ordinary one to another engine: its values are there to be read.
+    // For other engines, a generated column is read as an ordinary column.
     let mut plain = table(&inspection.tables, "gen").clone();
     plain.columns[2].generated = None;
     assert_eq!(read(&source, &plain, &[]).await.expect("read"), ["1|2|2-x"]);
 }
 
-/// The hostile database to both other engines: a plan can be made of it, and every value has a
-/// canonical cell once the losses that the plan names are accepted.
+/// The edge-case database can be planned for PostgreSQL and MySQL, and every value has a canonical
+/// form once the reported losses are accepted.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_torture_database_can_be_read_by_other_engines() {
     let (_keep, from, _) = files();
@@ -233,7 +236,8 @@ async fn the_torture_database_can_be_read_by_other_engines() {
     ] {
         let inspection = inspect_for(&from, target).await;
         let mut job = spec(&from, target);
-        // A column without a name, and a table's name with a quote, are nobody else's.
+        // Exclude the table with an empty column name and a quote in its own name, which other
+        // engines cannot represent.
         job.exclude = vec!["we*".into()];
         let wanted = |table: &&TableSchema| !table.name.starts_with("we");
         let tables: Vec<&TableSchema> = inspection.tables.iter().filter(wanted).collect();

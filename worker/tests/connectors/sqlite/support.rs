@@ -1,5 +1,5 @@
-//! What the SQLite tests share: files in a temporary directory, a whole copy driven by hand, and a
-//! comparison that knows nothing of the copier.
+//! Helpers for the SQLite tests: temporary files, a complete copy through the connector, and dumps
+//! that do not use Sterna's code.
 
 use std::path::{Path, PathBuf};
 
@@ -44,14 +44,14 @@ pub fn txn(partition: u32, epoch: u32) -> TxnId {
     }
 }
 
-/// A plain connection, made without the code under test.
+/// Opens a connection without using the code under test.
 pub async fn connect(path: &Path) -> SqliteConnection {
     SqliteConnectOptions::new()
         .filename(path)
         .create_if_missing(true)
         .foreign_keys(false)
         .disable_statement_logging()
-        // Others write to the file, too, and each waits for its turn.
+        // Wait for other connections that write to the file.
         .busy_timeout(std::time::Duration::from_secs(60))
         .connect()
         .await
@@ -68,7 +68,7 @@ pub async fn script(path: &Path, sql: &str) {
     sqlx::Connection::close(conn).await.expect("closes");
 }
 
-/// The first cell of each row, as text.
+/// Runs a query and returns the first value of each row as text.
 pub async fn texts(path: &Path, sql: &str) -> Vec<String> {
     let mut conn = connect(path).await;
     let rows = sqlx::query(AssertSqlSafe(sql.to_owned()))
@@ -82,7 +82,8 @@ pub async fn texts(path: &Path, sql: &str) -> Vec<String> {
         .collect()
 }
 
-/// Every row of a table, sorted, each cell with its storage class and its bytes in hex.
+/// Returns the sorted rows of a table. Each value is shown with its storage class and its exact
+/// content.
 pub async fn dump(path: &Path, table: &TableSchema) -> Vec<String> {
     let quote = |name: &str| format!("\"{}\"", name.replace('"', "\"\""));
     let cells: Vec<String> = table
@@ -101,7 +102,7 @@ pub async fn dump(path: &Path, table: &TableSchema) -> Vec<String> {
     texts(path, &sql).await
 }
 
-/// Schema statements, sorted.
+/// Returns the sorted schema statements, excluding Sterna's own objects.
 pub async fn schema(path: &Path) -> Vec<String> {
     texts(
         path,
@@ -112,7 +113,7 @@ pub async fn schema(path: &Path) -> Vec<String> {
     .await
 }
 
-/// A table as it goes by itself, in `form`.
+/// Returns a plan that copies one table as a single partition, with values in `form`.
 pub fn plan(source: &TableSchema, target: &TableSchema, form: CellForm) -> TablePlan {
     TablePlan {
         binary: false,
@@ -126,7 +127,7 @@ pub fn plan(source: &TableSchema, target: &TableSchema, form: CellForm) -> Table
     }
 }
 
-/// A job from one file to another engine, for what a source says of itself then.
+/// Returns the specification of a job from an SQLite file to the `target` URL.
 pub fn spec(from: &Path, target: &str) -> JobSpec {
     let url = target.to_owned();
     JobSpec::new(
@@ -155,7 +156,7 @@ pub fn whole(table: &TableSchema, form: CellForm) -> ReadRequest {
     }
 }
 
-/// The digest of what a request reads.
+/// Computes the digest of the rows that `request` reads.
 pub async fn digest(connector: &Sqlite, request: ReadRequest) -> Result<Digest> {
     let columns: Vec<DigestColumn> = request
         .canonical
@@ -211,7 +212,8 @@ pub fn work(kind: TaskKind, task: u32, plans: &[TablePlan]) -> DefineWork {
     }
 }
 
-/// A whole job by hand: create, copy each table as one partition, index. Returns the inspection.
+/// Runs a complete copy: creates the tables, loads each as one partition, and creates the indexes
+/// and other objects. Returns the source inspection.
 pub async fn copy(from: &Path, to: &Path) -> Result<Inspection> {
     let (source, target) = (connector(from), connector(to));
     let spec = spec(from, &format!("sqlite:{}", to.display()));
@@ -240,7 +242,7 @@ pub async fn copy(from: &Path, to: &Path) -> Result<Inspection> {
         ..work(TaskKind::Objects, plans.len() as u32 + 1, &plans)
     };
     target.define(objects.clone()).await?;
-    // As by a second worker.
+    // Repeat the task, as a second worker would.
     let again = DefineWork {
         task: TaskNo(10_000),
         ..objects
@@ -249,12 +251,12 @@ pub async fn copy(from: &Path, to: &Path) -> Result<Inspection> {
     Ok(inspection)
 }
 
-/// A job between two SQLite files that are nowhere.
+/// Returns the specification of a job between two placeholder SQLite paths.
 pub fn any_spec() -> JobSpec {
     spec(Path::new("/s"), "sqlite:/t")
 }
 
-/// What a source says of itself in a job to another engine.
+/// Inspects a source file for a job to the `target` URL.
 pub async fn inspect_for(from: &Path, target: &str) -> Inspection {
     let inspected = connector(from)
         .inspect(Role::Source, &spec(from, target))
@@ -262,7 +264,7 @@ pub async fn inspect_for(from: &Path, target: &str) -> Inspection {
     inspected.expect("a source")
 }
 
-/// A directory, the source's path in it and the target's.
+/// Creates a temporary directory and returns it with a source path and a target path inside it.
 pub fn files() -> (tempfile::TempDir, PathBuf, PathBuf) {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (from, to) = (directory.path().join("s.db"), directory.path().join("t.db"));

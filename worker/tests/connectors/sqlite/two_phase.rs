@@ -1,4 +1,5 @@
-//! One partition's transaction in a file: what stands in its ledger, and rows that somebody else wrote.
+//! Tests of a partition's transaction on SQLite: its ledger row, conflicts with existing rows, and
+//! row count mismatches.
 
 use std::path::PathBuf;
 
@@ -20,7 +21,7 @@ struct Job {
 }
 
 impl Job {
-    /// A source with 100 rows, a target where Create is done.
+    /// Creates a source with 100 rows and a target on which the create task has run.
     async fn begun() -> Job {
         let (keep, from, to) = files();
         script(

@@ -1,5 +1,6 @@
-//! Random values: every storage class in every declared type, to another SQLite file exactly; and
-//! every canonical type written and read back equal, each in the type that a plan gives it.
+//! Round-trip tests with random values. Every storage class in every declared type must be copied
+//! exactly between SQLite files, and every canonical type must be read back unchanged from its
+//! planned column type.
 
 use common::digest::RowHasher;
 use common::plan::Loaded;
@@ -15,7 +16,7 @@ use crate::sqlite::support::*;
 const ROWS: usize = 200;
 const SEEDS: [u64; 4] = [1, 2, 3, 0x5eed];
 
-/// xorshift64*: small, and the same everywhere.
+/// A small deterministic xorshift64* generator of test values.
 struct Random(u64);
 
 impl Random {
@@ -101,7 +102,8 @@ const DECLARED: [&str; 22] = [
     "YEAR",
 ];
 
-/// A value of any storage class; text may be no UTF-8.
+/// Binds a random value of any storage class and returns its SQL placeholder. Text may be invalid
+/// UTF-8.
 fn bind_any(random: &mut Random, arguments: &mut SqliteArguments) -> &'static str {
     let added = match random.below(6) {
         0 => arguments.add(None::<i64>),
@@ -159,7 +161,7 @@ async fn any_value_in_any_type_arrives_exactly() {
             dump(&to, table).await,
             "seed {seed}"
         );
-        // Under a rule that is about no column, nothing is changed either.
+        // Values must also be preserved under a rule that transforms no column.
         let mut dynamic = table.clone();
         for column in &mut dynamic.columns {
             column.canonical = CanonicalType::Any;
@@ -183,7 +185,8 @@ async fn rows_of(source: &dyn worker::connector::Connector, request: ReadRequest
     batch
 }
 
-/// Makes `target` and loads rows that travel as `rows` says; returns what was loaded.
+/// Creates the table `target` and loads a batch whose columns are described by `rows`. Returns the
+/// load totals.
 async fn write(
     to: &std::path::Path,
     rows: &TableSchema,
@@ -208,7 +211,7 @@ async fn write(
     loaded
 }
 
-/// Canonical types, and what a plan declares for each.
+/// Returns the canonical types, each with the SQLite type that a plan declares for it.
 fn canonical_types() -> Vec<(CanonicalType, &'static str)> {
     use CanonicalType as T;
     let int = |bits, unsigned| T::Int { bits, unsigned };
@@ -245,7 +248,7 @@ fn canonical_types() -> Vec<(CanonicalType, &'static str)> {
     ]
 }
 
-/// A canonical text of the type.
+/// Returns a random value of the type in canonical format.
 fn random_cell(random: &mut Random, ty: &CanonicalType) -> Vec<u8> {
     use CanonicalType as T;
     let digits = |random: &mut Random, count: u64| -> String {
@@ -356,13 +359,13 @@ async fn every_canonical_type_is_read_back_equal() {
         let file = connector(&to);
         let back = digest(&file, request.clone()).await.expect("read back");
         assert_eq!(back, loaded.digest, "seed {seed}");
-        // Once more from there, as when the copy becomes a source of the same types.
+        // Copy the result again, as when the copy becomes a source with the same types.
         let again = keep.path().join("again.db");
         let rows_there = rows_of(&file, request.clone()).await;
         let copied = write(&again, &rows, &target, rows_there).await;
         assert_eq!(copied.digest, loaded.digest, "seed {seed}");
         assert_eq!(dump(&to, &target).await, dump(&again, &target).await);
-        // What the file's own catalogue makes of it holds every value.
+        // The types inferred from the file's own catalog must hold every value.
         let inspection = inspect_for(&to, "postgres://u@h/d").await;
         let own = whole(&inspection.tables[0], CellForm::Canonical);
         let read = digest(&file, own).await;

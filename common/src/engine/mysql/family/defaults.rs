@@ -1,10 +1,11 @@
-//! Defaults that are expressions, between MariaDB and MySQL: each has functions that the other lacks.
+//! Translates default expressions between MariaDB and MySQL, each of which has functions that the
+//! other lacks.
 
 use super::definition::unquoted;
 use crate::engine::Mapping;
 use crate::schema::{Column, ColumnDefault};
 
-/// What may stand before a parenthesis in both.
+/// Functions and keywords that may precede a parenthesis in both flavors.
 const SHARED: &str = "ABS AND BIT_LENGTH CASE CAST CEIL CEILING CHAR_LENGTH CHARACTER_LENGTH COALESCE CONCAT \
     CONCAT_WS CONV CONVERT_TZ CRC32 CURDATE CURRENT_DATE CURRENT_TIME CURRENT_TIMESTAMP CURTIME \
     DATE DATE_ADD DATE_FORMAT DATE_SUB DATEDIFF DAY DAYOFMONTH ELSE EXP FLOOR FROM_UNIXTIME \
@@ -15,7 +16,8 @@ const SHARED: &str = "ABS AND BIT_LENGTH CASE CAST CEIL CEILING CHAR_LENGTH CHAR
     TIMESTAMP TO_DAYS TRIM TRUNCATE UCASE UNHEX UNIX_TIMESTAMP UPPER UTC_DATE UTC_TIMESTAMP UUID \
     UUID_SHORT WEEK WHEN YEAR";
 
-/// Gives the column a default that the other server takes, or none and a note.
+/// Keeps a column's default expression if both flavors support it; otherwise removes it and adds a
+/// note.
 pub fn translate(table: &str, column: &mut Column, mapping: &mut Mapping) {
     let Some(ColumnDefault::Expression(text)) = &mut column.default else {
         return;
@@ -39,7 +41,7 @@ fn is_shared(expression: &str) -> bool {
         words.next().unwrap_or_default()
     });
     let is_known = |word: &str| word.is_empty() || SHARED.split(' ').any(|known| known == word);
-    // MariaDB has no such type, and MySQL takes no variable.
+    // MariaDB cannot cast to JSON, and MySQL does not allow variables in defaults.
     !bare.contains(" AS JSON") && !bare.contains('@') && calls.all(is_known)
 }
 

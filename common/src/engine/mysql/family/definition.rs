@@ -1,11 +1,13 @@
-//! What only a table's own definition says, and its columns and indexes don't.
+//! Extracts the properties of a MySQL table that appear only in its SHOW CREATE TABLE output, and
+//! not in the column and index metadata.
 
 use crate::engine::Mapping;
 use crate::schema::{ColumnDefault, Engine, Index, IndexColumn, TableSchema};
 
-/// See [`prefixed_key`].
+/// Name of the unique index that replaces a primary key on column prefixes.
 pub const PREFIXED_KEY: &str = "primary_prefix";
-/// What follows the columns in a definition, or stands within one, and isn't made again.
+/// Table and column clauses that are not migrated to another flavor or engine, with their
+/// descriptions.
 const CLAUSES: [(&str, &str); 5] = [
     ("INVISIBLE", "the INVISIBLE attribute of columns"),
     ("PERIOD FOR ", "PERIOD definitions"),
@@ -13,25 +15,27 @@ const CLAUSES: [(&str, &str); 5] = [
     (" COLUMN_FORMAT ", "COLUMN_FORMAT attributes"),
     (" NOT ENFORCED", "NOT ENFORCED CHECK constraints"),
 ];
-/// The same of an index.
+/// Index clauses that are not migrated to another flavor or engine, with their descriptions.
 const OF_INDEXES: [(&str, &str); 3] = [
     (" COMMENT ", "the comment"),
     (" INVISIBLE", "the INVISIBLE attribute"),
     (" IGNORED", "the IGNORED attribute"),
 ];
 
-/// Has columns and indexes say what they can of it.
+/// Copies a prefixed primary key and ON UPDATE clauses from the native DDL into the index and
+/// column metadata.
 pub fn spell_out(table: &mut TableSchema) {
     table.indexes.extend(prefixed_key(table));
     let body = unquoted(table.native_ddl.as_deref().unwrap_or_default());
-    // After the parenthesis each column has a line.
+    // After the first line, the DDL has one line per column.
     for (column, line) in table.columns.iter_mut().zip(body.lines().skip(1)) {
         let is_told = matches!(column.default, Some(ColumnDefault::CurrentTimestamp { .. }));
         column.updates_itself = line.contains(" ON UPDATE ") && !is_told;
     }
 }
 
-/// A primary key over the beginnings of texts, which only the definition can say, as a unique key.
+/// Returns the primary key as a unique index if it uses column prefixes, which only the native DDL
+/// shows.
 fn prefixed_key(table: &TableSchema) -> Option<Index> {
     let mut lines = table.native_ddl.as_deref()?.lines();
     let mut rest = lines.find_map(|line| line.trim_start().strip_prefix("PRIMARY KEY ("))?;
@@ -57,7 +61,8 @@ fn prefixed_key(table: &TableSchema) -> Option<Index> {
     })
 }
 
-/// What of a definition no other server makes, as a note.
+/// Adds a note that lists the features of the native DDL that are not migrated to another flavor or
+/// engine.
 pub fn left_out(table: &TableSchema, mapping: &mut Mapping) {
     let body = table.native_ddl.as_deref().unwrap_or_default();
     let mut lost: Vec<String> = CLAUSES
@@ -85,7 +90,7 @@ pub fn left_out(table: &TableSchema, mapping: &mut Mapping) {
     }
 }
 
-/// A definition without its quoted names and texts.
+/// Returns DDL with all quoted identifiers and string literals removed.
 pub fn unquoted(text: &str) -> String {
     let tokens = Engine::Mysql.syntax().tokens(text);
     tokens

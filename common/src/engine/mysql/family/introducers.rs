@@ -1,9 +1,10 @@
-//! MySQL names the character set before each text of an expression: `_utf8mb4'é'`. MariaDB takes that, and keeps another
-//! text (`xC3xA9`), or with a quote in it one that it can't read again (measured on 10.11).
+//! Removes character set introducers from MySQL expressions for a MariaDB target. MySQL prefixes
+//! every string literal, as in `_utf8mb4'é'`. MariaDB 10.11 accepts this but stores a different
+//! string (`xC3xA9`), or an unparsable expression if the string contains a quote.
 
 use crate::schema::{Column, ColumnDefault, Engine};
 
-/// Has a column's expression do without them.
+/// Removes introducers from a column's default and generation expressions.
 pub fn remove(column: &mut Column) {
     if let Some(generated) = &mut column.generated {
         generated.expression = without(&generated.expression);

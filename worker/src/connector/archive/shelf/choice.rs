@@ -1,7 +1,8 @@
-//! Which backup "the latest" means in an archive that mixes table selections.
+//! Selects the latest suitable backup in an archive whose backups cover different tables.
 //!
-//! A partial backup never stands in for one that has more of the requested data, and a stale backup never
-//! stands in for a recent one. Where both cannot hold, the user has to name the backup.
+//! A partial backup is never selected over one that has more of the requested data, and a stale
+//! backup is never selected over a recent one. If these rules conflict, the user must name the
+//! backup.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -15,7 +16,8 @@ use super::super::bucket::Bucket;
 use super::{READS, Summary, latest, manifest, parsed};
 use crate::connector::{Error, Result};
 
-/// No backup takes longer, so one that began this long before another ended cannot be the newer one.
+/// Assumed maximum duration of a backup. A backup that started this long before another ended
+/// cannot be the newer one.
 const DURATION_MS_MAX: u64 = 31 * 86_400_000;
 /// A series this far behind the latest backup is considered discontinued. Allows for weekly backups.
 pub(crate) const STALE_MS: u64 = 8 * 86_400_000;
@@ -31,7 +33,7 @@ pub struct Chosen {
     pub skipped: Option<String>,
 }
 
-/// The backup that the URL names, else the latest one that has the `wanted` tables.
+/// Returns the backup that the URL names, or else the latest one that has the `wanted` tables.
 pub async fn for_restore(archive: &Bucket, wanted: &Selection) -> Result<Chosen> {
     if let Some(name) = archive.name().filter(|name| is_backup_name(name)) {
         return Ok(Chosen {
@@ -63,8 +65,9 @@ pub async fn for_restore(archive: &Bucket, wanted: &Selection) -> Result<Chosen>
     Err(Error::permanent(Code::AmbiguousBackup, what))
 }
 
-/// The latest backup of the series `scope`. Falls back to the same selection from another address, then to
-/// any backup; the caller compares the server and the tables.
+/// Returns the latest backup with the source and table selection of `scope`. Falls back to the same
+/// selection from another address, then to any backup; the caller compares the server and the
+/// tables.
 pub async fn in_series(archive: &Bucket, scope: &Scope) -> Result<String> {
     if let Some(name) = archive.name().filter(|name| is_backup_name(name)) {
         return Ok(name.to_owned());
@@ -82,7 +85,8 @@ pub async fn in_series(archive: &Bucket, scope: &Scope) -> Result<String> {
         .ok_or_else(|| no_backup(archive))
 }
 
-/// Those of `all` whose selection omits no `wanted` data that the latest backup of another selection has.
+/// Returns the backups in `all` that cover the request. A table selection is excluded if it omits
+/// `wanted` data that the latest backup of another selection has.
 pub(crate) async fn covering<'a>(
     archive: &Bucket,
     all: &Backups<'a>,
@@ -137,7 +141,8 @@ fn latest_of<'a>(backups: &Backups<'a>) -> Option<&'a str> {
     latest(backups.iter().map(|(name, one)| (*name, *one)))
 }
 
-/// Reads manifests from the newest backwards, until none can be later than one that `suffices`.
+/// Reads manifests from newest to oldest, stopping when no remaining backup can be more recent than
+/// one that satisfies `suffices`.
 async fn recent(
     archive: &Bucket,
     suffices: impl Fn(&Source) -> bool,

@@ -1,5 +1,8 @@
-//! Changes of a table's definition that refuse no row, as its source has them now: a new table, a new column, a wider
-//! type, another default, an index or a foreign key less. Looks at what is there and does the rest, so a second run ends the same.
+//! Applies source schema changes that cannot reject a row to the target: new tables, new columns,
+//! wider types, changed defaults, and dropped indexes or foreign keys.
+//!
+//! Only the differences from the target's current catalog are applied, so the operation is
+//! idempotent.
 
 use common::code::Code;
 use common::job::TargetMode;
@@ -14,7 +17,8 @@ use crate::connector::mysql::types::bare;
 use crate::connector::mysql::{ddl, definition, inspect};
 use crate::connector::{Error, Occupied, Result};
 
-/// See [`crate::connector::TargetApplier::alter`].
+/// Alters a target table from the definition `before` to the definition in `plan`. Creates the
+/// table if it is new or missing.
 pub async fn run(
     at: &mut Target,
     database: &str,
@@ -83,17 +87,18 @@ pub async fn run(
     altered.map_err(|failed| about(failed, table))
 }
 
-/// What follows ALTER TABLE to give a column its default.
+/// Returns the `ALTER TABLE` clause that sets or drops the default of a column.
 fn set_default(was: &Column, column: &Column, plan: &TablePlan) -> String {
     let is_clock = |one: &Column| {
         one.updates_itself || matches!(one.default, Some(ColumnDefault::CurrentTimestamp { .. }))
     };
     let (name, text) = (ident(&column.name), text_of(column, plan));
-    // ALTER COLUMN can't say ON UPDATE. MODIFY is for no text: that would get the character set of the target's table.
+    // ALTER COLUMN cannot express ON UPDATE. MODIFY is avoided for other columns, because a text
+    // column would inherit the character set of the target table.
     if is_clock(was) || is_clock(column) {
         return format!("MODIFY COLUMN {text}");
     }
-    // After DROP DEFAULT MySQL refuses rows without a value, also where that may be NULL.
+    // After DROP DEFAULT, MySQL rejects inserts that omit the column, even if it is nullable.
     let is_null = text.contains(" DEFAULT NULL") || plan.target.native_ddl.is_none();
     match &column.default {
         Some(value) => {
@@ -105,7 +110,7 @@ fn set_default(was: &Column, column: &Column, plan: &TablePlan) -> String {
     }
 }
 
-/// The column's definition: the server's own text of it where there is one.
+/// Returns the SQL definition of a column, taken from the source's native DDL if available.
 fn text_of(column: &Column, plan: &TablePlan) -> String {
     let start = format!("  {} ", ident(&column.name));
     let native = plan.target.native_ddl.as_deref().unwrap_or_default();
@@ -118,7 +123,8 @@ fn text_of(column: &Column, plan: &TablePlan) -> String {
     }
 }
 
-/// What the rows that are there hold in the new column at the source must be known here.
+/// Rejects a new column whose values in existing rows cannot be reproduced on the target:
+/// `AUTO_INCREMENT` or a non-constant default.
 fn refuse_unknown(column: &Column, plan: &TablePlan) -> Result<()> {
     let moment = matches!(
         column.default,

@@ -1,5 +1,7 @@
-//! New copies in the place of tables. All of them are renamed by one statement, which happens or
-//! doesn't, whatever becomes of the server; readers see the old tables or the new ones.
+//! Replaces target tables with their reloaded staging tables.
+//!
+//! A single `RENAME TABLE` swaps all tables. The statement is atomic even if the server crashes, so
+//! readers see either the old tables or the new ones.
 
 use common::code::ErrorClass;
 use common::fault::Fault;
@@ -15,18 +17,20 @@ use crate::connector::mysql::{ddl, gate};
 use crate::connector::{Error, Exchange, Result};
 use crate::faults;
 
-/// Where old tables go until they are dropped: names of foreign keys are their database's, in MySQL those of
-/// CHECKs too, and the new table has the same ones where it lies.
+/// Suffix of the database that holds replaced tables until they are dropped. They cannot share a
+/// database with the staging tables, which use the same constraint names: foreign key names, and in
+/// MySQL also CHECK names, are unique per database.
 const AWAY: &str = "_old";
 
-/// See [`crate::connector::beside`].
+/// Redirects the planned target tables to the staging database of the reload.
 pub fn beside(tables: &mut [TablePlan], reload: &Reload) {
     for plan in tables {
         plan.target.schema = Some(reload.schema(plan.target.schema.as_deref()));
     }
 }
 
-/// See [`crate::connector::TargetApplier::exchange`]. `own` are all tables of the job.
+/// Swaps the staging tables into place and drops the replaced tables. `own` lists all tables of the
+/// job.
 pub async fn run(
     at: &mut Target,
     database: &str,
@@ -61,17 +65,18 @@ pub async fn run(
     tidy(at, database, tables, own)
         .await
         .map_err(|error| Error {
-            // The new tables are in their places: only whoever repeats this ends it.
+            // The swap has already happened, so only a retry can finish the cleanup.
             class: ErrorClass::Transient,
             ..error
         })
 }
 
-/// What the job has left behind there gives up constraints that are called like those of the new table.
+/// Drops constraints of the job's leftover tables whose names would collide with those of the
+/// staging table.
 async fn make_room(at: &mut Target, database: &str, exchange: &Exchange) -> Result<()> {
     let (new, table) = (&exchange.beside.target, &exchange.table.target);
     let home = database_of(database, table);
-    // In MariaDB a CHECK's name is its table's, and may be a column's.
+    // In MariaDB, CHECK names are scoped to the table and may equal a column name.
     let kinds = if at.session.facts.mariadb {
         "'FOREIGN KEY'"
     } else {
@@ -104,7 +109,7 @@ async fn make_room(at: &mut Target, database: &str, exchange: &Exchange) -> Resu
     Ok(())
 }
 
-/// Drops the old tables.
+/// Drops the replaced tables and redirects the foreign keys that referenced them to the new tables.
 async fn tidy(
     at: &mut Target,
     database: &str,
@@ -114,8 +119,8 @@ async fn tidy(
     for (place, exchange) in tables.iter().enumerate() {
         let old = old(database, place, exchange);
         at.change(&format!("DROP TABLE IF EXISTS {old}")).await?;
-        // Foreign keys went along with the old table, by its name. Whoever takes that name and gives
-        // it back, in one statement, gets them.
+        // Referencing foreign keys followed the rename of the old table. Renaming the new table to
+        // that name and back, in one statement, moves them to the new table.
         let table = table_name(database, &exchange.table.target);
         let adopt = format!("RENAME TABLE {table} TO {old}, {old} TO {table}");
         while let Err(failed) = at.change(&adopt).await {
@@ -134,9 +139,12 @@ async fn tidy(
     Ok(())
 }
 
-/// What drops the foreign keys to the old table at `place` that the source needn't have: those of tables that aren't
-/// followed, which are gone or come anew, and of those that refer to it no more. Only for a new table that some key
-/// doesn't fit, as when its own has another type; MariaDB doesn't say which.
+/// Returns statements that drop possibly obsolete foreign keys to the replaced table at index
+/// `place`: those of tables that are no longer replicated (dropped or awaiting a reload) and of
+/// tables that no longer reference it.
+///
+/// Used only when some foreign key is incompatible with the new table, for example after a key type
+/// change. MariaDB does not report which one.
 async fn outdated_keys(
     session: &mut Session,
     database: &str,
@@ -170,7 +178,7 @@ async fn outdated_keys(
         let [Some(schema), Some(name), Some(key)] = row.as_slice() else {
             return None;
         };
-        // The server may keep names in lower case.
+        // The server may store names in lower case.
         let table = outdated.iter().find(|table| {
             database_of(database, table).eq_ignore_ascii_case(schema)
                 && table.name.eq_ignore_ascii_case(name)
@@ -193,7 +201,7 @@ fn away(database: &str, exchange: &Exchange) -> String {
     format!("{}{AWAY}", database_of(database, &exchange.beside.target))
 }
 
-/// Where the old table goes.
+/// Returns the quoted, qualified name that a replaced table has until it is dropped.
 fn old(database: &str, place: usize, exchange: &Exchange) -> String {
     let away = away(database, exchange);
     format!("{}.{}", ident(&away), ident(&old_name(place)))
@@ -212,7 +220,7 @@ async fn is_there(session: &mut Session, database: &str, plan: &TablePlan) -> Re
     Ok(session.row(&sql).await?.is_some())
 }
 
-/// See [`crate::connector::Writable::discard`].
+/// Drops all staging databases whose names start with the prefix `place`.
 pub async fn discard(session: &mut Session, place: &str) -> Result<()> {
     let sql = format!(
         "SELECT schema_name FROM information_schema.schemata WHERE LEFT(schema_name, {}) = {}",

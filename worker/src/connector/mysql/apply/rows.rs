@@ -1,6 +1,7 @@
-//! Which rows of a table changes are about: conditions that hit a row by its key, or by all its
-//! cells where it has none. Cells are written so that the server compares values of the column's
-//! own type and collation: it then finds them by an index, and exactly those.
+//! Builds `WHERE` conditions that match rows by key, or by all columns if the table has no key.
+//!
+//! Literals are written so that the server compares them in the column's own type and collation.
+//! This allows index lookups and avoids false matches.
 
 use common::plan::TablePlan;
 use common::schema::{CellForm, Column};
@@ -9,27 +10,28 @@ use crate::connector::mysql::load::shown;
 use crate::connector::mysql::quote::{hex, ident, plain, text, with_charset};
 use crate::connector::mysql::types::{Kind, kind, select};
 
-/// A column by which rows are found.
+/// A column that is compared to locate rows.
 struct Field {
     name: String,
     kind: Kind,
-    /// The character set of a text column's cells.
+    /// The character set in which values of a text column are encoded.
     charset: String,
-    /// FLOAT: a value is compared as the double it widens to.
+    /// Whether the column is a single-precision `FLOAT`, which the server widens to a double for
+    /// comparison.
     single: bool,
     is_year: bool,
     is_date: bool,
     is_time: bool,
-    /// ENUM and SET by number.
+    /// Whether `ENUM` and `SET` values are given as numbers instead of labels.
     numbered: bool,
-    /// Its value as it travels.
+    /// The `SELECT` expression that yields the column's value in native form.
     selected: String,
 }
 
-/// The columns that say which row it is.
+/// A builder of row-matching conditions over a fixed list of columns.
 pub struct Rows {
     fields: Vec<Field>,
-    /// False: all copied columns, since no key does.
+    /// False if the table has no key and rows are matched on all copied columns.
     pub keyed: bool,
 }
 
@@ -50,7 +52,8 @@ fn field(column: &Column, form: CellForm) -> Field {
 }
 
 impl Rows {
-    /// By the table's change key, or all its copied columns.
+    /// Creates a matcher on the table's replication key, or on all copied columns if there is no
+    /// key.
     pub fn of(plan: &TablePlan) -> Rows {
         let key = plan.change_key();
         let rows: Vec<&Column> = plan.rows().copied_columns().collect();
@@ -68,7 +71,7 @@ impl Rows {
         }
     }
 
-    /// By other columns, which needn't tell rows apart.
+    /// Creates a matcher on the given columns, which need not be unique.
     pub fn by(columns: &[&Column], form: CellForm) -> Rows {
         Rows {
             fields: columns.iter().map(|column| field(column, form)).collect(),
@@ -80,7 +83,7 @@ impl Rows {
         self.fields.len()
     }
 
-    /// The condition that one of these keys is the row's.
+    /// Returns a condition that matches rows with any of the given keys.
     pub fn any_of(&self, keys: &[&[Option<&[u8]>]], mariadb: bool) -> String {
         if let [field] = self.fields.as_slice() {
             let mut list = format!("{} IN (", ident(&field.name));
@@ -91,8 +94,8 @@ impl Rows {
             list.push(')');
             return list;
         }
-        // MariaDB looks up rows by an index for conditions only; MySQL does so three times faster for
-        // tuples, in which it compares a number with the text of an ENUM or SET.
+        // MariaDB uses an index only for ORed equalities. MySQL is three times faster with row
+        // constructors, but within them it compares a number with the label of an ENUM or SET.
         let numbered = |field: &Field| field.kind == Kind::Member && field.numbered;
         let by_condition = mariadb || self.fields.iter().any(numbered);
         let names: Vec<String> = self.fields.iter().map(|f| ident(&f.name)).collect();
@@ -123,7 +126,7 @@ impl Rows {
         tuple
     }
 
-    /// The condition that this key is the row's.
+    /// Returns a condition that matches the row with the given key.
     pub fn equal(&self, key: &[Option<&[u8]>]) -> String {
         let mut parts = Vec::with_capacity(key.len());
         for (field, cell) in self.fields.iter().zip(key) {
@@ -134,7 +137,7 @@ impl Rows {
         parts.join(" AND ")
     }
 
-    /// The condition that the row holds exactly these cells.
+    /// Returns a condition that matches rows with exactly these values, including NULLs.
     pub fn same(&self, cells: &[Option<&[u8]>], mariadb: bool) -> String {
         let parts: Vec<String> = self
             .fields
@@ -152,7 +155,7 @@ impl Rows {
         }
     }
 
-    /// A row as an error names it.
+    /// Formats up to eight `column = value` pairs to identify a row in an error message.
     pub fn shown(&self, cells: &[Option<&[u8]>]) -> String {
         let each = self.fields.iter().zip(cells);
         let each = each.map(|(field, cell)| format!("{} = {}", field.name, shown(*cell)));
@@ -160,13 +163,14 @@ impl Rows {
     }
 }
 
-/// A whole number that needs no quotes.
+/// Returns whether the cell is an integer literal that needs no quoting.
 fn is_integer(cell: &[u8]) -> bool {
     let digits = cell.strip_prefix(b"-").unwrap_or(cell);
     !digits.is_empty() && digits.iter().all(u8::is_ascii_digit)
 }
 
-/// Digits with at most one point.
+/// Returns whether the cell consists of digits with an optional minus sign and at most one decimal
+/// point.
 fn is_decimal(cell: &[u8]) -> bool {
     let digits = cell.strip_prefix(b"-").unwrap_or(cell);
     let points = digits.iter().filter(|byte| **byte == b'.').count();
@@ -184,7 +188,7 @@ fn float(cell: &[u8], single: bool) -> Option<f64> {
     number.is_finite().then_some(number)
 }
 
-/// Appends a cell as a value that is compared as the column's type is.
+/// Appends a cell as an SQL literal that the server compares in the column's type.
 fn value(cell: Option<&[u8]>, field: &Field, sql: &mut String) {
     let Some(cell) = cell else {
         sql.push_str("NULL");
@@ -217,7 +221,8 @@ fn value(cell: Option<&[u8]>, field: &Field, sql: &mut String) {
     sql.push_str(&written);
 }
 
-/// The condition that a column holds exactly this cell, to the last bit and blank.
+/// Returns a condition that matches a column value exactly, distinguishing case, trailing spaces
+/// and negative zero.
 fn exactly(field: &Field, cell: &[u8], mariadb: bool) -> String {
     let name = ident(&field.name);
     let mut literal = String::new();
@@ -248,7 +253,7 @@ fn exactly(field: &Field, cell: &[u8], mariadb: bool) -> String {
         }
         Kind::Float => {
             value(Some(cell), field, &mut literal);
-            // MariaDB stores no -0.
+            // MariaDB does not store negative zero.
             let zero = !mariadb && float(cell, field.single) == Some(0.0);
             let negative = u8::from(cell.starts_with(b"-"));
             if zero {

@@ -1,4 +1,5 @@
-//! Rows by other columns than their key, at either end.
+//! Looks up rows by non-key columns on the source or target, for example to replicate foreign key
+//! cascades.
 
 use common::plan::TablePlan;
 use common::schema::{CellForm, Column};
@@ -11,7 +12,7 @@ use crate::connector::mysql::session::{Duty, Host, Session};
 use crate::connector::search::{Among, Search, columns_at, columns_named, orphans, planned};
 use crate::connector::{ReadRequest, Result, Role};
 
-/// See [`crate::connector::TargetApplier::search`].
+/// Returns the target rows that have one of the searched values, or that lack a parent row.
 pub async fn at_target(
     session: &mut Session,
     database: &str,
@@ -34,7 +35,7 @@ pub async fn at_target(
     rows_on(session, database, &search.request(plan), &which).await
 }
 
-/// See [`crate::connector::Followable::having`].
+/// Opens a reader for the source rows whose columns `names` equal one of the rows in `values`.
 pub async fn at_source(
     host: &Host,
     request: &ReadRequest,

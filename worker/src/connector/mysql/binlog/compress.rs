@@ -1,5 +1,5 @@
-//! What MariaDB compresses: whole events of its log (`log_bin_compress`) and values of COMPRESSED
-//! columns. Pure: bytes in, bytes out.
+//! Decompresses MariaDB's compressed binlog events (`log_bin_compress`) and values of `COMPRESSED`
+//! columns. Performs no I/O.
 
 use std::io::Read;
 
@@ -14,8 +14,8 @@ fn damaged(what: &str) -> Error {
     Error::permanent(Code::SourceFailed, what)
 }
 
-/// The event type and the payload that the payload `data` of a compressed event of type `kind`
-/// stands for. What comes before the compressed part stays as it is.
+/// Decompresses the payload of an event of type `kind` and returns the equivalent uncompressed
+/// event type and payload. The bytes before the compressed part are unchanged.
 pub fn uncompress(kind: u8, data: &[u8]) -> Result<(u8, Vec<u8>)> {
     let (plain_kind, before) = match kind {
         165 => (2, before_statement(data)),
@@ -31,15 +31,17 @@ pub fn uncompress(kind: u8, data: &[u8]) -> Result<(u8, Vec<u8>)> {
     Ok((plain_kind, plain))
 }
 
-/// Thread, time, length of the database's name, error, length of the variables; these; the name and
-/// a zero.
+/// Returns the offset of the SQL text in a query event. The text follows the fixed header (thread
+/// ID, execution time, database name length, error code, status variable length), the status
+/// variables and the NUL-terminated database name.
 fn before_statement(data: &[u8]) -> Option<usize> {
     let database = usize::from(*data.get(8)?);
     let variables = u16::from_le_bytes(data.get(11..13)?.try_into().ok()?);
     Some(13 + usize::from(variables) + database + 1)
 }
 
-/// Table and flags, the number of columns, a bit for each in every image.
+/// Returns the offset of the row data in a rows event. The data follows the table ID, flags, column
+/// count and one column bitmap per row image.
 fn before_rows(data: &[u8], images: usize) -> Option<usize> {
     let columns = usize::from(*data.get(8)?);
     let (columns, bytes) = match columns {
@@ -53,7 +55,8 @@ fn before_rows(data: &[u8], images: usize) -> Option<usize> {
     Some(8 + bytes + images * columns.div_ceil(8))
 }
 
-/// A byte of algorithm and size of the length, the length (big-endian), the bytes.
+/// Decompresses the compressed part of an event into `plain`. The format is a header byte
+/// (algorithm and size of the length field), the big-endian uncompressed length, and the data.
 fn uncompress_part(data: &[u8], plain: &mut Vec<u8>) -> Result<()> {
     let (head, rest) = data.split_first().ok_or_else(|| damaged("the compressed payload is empty"))?;
     if head & 0x80 == 0 || (head & 0x70) >> 4 != 0 {
@@ -63,8 +66,9 @@ fn uncompress_part(data: &[u8], plain: &mut Vec<u8>) -> Result<()> {
     inflate(ZlibDecoder::new(packed), length, plain)
 }
 
-/// The value of a COMPRESSED column: nothing, or a byte of method, wrapping and size of the length,
-/// the length (big-endian), the bytes; method 0 = the bytes as they are.
+/// Decompresses the value of a `COMPRESSED` column into `plain`. A non-empty value consists of a
+/// header byte (method, zlib wrapper flag and size of the length field), the big-endian length, and
+/// the data. Method 0 means uncompressed.
 pub fn uncompress_value(data: &[u8], plain: &mut Vec<u8>) -> Result<()> {
     let Some((head, rest)) = data.split_first() else {
         return Ok(());
@@ -100,10 +104,10 @@ fn length_of(rest: &[u8], bytes: usize) -> Result<(usize, &[u8])> {
     }
 }
 
-/// Appends exactly `length` bytes.
+/// Appends the decompressed bytes to `plain`. Fails unless there are exactly `length` of them.
 fn inflate(reader: impl Read, length: usize, plain: &mut Vec<u8>) -> Result<()> {
     let before = plain.len();
-    // One byte more, to see a stream that is longer than it says.
+    // Read one extra byte to detect a stream that is longer than declared.
     let read = reader.take(length as u64 + 1).read_to_end(plain);
     match read {
         Ok(_) if plain.len() - before == length => Ok(()),

@@ -1,6 +1,8 @@
-//! What a statement in the log means for the job's tables. Few may pass: those that can touch neither
-//! rows nor their meaning. All others that may concern a table of the job are told, with what they may
-//! have done to it.
+//! Classifies SQL statements in the binlog by their effect on the job's tables.
+//!
+//! A statement is ignored only if it is known to change neither rows nor their interpretation.
+//! Every other statement that might concern a table of the job is reported with its possible
+//! effect.
 
 mod alter;
 mod names;
@@ -16,7 +18,7 @@ use super::words::Words;
 use crate::connector::changes::{Added, Effect};
 use crate::connector::mysql::quote::unhex;
 
-/// See the module.
+/// The classification of an SQL statement in the binlog.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Meaning {
     Begin,
@@ -28,38 +30,39 @@ pub enum Meaning {
     XaRollback(Xid),
     Truncate(TableNo),
     Touched(Touched),
-    /// Stands in the log in place of the rows it changed.
+    /// DML that was logged as a statement instead of as row events.
     Written(Written),
-    /// Triggers and routines aren't as they were.
+    /// A trigger or stored routine was created or dropped.
     Programs,
     Nothing,
 }
 
-/// Tables that aren't as they were.
+/// The tables that a statement affects, and its effect on them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Touched {
-    /// Of the job, ascending.
+    /// The affected tables of the job, in ascending order.
     pub tables: Vec<TableNo>,
-    /// Names under which tables came that the job would have chosen.
+    /// Names of new tables that match the job's table selection.
     pub new: Vec<String>,
     pub effect: Effect,
-    /// See [`crate::connector::changes::Drift::added`].
+    /// The added column and its value in existing rows, if the statement determines both.
     pub added: Option<Added>,
     pub why: String,
-    /// A foreign key came that changes rows by itself.
+    /// Whether the statement adds a foreign key with a cascading action.
     pub cascades: bool,
 }
 
-/// A statement that writes rows.
+/// The write targets and function calls of a DML statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Written {
-    /// Tables that it names as those it writes to, by database and name; None = it isn't clear which.
+    /// The tables that the statement writes to, as (database, table), or `None` if they cannot be
+    /// determined.
     pub to: Option<Vec<(String, String)>>,
-    /// Functions that it may call.
+    /// The functions that the statement may call, as (database, name).
     pub calls: Vec<(String, String)>,
 }
 
-/// An XA transaction's name.
+/// The identifier of an XA transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Xid {
     pub format: i64,
@@ -84,7 +87,7 @@ const GONE: &str = "the table was dropped, renamed or replaced";
 const MADE: &str = "a table with this name was created";
 const NOT_KNOWN: &str = "the effect of this statement on existing rows is unknown";
 
-/// What `statement` means.
+/// Classifies a binlog statement by its effect on the tables in `names`.
 pub fn meaning(names: &Names, statement: &Statement) -> Meaning {
     let look = Look {
         names,
@@ -129,7 +132,8 @@ impl Look<'_> {
             "RENAME" => self.rename(at + 2),
             "INSERT" | "REPLACE" | "UPDATE" | "DELETE" | "LOAD" | "WITH" | "CALL" | "DO"
             | "SELECT" | "MERGE" | "EXECUTE" | "VALUES" => self.written(at),
-            // What may pass whatever it names: no row has another value or meaning after it.
+            // These statements change neither values nor their interpretation, whichever table they
+            // name.
             "" if words.is_empty() => Meaning::Nothing,
             "ANALYZE" | "CHANGE" | "CHECK" | "CHECKSUM" | "FLUSH" | "GRANT" | "INSTALL"
             | "KILL" | "OPTIMIZE" | "PURGE" | "RELEASE" | "REPAIR" | "RESET" | "REVOKE" | "SET"
@@ -145,7 +149,7 @@ impl Look<'_> {
         let words = &self.words;
         match words.word(kind).as_str() {
             "TABLE" if words.find(from..kind, "TEMPORARY").is_some() => Meaning::Nothing,
-            // It found its table.
+            // CREATE TABLE IF NOT EXISTS did nothing because the table existed.
             "TABLE" if words.is(kind + 1, "IF") && !self.statement.changed => Meaning::Nothing,
             "TABLE" => {
                 let at = self.after_if(kind + 1);
@@ -180,7 +184,7 @@ impl Look<'_> {
         }
     }
 
-    /// `a TO b, c TO d`.
+    /// Classifies `RENAME TABLE a TO b, c TO d`.
     fn rename(&self, from: usize) -> Meaning {
         let words = &self.words;
         let targets = (from..words.len()).filter(|at| words.is(*at, "TO"));
@@ -189,7 +193,7 @@ impl Look<'_> {
         self.touched(tables, new, Effect::Rows, GONE)
     }
 
-    /// `INDEX name … ON table`.
+    /// Classifies `CREATE INDEX` and `DROP INDEX` by the table after `ON`.
     fn index(&self, kind: usize) -> Meaning {
         let words = &self.words;
         let Some(on) = words.find(kind + 2..words.len(), "ON") else {
@@ -204,8 +208,8 @@ impl Look<'_> {
         self.touched(self.ours(on + 1), Vec::new(), effect, why)
     }
 
-    /// Not understood: it concerns what it names of ours; if that is nothing, and it ran in a database
-    /// of ours, all tables there.
+    /// Classifies an unrecognized statement as affecting every job table that it names. If it names
+    /// none, it affects all job tables in its default database.
     fn unknown(&self, from: usize) -> Meaning {
         let mut tables = self.named(from..self.words.len());
         if tables.is_empty() {
@@ -238,7 +242,7 @@ impl Look<'_> {
         }
     }
 
-    /// Which tables a statement that writes rows names as those it writes to.
+    /// Extracts the tables that a DML statement writes to and the functions that it may call.
     fn written(&self, at: usize) -> Meaning {
         let words = &self.words;
         let skip = |mut at: usize, those: &[&str]| {
@@ -258,7 +262,7 @@ impl Look<'_> {
         let one = |at: usize| words.table(at).map(|_| at..at + 1);
         let places: Option<Range<usize>> = match words.word(at).as_str() {
             "INSERT" | "REPLACE" => one(skip(next, &["INTO"])),
-            // DELETE a FROM a, b … and DELETE FROM a USING … name several.
+            // `DELETE a FROM a, b …` and `DELETE FROM a USING …` are multi-table deletes.
             "DELETE" if words.is(next, "FROM") => {
                 let ends = ["WHERE", "ORDER", "LIMIT", "RETURNING", "PARTITION"];
                 let end = words.table(next + 1).map_or(next, |(_, _, end)| end);
@@ -266,7 +270,7 @@ impl Look<'_> {
                 one(next + 1).filter(|_| is_one)
             }
             "UPDATE" => words.find(next..words.len(), "SET").map(|set| next..set),
-            // Only what they call writes.
+            // These statements write only through the routines that they call.
             "CALL" | "DO" | "SELECT" => Some(0..0),
             "LOAD" => {
                 let into = words.find(next..words.len(), "INTO");
@@ -288,7 +292,8 @@ impl Look<'_> {
         })
     }
 
-    /// The word that says what is created, altered or dropped.
+    /// Returns the token index of the object type keyword, such as `TABLE`, in a `CREATE`, `ALTER`
+    /// or `DROP` statement.
     fn kind(&self, from: usize) -> Option<usize> {
         const KINDS: [&str; 21] = [
             "TABLE",
@@ -316,13 +321,14 @@ impl Look<'_> {
         let words = &self.words;
         let is_kind = |at: &usize| {
             let word = words.word(*at);
-            // CREATE SPATIAL INDEX, but CREATE SPATIAL REFERENCE SYSTEM.
+            // SPATIAL is the object type in CREATE SPATIAL REFERENCE SYSTEM, but not in CREATE
+            // SPATIAL INDEX.
             KINDS.contains(&word.as_str()) && !(word == "SPATIAL" && words.is(at + 1, "INDEX"))
         };
         (from..words.len().min(from + 24)).find(is_kind)
     }
 
-    /// Beyond `IF EXISTS` and `IF NOT EXISTS`.
+    /// Returns the token index after an optional `IF EXISTS` or `IF NOT EXISTS`.
     fn after_if(&self, at: usize) -> usize {
         let words = &self.words;
         match (words.is(at, "IF"), words.is(at + 1, "NOT")) {
@@ -332,14 +338,14 @@ impl Look<'_> {
         }
     }
 
-    /// The table of ours whose name, with or without its database, begins at `at`.
+    /// Returns the job table whose optionally qualified name starts at token `at`.
     fn ours(&self, at: usize) -> Option<TableNo> {
         let (database, table, _) = self.words.table(at)?;
         let database = database.unwrap_or(&self.statement.schema);
         self.names.find(database, table)
     }
 
-    /// All tables of ours that are named in a part of the statement.
+    /// Returns all job tables that are named in a range of tokens.
     fn named(&self, part: Range<usize>) -> Vec<TableNo> {
         let mut found = Vec::new();
         let mut at = part.start;
@@ -350,7 +356,8 @@ impl Look<'_> {
         found
     }
 
-    /// The name at `at`, if a table of that name is new to the job.
+    /// Returns the table name at token `at` if it matches the job's selection but is not yet part
+    /// of the job.
     fn came(&self, at: usize) -> Option<String> {
         let (database, table, _) = self.words.table(at)?;
         let database = database.unwrap_or(&self.statement.schema);
@@ -374,7 +381,7 @@ impl Look<'_> {
     }
 }
 
-/// The name in `XA COMMIT X'…',X'…',1`, as the servers log it.
+/// Parses the XID from a logged statement of the form `XA COMMIT X'…',X'…',1`.
 fn xa_id(sql: &str) -> Option<Xid> {
     let mut parts = sql.split('\'');
     parts.next()?;

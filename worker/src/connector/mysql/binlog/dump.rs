@@ -1,6 +1,8 @@
-//! A server's log, taken out of the protocol where it lies. MySQL may compress a transaction as a whole, and
-//! the driver unpacks it so: gigabytes, be they of tables that are nobody's business. Here it is unpacked
-//! event by event. Where only the driver can connect (see [`Rows`]) it reads, too.
+//! Implements the `COM_BINLOG_DUMP` protocol without the driver.
+//!
+//! MySQL can compress whole transactions, which the driver decompresses into memory at once. That
+//! can take gigabytes, even for tables outside the job. This module decompresses one event at a
+//! time. The driver is still used when only the driver can connect.
 
 use std::io::{self, BufRead, BufReader, Cursor};
 
@@ -21,19 +23,20 @@ use crate::connector::mysql::rows::Rows;
 use crate::connector::mysql::session::Host;
 use crate::connector::wire::Wire;
 
-/// See the module.
+/// A binlog dump connection that decompresses transactions incrementally.
 pub struct Dump {
     wire: Wire,
     capabilities: CapabilityFlags,
-    /// Of an event that is longer than a packet, what has come.
+    /// The bytes received so far of an event that spans several packets.
     begun: Vec<u8>,
     reader: EventStreamReader,
-    /// The rest of a compressed transaction.
+    /// The unread events of the current compressed transaction.
     packed: Option<Box<dyn BufRead + Send + Sync>>,
 }
 
 impl Dump {
-    /// Asks for everything from `start` on, as the replica of that number; None = the driver must.
+    /// Registers as a replica with server ID `replica` and requests the binlog from `start`.
+    /// Returns `None` if the caller must fall back to the driver.
     pub async fn open(host: &Host, settings: &str, replica: u32, start: &Point) -> Option<Dump> {
         let mut rows = Rows::open(host, Role::Source).await?;
         for sql in [settings, "SET @master_binlog_checksum = 'ALL'"] {
@@ -62,7 +65,8 @@ impl Dump {
         })
     }
 
-    /// The next event; None = the server has ended the stream. Whoever gives up waiting loses nothing.
+    /// Returns the next event, or `None` if the server has ended the stream. This method is cancel
+    /// safe.
     pub async fn next(&mut self) -> mysql_async::Result<Option<Event>> {
         if let Some(packed) = &mut self.packed
             && let Some(event) = self.reader.read_decompressed(packed)?
@@ -82,7 +86,7 @@ impl Dump {
             self.wire.wait_for(HEADER).await?;
             let length = length_of(self.wire.arrived());
             self.wire.wait_for(HEADER + length).await?;
-            // Nobody waits from here on: what is taken is kept.
+            // There is no await point below, so cancellation cannot lose consumed bytes.
             let piece = &self.wire.arrived()[HEADER..HEADER + length];
             if length < PACKET_MAX && self.begun.is_empty() {
                 let event = read(&mut self.reader, piece, self.capabilities);
@@ -112,7 +116,7 @@ fn read(
     }
 }
 
-/// The events within a compressed transaction.
+/// Returns a streaming reader for the events inside a compressed transaction.
 fn unpack(event: &Event) -> io::Result<Box<dyn BufRead + Send + Sync>> {
     let payload: TransactionPayloadEvent<'_> = event.read_event()?;
     let packed = Cursor::new(payload.payload_raw().to_vec());

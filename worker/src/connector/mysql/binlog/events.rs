@@ -1,4 +1,4 @@
-//! What each event of the log does to the transaction at hand.
+//! Dispatches binlog events by type and updates the transaction that is being assembled.
 
 use common::code::Code;
 use mysql_common::binlog::consts::{EventFlags, EventType};
@@ -15,16 +15,17 @@ use super::statement::Statement;
 use super::stream::{End, Stream};
 use crate::connector::{Error, Result};
 
-/// MariaDB's own events.
+/// Type code of MariaDB's GTID event.
 const MARIADB_GTID: u8 = 162;
 const MARIADB_QUERY_COMPRESSED: u8 = 165;
-/// Flags of a [`MARIADB_GTID`].
+/// Flag of a [`MARIADB_GTID`] event: the group is a single statement without `BEGIN` and `COMMIT`.
 const STANDALONE: u8 = 0x01;
 const IN_GROUP_COMMIT: u8 = 0x02;
 const PREPARED_XA: u8 = 0x40;
 const COMPLETED_XA: u8 = 0x80;
-/// Of its second flags: an ALTER that is logged in two steps began, or failed. Rows between are still
-/// of the old definition; what counts is its end, which has the same text.
+/// Extra GTID flags that mark the start or rollback of a two-phase `ALTER`. Rows logged in the
+/// meantime still use the old definition, so only the commit, which repeats the statement, is
+/// relevant.
 const ATTEMPTS: u8 = 0x02 | 0x08;
 
 fn bad(what: &str) -> Error {
@@ -33,7 +34,7 @@ fn bad(what: &str) -> Error {
 }
 
 impl Stream {
-    /// Takes one event.
+    /// Processes one binlog event and advances the read position.
     pub(super) async fn take(&mut self, event: &Raw) -> Result<()> {
         let header = event.header();
         let (number, data) = (header.event_type_raw(), event.data());
@@ -92,19 +93,22 @@ impl Stream {
                 self.query(&plain, 0, header.timestamp()).await
             }
             2 => self.query(data, 0, header.timestamp()).await,
-            // LOAD DATA as a statement: the file's number, where its name stands, what doubles do.
+            // Statement-based LOAD DATA. Its extra header holds the file ID, the position of the
+            // file name and the duplicate handling mode.
             18 => self.query(data, 13, header.timestamp()).await,
             27 => self.at_end().await,
             _ => self.other(event),
         }
     }
 
-    /// Where the next event begins. The header has 32 bits of it.
+    /// Advances the read position to the start of the next event. The event header holds only the
+    /// low 32 bits of the offset.
     fn move_to(&mut self, header: &mysql_common::binlog::events::BinlogEventHeader) {
         let end = u64::from(header.log_pos());
         let made_up = header.flags().contains(EventFlags::LOG_EVENT_ARTIFICIAL_F);
         let heartbeat = header.event_type_raw() == EventType::HEARTBEAT_EVENT as u8;
-        // A heartbeat says where the server reads, which may be far from here: it skips events.
+        // A heartbeat reports the server's read position, which can be far ahead if the server
+        // skipped events.
         if end == 0 || (made_up && !heartbeat) {
             return;
         }
@@ -151,7 +155,8 @@ impl Stream {
         };
         let number = u64::from_le_bytes(number.try_into().map_err(|_| bad("a GTID event"))?);
         let gtid = (number > 0).then(|| Gtid::Mysql(uuid(sid), number));
-        // Type, two numbers of 8 bytes, then the time in microseconds, 55 bits of it.
+        // A type byte and two 8-byte logical timestamps precede the 55-bit commit time in
+        // microseconds.
         let micros = data.get(42..49).map(|bytes| {
             let mut whole = [0; 8];
             whole[..7].copy_from_slice(bytes);
@@ -178,7 +183,8 @@ impl Stream {
         Ok(())
     }
 
-    /// Takes a statement; `more` bytes follow the event's usual head.
+    /// Processes a query event. `more` is the number of extra bytes after the standard query
+    /// header.
     async fn query(&mut self, data: &[u8], more: usize, seconds: u32) -> Result<()> {
         let statement = Statement::read(data, more, self.rows.mariadb);
         let statement = statement.ok_or_else(|| bad("a query event"))?;
@@ -188,7 +194,7 @@ impl Stream {
             return Ok(());
         }
         let means = match sql.as_str() {
-            // The two that most groups consist of.
+            // Skip the classifier for the two most frequent statements.
             "BEGIN" => Meaning::Begin,
             "COMMIT" => Meaning::Commit,
             _ => meaning(&self.names, &statement),
@@ -200,7 +206,7 @@ impl Stream {
                     group.begun = true;
                     return Ok(());
                 }
-                // A log without GTID events.
+                // Without GTID events, BEGIN starts the group.
                 let here = self.here.clone();
                 self.begin(here)?.begun = true;
                 Ok(())
@@ -227,7 +233,7 @@ impl Stream {
                 Ok(())
             }
             Meaning::Touched(touched) => {
-                // A foreign key may have come, or a table got another name.
+                // Invalidate the cache: a foreign key may have been added or a table renamed.
                 self.programs = None;
                 self.notice(Notice::new(touched, sql, true), seconds).await
             }
@@ -255,7 +261,8 @@ impl Stream {
     fn other(&mut self, event: &Raw) -> Result<()> {
         let header = event.header();
         match header.event_type_raw() {
-            // The server began a new file after a restart: what it hadn't finished, it rolled back.
+            // A new binlog file starts. After a restart, the server has rolled back any unfinished
+            // transaction.
             15 => {
                 let parsed = event.read_event::<FormatDescriptionEvent<'_>>();
                 let parsed = parsed.map_err(|_| bad("a format description event"))?;
@@ -273,8 +280,9 @@ impl Stream {
                 );
                 Err(Error::permanent(Code::LogLost, what))
             }
-            // Stop, values and files for statements, previous GTIDs, text of statements, group replication;
-            // MariaDB: the same and its checkpoints, GTID lists, encryption.
+            // Irrelevant events: stop, statement context and files, previous GTIDs, statement
+            // annotations and Group Replication, plus MariaDB's checkpoints, GTID lists and
+            // encryption events.
             3 | 5 | 13 | 14 | 17 | 28 | 29 | 35 | 36 | 37 | 40 | 41 | 160 | 161 | 163 | 164 => {
                 Ok(())
             }
@@ -291,7 +299,8 @@ impl Stream {
     }
 
     fn rotate(&mut self, event: &Raw) -> Result<()> {
-        // The first one names the file that was asked for, with a checksum nobody announced.
+        // The first rotate event only repeats the requested file name, and has a checksum that no
+        // format description has announced yet.
         if self.fde.is_none() {
             return Ok(());
         }
@@ -305,8 +314,8 @@ impl Stream {
     }
 }
 
-/// The second byte of flags of a [`MARIADB_GTID`], behind what the first one announces: the number of a
-/// group commit, the name of an XA transaction.
+/// Returns the extra flags of a [`MARIADB_GTID`] event, which follow the optional group commit ID
+/// and XID.
 fn more_flags(data: &[u8]) -> Option<u8> {
     let flags = *data.get(12)?;
     let mut at = 13 + if flags & IN_GROUP_COMMIT != 0 { 8 } else { 0 };
@@ -316,7 +325,7 @@ fn more_flags(data: &[u8]) -> Option<u8> {
     data.get(at).copied()
 }
 
-/// Whether it is committed at once, and the name, of XA_PREPARE.
+/// Parses an `XA_PREPARE` event into its one-phase commit flag and XID.
 fn prepared(data: &[u8]) -> Option<(bool, Xid)> {
     let number = |at: usize| Some(u32::from_le_bytes(data.get(at..at + 4)?.try_into().ok()?));
     let (gtrid, bqual) = (number(5)? as usize, number(9)? as usize);

@@ -1,4 +1,5 @@
-//! Whether a server's log can be followed: its settings, our rights, what isn't in it.
+//! Checks the prerequisites for CDC: binlog settings, replication privileges, and tables whose
+//! changes the binlog does not fully record.
 
 use std::collections::BTreeSet;
 
@@ -18,10 +19,10 @@ use crate::connector::mysql::variables::{global, grantee};
 use crate::connector::obstacles::Obstacles;
 use crate::connector::{Error, Probed, Result, Role, Unknown};
 
-/// The right to be sent the log.
+/// The privilege required to stream the binlog.
 const READS_LOG: &str = "REPLICATION SLAVE";
 
-/// A log that can't be followed, and the statement that mends it.
+/// Builds a permanent error, with a remedy, for a binlog that cannot be used for CDC.
 pub fn unusable(what: impl Into<String>, fix: impl Into<String>) -> Error {
     Error {
         class: ErrorClass::Permanent,
@@ -33,7 +34,8 @@ fn failure(what: impl Into<String>, fix: impl Into<String>) -> Failure {
     Failure::new(Code::LogUnusable, what).fix(fix)
 }
 
-/// See [`crate::connector::Followable::log_facts`].
+/// Determines whether the binlog can be used for CDC of `tables`. Checks settings, privileges and
+/// tables, and reports the first category that fails.
 pub async fn log_facts(host: &Host, tables: &[TableSchema], spec: &JobSpec) -> Result<LogFacts> {
     let mut session = host.open(Role::Source, Duty::Read).await?;
     let mut found = match settings(&mut session).await? {
@@ -91,7 +93,7 @@ async fn settings(session: &mut Session) -> Result<Option<Failure>> {
     if !wrong.is_empty() {
         return Ok(wrong.failure());
     }
-    // A replica passes on what it applies only if it is told to.
+    // A replica writes replicated changes to its own binlog only if log_replica_updates is on.
     let passes_on = match global(session, "log_replica_updates").await? {
         None => global(session, "log_slave_updates").await?,
         known => known,
@@ -122,13 +124,15 @@ async fn settings(session: &mut Session) -> Result<Option<Failure>> {
     })
 }
 
-/// Whether the server may be a replica: false only if it is known not to be one.
+/// Returns whether the server may be a replica. The result is false only if the server is known not
+/// to be one.
 #[deprecated = "cannot tell a replica from an unknown status"]
 pub async fn is_replica(session: &mut Session) -> bool {
     !matches!(replica::is_replica(session).await, Ok(Probed::Known(false)))
 }
 
-/// What the user must be allowed, tried one by one; one statement grants all that is lacking.
+/// Tests each privilege that CDC needs. Returns a failure with a single `GRANT` for all missing
+/// privileges.
 pub async fn rights(
     session: &mut Session,
     host: &Host,
@@ -149,10 +153,10 @@ pub async fn rights(
                 "restart the server without binlog-do-db and binlog-ignore-db",
             )));
         }
-        // Trying it is the only question both answer the same way.
+        // Opening a stream is the only test that works the same way on MySQL and MariaDB.
         Ok(Some(_)) => match super::secure::try_stream(host).await {
             Ok(()) => {}
-            // Asked for its log, a server says to who may not that it doesn't know them at all.
+            // The server reports a missing replication privilege as an authentication failure.
             Err(error) if [Code::Privileges, Code::AccessDenied].contains(&error.failure.code) => {
                 rights.insert(READS_LOG);
                 denied.push("read the binlog");
@@ -160,7 +164,7 @@ pub async fn rights(
             Err(error) => return Err(error),
         },
         Err(failed) if may_not(&failed) => {
-            // Without a position nobody can try to read from it.
+            // Streaming cannot be tested without a position, so request both privileges.
             rights.extend([monitor, READS_LOG]);
             denied.push("query the binlog position");
         }
@@ -181,7 +185,7 @@ pub async fn rights(
     ] {
         match session.rows(sql).await {
             Ok(_) => {}
-            // MySQL says that it had a resource manager's error.
+            // MySQL reports the missing privilege as XAER_RMERR.
             Err(failed) if may_not(&failed) || failed.number == 1401 => {
                 rights.insert(right);
                 denied.push(what);
@@ -203,21 +207,23 @@ fn may_not(failed: &Failed) -> bool {
     failed.error.failure.code == Code::Privileges
 }
 
-/// Whether tables that were altered can still be followed, and whether the log holds what foreign
-/// keys change by themselves.
+/// Rechecks tables after a schema change. Returns the failure that now prevents CDC, if any, and
+/// whether the binlog records foreign key cascades.
 pub async fn altered(host: &Host, tables: &[TableSchema]) -> Result<(Option<Failure>, bool)> {
     let mut session = host.open(Role::Source, Duty::Read).await?;
     let found = of_engines(&mut session, host, tables).await?.failure();
     Ok((found, logs_cascades(&mut session).await?))
 }
 
-/// Since 9.6 MySQL does above the storage engine what foreign keys ask for, and logs it.
+/// Returns whether the binlog records rows changed by foreign key cascades. Since 9.6, MySQL
+/// executes cascades above the storage engine and logs them.
 pub async fn logs_cascades(session: &mut Session) -> Result<bool> {
     let native = global(session, "innodb_native_foreign_keys").await?;
     Ok(native.is_some_and(|native| native == "OFF"))
 }
 
-/// What of the tables isn't in the log.
+/// Returns a failure if storage engines, system versioning or foreign key cascades prevent CDC of
+/// any table.
 pub async fn of_tables(
     session: &mut Session,
     host: &Host,
@@ -231,13 +237,13 @@ pub async fn of_tables(
     Ok(found.failure())
 }
 
-/// Tables whose way of keeping rows is in the way.
+/// Finds tables that prevent CDC because they do not use InnoDB or are system-versioned.
 async fn of_engines(
     session: &mut Session,
     host: &Host,
     tables: &[TableSchema],
 ) -> Result<Obstacles> {
-    // A view that has a table's name by now has no engine.
+    // Exclude views, which have no engine. A view may have replaced a planned table.
     let sql = format!(
         "SELECT table_name, engine, table_type FROM information_schema.tables WHERE \
          table_schema = {} AND table_type IN ('BASE TABLE', 'SYSTEM VERSIONED')",
@@ -266,7 +272,8 @@ async fn of_engines(
     Ok(found)
 }
 
-/// Rows of a child that the storage engine changes by itself are in no log: keys of which the job can't do the like.
+/// Adds to `found` the foreign keys whose cascading actions the job cannot reproduce. InnoDB does
+/// not log the child rows that a cascade changes.
 fn cascades(tables: &[TableSchema], spec: &JobSpec, found: &mut Obstacles) {
     let mut explained = BTreeSet::new();
     for table in tables {

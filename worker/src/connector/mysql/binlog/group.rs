@@ -1,5 +1,7 @@
-//! The events of one transaction until its end is known: rows of our tables and the table maps they
-//! need, in memory up to a bound, beyond it in a file that has no name.
+//! Buffers the events of one binlog transaction until it commits or rolls back.
+//!
+//! Only rows events and table maps of the job's tables are kept. Events beyond a memory limit are
+//! spilled to an anonymous temporary file.
 
 use std::collections::BTreeMap;
 use std::io::SeekFrom;
@@ -14,24 +16,27 @@ use super::ddl::Touched;
 use super::position::Point;
 use crate::connector::{Error, Result};
 
-/// Of a frame: the event's type and its length.
+/// Size of the header of a buffered event: one byte for the type and four for the length.
 const HEAD: usize = 5;
 
-/// See the module.
+/// The buffered events and metadata of one binlog transaction or standalone statement.
 pub struct Group {
-    /// Where its first event begins.
+    /// The binlog position of the first event.
     pub start: Point,
-    /// When it was committed, if its first event says so; milliseconds of Unix time.
+    /// The commit time in Unix milliseconds, if the GTID event provides it.
     pub at_ms: Option<u64>,
-    /// What the server counts it as.
+    /// The transaction's GTID, if it has one.
     pub gtid: Option<Gtid>,
-    /// A BEGIN was seen, or none will come.
+    /// Whether a transaction has started, by a `BEGIN` statement or implicitly by a MariaDB GTID
+    /// event.
     pub begun: bool,
-    /// It ends with XA PREPARE.
+    /// Whether the group ends with `XA PREPARE`.
     pub prepared: bool,
-    /// It says that an ALTER began or failed, which ends in a group of its own.
+    /// Whether the group marks the start or rollback of a two-phase `ALTER`, whose commit is logged
+    /// as a separate group.
     pub is_attempt: bool,
-    /// Tables whose definition in the log isn't the one in use, and what is different.
+    /// Tables whose table map disagrees with the planned definition, each with a description of the
+    /// difference.
     pub misfits: BTreeMap<TableNo, String>,
     pub notices: Vec<Notice>,
     frames: Vec<u8>,
@@ -39,7 +44,8 @@ pub struct Group {
     marks: Vec<(String, u64)>,
 }
 
-/// A transaction's number at its server.
+/// A global transaction identifier: (domain, server ID, sequence number) in MariaDB, or (source
+/// UUID, transaction number) in MySQL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Gtid {
     Mariadb(u32, u32, u64),
@@ -51,7 +57,7 @@ struct Spool {
     bytes: u64,
 }
 
-/// The frames of a group one after another.
+/// A reader that returns the buffered events of a transaction in order.
 pub struct Frames {
     group: Group,
     spool: Option<(BufReader<File>, u64)>,
@@ -88,7 +94,7 @@ impl Group {
         self.frames.is_empty() && self.spool.is_none()
     }
 
-    /// Bytes of it in memory.
+    /// Returns the number of bytes buffered in memory.
     pub fn in_memory(&self) -> usize {
         self.frames.len()
     }
@@ -100,7 +106,7 @@ impl Group {
         self.frames.extend_from_slice(data);
     }
 
-    /// Moves what is in memory to the file.
+    /// Moves the events buffered in memory to the temporary file.
     pub async fn spill(&mut self) -> Result<()> {
         let spool = match self.spool.take() {
             Some(spool) => spool,
@@ -137,7 +143,8 @@ impl Group {
         self.marks.push((name, self.length()));
     }
 
-    /// Forgets everything after a savepoint.
+    /// Discards the events after the named savepoint. Fails if some of them were already spilled to
+    /// disk.
     pub fn rollback_to(&mut self, name: &str) -> Result<()> {
         let Some(mark) = self.marks.iter().position(|(known, _)| known == name) else {
             let what = format!(
@@ -185,7 +192,7 @@ impl Group {
 }
 
 impl Frames {
-    /// The next event's type and data.
+    /// Returns the type and payload of the next event.
     pub async fn next(&mut self) -> Result<Option<(u8, &[u8])>> {
         if let Some((reader, left)) = &mut self.spool
             && *left > 0
@@ -214,15 +221,15 @@ fn length_of(head: &[u8; HEAD]) -> usize {
     u32::from_le_bytes([head[1], head[2], head[3], head[4]]) as usize
 }
 
-/// Characters of a statement that are told.
+/// Maximum number of characters of a statement that are included in a report.
 const TOLD: usize = 400;
 
-/// What a statement has done to tables beyond changing their rows; `notice.rs` tells of it.
+/// A statement whose effect is not described by row events and must be reported as schema drift.
 #[derive(Clone, Debug)]
 pub struct Notice {
     pub touched: Touched,
     pub statement: String,
-    /// A rollback doesn't undo it.
+    /// Whether the effect survives a rollback of the transaction.
     pub stays: bool,
 }
 

@@ -1,20 +1,21 @@
-//! What a server has executed, by its own numbering: MariaDB's last number of each domain
-//! (`0-1-18,1-7-3`), MySQL's set of intervals by server and tag (`uuid:1-5:7,uuid:tag:1`).
+//! Parses, updates and formats sets of executed GTIDs. MariaDB records the last GTID of each domain
+//! (`0-1-18,1-7-3`). MySQL records intervals per server UUID and tag (`uuid:1-5:7,uuid:tag:1`).
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// See the module.
+/// The set of transactions that a server has executed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Executed {
-    /// Domain -> (server, number).
+    /// The last (server ID, sequence number) of each replication domain.
     Mariadb(BTreeMap<u32, (u32, u64)>),
-    /// `uuid` or `uuid:tag` -> intervals, both ends included, ascending and apart.
+    /// Inclusive, ascending, disjoint intervals of transaction numbers for each `uuid` or
+    /// `uuid:tag`.
     Mysql(BTreeMap<String, Vec<(u64, u64)>>),
 }
 
 impl Executed {
-    /// Reads either form, without spaces.
+    /// Parses a MySQL or MariaDB GTID set, which must not contain whitespace.
     pub fn parse(text: &str) -> Option<Executed> {
         if text.contains(':') {
             mysql(text).map(Executed::Mysql)
@@ -30,14 +31,14 @@ impl Executed {
         }
     }
 
-    /// A transaction of MariaDB.
+    /// Records a MariaDB GTID as the latest of its domain.
     pub fn add_mariadb(&mut self, domain: u32, server: u32, number: u64) {
         if let Executed::Mariadb(domains) = self {
             domains.insert(domain, (server, number));
         }
     }
 
-    /// A transaction of MySQL.
+    /// Adds a MySQL GTID to the set.
     pub fn add_mysql(&mut self, source: &str, number: u64) {
         let Executed::Mysql(sets) = self else { return };
         match sets.get_mut(source) {
@@ -50,7 +51,7 @@ impl Executed {
 }
 
 fn add(intervals: &mut Vec<(u64, u64)>, number: u64) {
-    // Nearly always the next one of the last.
+    // The number nearly always extends the last interval.
     let at = intervals.partition_point(|(_, last)| *last < number);
     if intervals.get(at).is_some_and(|(first, _)| *first <= number) {
         return;

@@ -1,5 +1,5 @@
-//! For how long a server keeps its binary log. Hosted ones (Amazon's RDS and Aurora) remove its files by a rule
-//! of their own, of which the server's settings know nothing.
+//! Determines the binlog retention period. Amazon RDS and Aurora purge binlog files according to a
+//! service setting that server variables do not reflect.
 
 use super::log::Asked;
 use crate::connector::mysql::session::Session;
@@ -8,27 +8,27 @@ use crate::connector::mysql::variables::global;
 const HOUR: u64 = 3_600;
 const DAY: f64 = 86_400.0;
 
-/// When files of the log are removed.
+/// The binlog retention policy of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Kept {
-    /// After so many seconds; None = when somebody does it.
+    /// The retention period, or `None` if binlog files are only purged manually.
     pub seconds: Option<u64>,
-    /// What sets that.
+    /// The setting that controls the retention period.
     pub by: Rule,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rule {
-    /// `binlog_expire_logs_seconds`
+    /// The server variable `binlog_expire_logs_seconds`.
     Seconds,
-    /// `expire_logs_days`
+    /// The server variable `expire_logs_days`.
     Days,
-    /// The service that runs the server.
+    /// The `binlog retention hours` setting of Amazon RDS and Aurora.
     Service,
 }
 
 impl Kept {
-    /// The statement that has it kept for `seconds`.
+    /// Returns the statement that sets binlog retention to at least `seconds`.
     pub fn set(&self, seconds: u64) -> String {
         match self.by {
             Rule::Seconds => format!("SET GLOBAL binlog_expire_logs_seconds = {seconds}"),
@@ -64,7 +64,8 @@ pub async fn kept(session: &mut Session) -> Asked<Kept> {
     Ok(Kept { seconds, by })
 }
 
-/// None = no such service; 0 = files go as soon as the service has copied them.
+/// Returns the RDS binlog retention in hours, or `None` if the setting is unavailable. Zero means
+/// that files are purged as soon as RDS has backed them up.
 async fn hours_of_service(session: &mut Session) -> Asked<Option<u64>> {
     let sql = "SELECT value FROM mysql.rds_configuration WHERE name = 'binlog retention hours'";
     match session.row(sql).await {
@@ -72,7 +73,7 @@ async fn hours_of_service(session: &mut Session) -> Asked<Option<u64>> {
             let hours = row.into_iter().next().flatten();
             hours.and_then(|hours| hours.parse().ok()).unwrap_or(0)
         })),
-        // There is no such table, or it isn't for us.
+        // The table does not exist or the user cannot read it.
         Err(failed) if failed.number != 0 => Ok(None),
         Err(failed) => Err(failed),
     }

@@ -1,4 +1,5 @@
-//! Questions to a server about its binary log.
+//! Queries binlog status, files and server identity, and validates that a saved position can still
+//! be read.
 
 use common::change::Position;
 use common::code::{Code, Failure};
@@ -11,26 +12,27 @@ use crate::connector::mysql::quote::text;
 use crate::connector::mysql::session::{Session, TextRow};
 use crate::connector::{Error, Result};
 
-/// An answer, or the server's refusal with its number.
+/// The result of a query, with the server's error number on failure.
 pub type Asked<T> = std::result::Result<T, Failed>;
 
-/// A file of the log and its length now.
+/// The name and current size of a binlog file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogFile {
     pub name: String,
     pub bytes: u64,
 }
 
-/// Where the log ends, what of it is filtered, and what was executed.
+/// The current binlog end position, whether databases are filtered, and the executed GTIDs.
 #[derive(Clone, Debug, Default)]
 pub struct Status {
     pub end: Point,
     pub filtered: bool,
-    /// MySQL's; a part of what the log holds up to `end`, taken a moment before.
+    /// MySQL's executed GTID set. It is sampled just before `end`, so it may lack the latest
+    /// transactions.
     gtids: String,
 }
 
-/// SHOW MASTER STATUS; None = the log is off.
+/// Runs `SHOW MASTER STATUS`. Returns `None` if binary logging is disabled.
 pub async fn status(session: &mut Session) -> Asked<Option<Status>> {
     let row = either(session, "SHOW MASTER STATUS", "SHOW BINARY LOG STATUS").await?;
     let Some(row) = row.into_iter().next() else {
@@ -44,7 +46,8 @@ pub async fn status(session: &mut Session) -> Asked<Option<Status>> {
     }))
 }
 
-/// MySQL 8.4 removed the old names of some statements.
+/// Runs `old`, and falls back to `new` on a syntax error. MySQL 8.4 removed the old names of some
+/// replication statements.
 pub async fn either(session: &mut Session, old: &str, new: &str) -> Asked<Vec<TextRow>> {
     match session.rows(old).await {
         Err(failed) if failed.number == 1064 => session.rows(new).await,
@@ -56,7 +59,7 @@ pub fn off() -> Error {
     Error::permanent(Code::LogUnusable, "binary logging is disabled (log_bin is OFF)")
 }
 
-/// The place where the log ends now.
+/// Returns the current end position of the binlog, with the executed GTID set.
 pub async fn end(session: &mut Session) -> Result<Place> {
     let status = status(session).await?.ok_or_else(off)?;
     let mut place = Place::at(status.end);
@@ -68,7 +71,7 @@ pub async fn end(session: &mut Session) -> Result<Place> {
     Ok(place)
 }
 
-/// MariaDB: what was executed up to a point; None = there is no such point.
+/// Returns MariaDB's GTID position at the given binlog coordinates, or `None` if they are invalid.
 pub async fn executed_at(session: &mut Session, point: &Point) -> Result<Option<Executed>> {
     let sql = format!(
         "SELECT BINLOG_GTID_POS({}, {})",
@@ -90,8 +93,8 @@ pub async fn files(session: &mut Session) -> Asked<Vec<LogFile>> {
     Ok(rows.into_iter().filter_map(file).collect())
 }
 
-/// Which server's log it is. MariaDB has no number of its own but the one it was given, so the
-/// numbers of its transactions are compared as well, see [`check`].
+/// Returns a string that identifies the server that writes the binlog. MariaDB has only a
+/// configured `server_id`, which need not be unique, so [`check`] also compares GTIDs.
 pub async fn identity(session: &mut Session) -> Result<String> {
     if session.facts.mariadb {
         let row = session.row("SELECT @@server_id, @@gtid_domain_id").await?;
@@ -127,7 +130,8 @@ fn begun_anew(file: &str, bytes: u64, point: &Point) -> Error {
     ))
 }
 
-/// Fails unless the server's log still reaches to `point`, up to which it was read just now.
+/// Fails unless the server has the `expected` identity and its binlog still extends to the read
+/// position `point`.
 pub async fn reaches(session: &mut Session, point: &Point, expected: &str) -> Result<()> {
     same_server(session, expected).await?;
     let end = status(session).await?.ok_or_else(off)?.end;
@@ -138,8 +142,8 @@ pub async fn reaches(session: &mut Session, point: &Point, expected: &str) -> Re
     }
 }
 
-/// Fails unless the server is the one of `identity` and its log still holds everything after
-/// `place`, with the same history before it.
+/// Fails unless the server has the `expected` identity, retains the binlog after `place`, and has
+/// the same GTID history up to that position.
 pub async fn check(session: &mut Session, place: &Place, expected: &str) -> Result<()> {
     same_server(session, expected).await?;
     let files = files(session).await?;
@@ -186,8 +190,9 @@ pub async fn check(session: &mut Session, place: &Place, expected: &str) -> Resu
     Ok(())
 }
 
-/// Our number as a replica: the same for every worker that follows for a job, so that the server
-/// ends the older session when a newer one comes. High, so that nobody has it.
+/// Derives the job's replica server ID. All workers of a job use the same ID, so the server
+/// terminates the previous dump session when a new one connects. The top bit is set to avoid the
+/// IDs of real servers.
 pub fn replica_id(job: &JobUid) -> u32 {
     let head = job.0.get(..8).unwrap_or_default();
     let tail = job.0.get(24..).unwrap_or_default();
@@ -195,7 +200,7 @@ pub fn replica_id(job: &JobUid) -> u32 {
     (number(head) ^ number(tail).rotate_left(16)) | 0x8000_0000
 }
 
-/// The same as a UUID, which is what MySQL goes by.
+/// Formats the job ID as a replica UUID, which MySQL uses to recognize a reconnecting replica.
 pub fn replica_uuid(job: &JobUid) -> String {
     let part = |from: usize, to: usize| job.0.get(from..to).unwrap_or_default();
     format!(
@@ -208,10 +213,11 @@ pub fn replica_uuid(job: &JobUid) -> String {
     )
 }
 
-/// `--from`.
+/// Parses the value of `--from` and validates it against the server's binlog.
 pub async fn given(session: &mut Session, words: &str) -> Result<Place> {
     let usage = |what: String| Error::permanent(Code::Usage, what);
-    // A position that a job of ours named says more than the point: branches open there, GTIDs.
+    // A position reported by a Sterna job also includes GTIDs and the start of open XA
+    // transactions.
     let Ok(mut place) = Place::parse(words.trim()) else {
         let what = format!(
             "invalid --from value {words:?}: expected file:position as shown by SHOW MASTER \
@@ -231,7 +237,7 @@ pub async fn given(session: &mut Session, words: &str) -> Result<Place> {
     Ok(place)
 }
 
-/// A position without anything but its place, to compare others with.
+/// Returns a position with only file and offset, for ordering comparisons.
 pub fn bare(point: &Point) -> Position {
     Position {
         order: point.order(),
@@ -239,9 +245,10 @@ pub fn bare(point: &Point) -> Position {
     }
 }
 
-/// The server's refusal to give its log.
+/// Classifies a server error from a binlog dump. Returns `None` if the error is not specific to
+/// binlog dumps.
 pub fn refused(number: u16, message: &str) -> Option<Failure> {
-    // 4052: another session has our number as a replica, which older servers say as 1236.
+    // 4052: another session uses the same replica server ID. Older servers report this as 1236.
     if !matches!(number, 1236 | 4052) {
         return None;
     }

@@ -1,26 +1,28 @@
-//! A table map: what the log says of a table's columns before its rows. Read here because the driver
-//! finds a column's metadata by going through all columns before it, and knows none of MariaDB's own
-//! types.
+//! Parses table map events, which describe a table's columns ahead of its rows events.
+//!
+//! The driver's parser is not used because it scans all preceding columns to find each column's
+//! metadata and does not support MariaDB-specific types.
 
 use common::schema::{CanonicalType, Column};
 
-/// See the module.
+/// The column types, metadata and nullability from a table map event.
 pub struct TableMap<'a> {
     pub types: &'a [u8],
     pub meta: &'a [u8],
     nulls: &'a [u8],
-    /// What `binlog_row_metadata` adds: kind, length, value.
+    /// The optional metadata that `binlog_row_metadata` adds, as type-length-value fields.
     more: &'a [u8],
 }
 
-/// Kinds of what is added.
+/// Type code of the optional metadata field that lists column names.
 const NAMES: u8 = 4;
 const LABELS_OF_SETS: u8 = 5;
 const LABELS_OF_ENUMS: u8 = 6;
 
 impl<'a> TableMap<'a> {
     pub fn read(map: &'a [u8]) -> Option<TableMap<'a>> {
-        // Table id, flags; database and table: a length, the name, a zero.
+        // Skip the table ID and flags, then the length-prefixed, NUL-terminated database and table
+        // names.
         let mut rest = map.get(8..)?;
         for _ in 0..2 {
             let length = usize::from(*rest.first()?);
@@ -38,8 +40,8 @@ impl<'a> TableMap<'a> {
         })
     }
 
-    /// What it says that isn't so by a definition, beside how values are stored. Much of it is there
-    /// only with `binlog_row_metadata=FULL`.
+    /// Describes the first difference from `columns` in nullability, column names, or `ENUM` and
+    /// `SET` values. Names and values are logged only with `binlog_row_metadata=FULL`.
     pub fn contradicts(&self, columns: &[Column]) -> Option<String> {
         for (at, column) in columns.iter().enumerate() {
             let nullable = self.nulls.get(at / 8)? >> (at % 8) & 1 == 1;
@@ -79,7 +81,9 @@ fn other_name(mut value: &[u8], columns: &[Column]) -> Option<String> {
     None
 }
 
-/// Labels by column of the kind. More than there were is no contradiction: numbers mean the same.
+/// Describes the first logged `ENUM` value (or `SET` value, if `enums` is false) that differs from
+/// the definition. The definition may have extra values at the end, because those do not change the
+/// numbering.
 fn other_label(mut value: &[u8], columns: &[Column], enums: bool) -> Option<String> {
     for column in columns {
         let values = match &column.canonical {
@@ -93,7 +97,8 @@ fn other_label(mut value: &[u8], columns: &[Column], enums: bool) -> Option<Stri
             let (label, rest) = counted(value)?;
             value = rest;
             let known = values.get(at).map(String::as_str).unwrap_or_default();
-            // They are in the column's character set; where it matters only ASCII is sure.
+            // Logged values use the column's character set, so only ASCII values can be compared
+            // reliably.
             let comparable = label.is_ascii() && known.is_ascii();
             if at >= values.len() || (comparable && label != known.as_bytes()) {
                 let label = String::from_utf8_lossy(label);
@@ -104,13 +109,14 @@ fn other_label(mut value: &[u8], columns: &[Column], enums: bool) -> Option<Stri
     None
 }
 
-/// A length and so many bytes.
+/// Splits off a length-encoded byte string and returns it with the remaining data.
 fn counted(data: &[u8]) -> Option<(&[u8], &[u8])> {
     let (length, rest) = length_of(data)?;
     rest.split_at_checked(length)
 }
 
-/// A length of the protocol: a byte up to 250, or 252 and two bytes, 253 and three.
+/// Reads a length-encoded integer: one byte up to 250, 252 followed by two bytes, or 253 followed
+/// by three.
 fn length_of(data: &[u8]) -> Option<(usize, &[u8])> {
     let (first, rest) = data.split_first()?;
     let bytes = match first {

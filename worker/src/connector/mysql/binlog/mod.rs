@@ -1,17 +1,5 @@
-//! The binary log of MySQL and MariaDB, read as a replica does.
-//!
-//! | file | what |
-//! |---|---|
-//! | `map`, `row`, `value`, `compress` | row events to cells |
-//! | `position`, `gtid`, `log` | where a point of the log is, and whether it is still there |
-//! | `facts` | whether the log can be followed |
-//! | `secure` | P0, and what was open at it |
-//! | `statement`, `words`, `ddl` | what a statement in the log means for the job's tables |
-//! | `reach` | what triggers and functions write to |
-//! | `source`, `dump` | a session that receives events |
-//! | `events`, `group`, `stream`, `rows` | events to transactions to batches |
-//! | `notice` | what else becomes of tables, told as drifts |
-//! | `witness` | who has written to tables, and not what |
+//! Binlog access and formats: dump connections, positions, GTID sets, status and retention queries,
+//! and parsing of query and table map events. Sterna reads the binlog as a replica does.
 
 pub mod compress;
 pub mod ddl;

@@ -1,8 +1,9 @@
-//! What the log says of tables beyond changes of their rows, on its way to whoever follows.
+//! Reports schema drift to the CDC task: DDL, statement-based DML and table maps that disagree with
+//! the plan.
 //!
-//! A statement that stands alone is told with the place beyond it. What is told of within a transaction
-//! is told before it, and nothing of the transaction is delivered: the tables are copied again, and the
-//! transaction is read once more for the others.
+//! A standalone statement is reported with the position after it. Drift inside a transaction is
+//! reported with the position before the transaction, and none of its changes are delivered. The
+//! affected tables are reloaded, and the transaction is read again for the other tables.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +20,8 @@ use crate::connector::changes::{Drift, Effect, passes};
 use crate::connector::{Error, Result};
 
 impl Stream {
-    /// What ends here is none of ours for this table: a newer copy holds it.
+    /// Returns whether changes to `table` at the current position are skipped because a later
+    /// reload already contains them.
     pub(super) fn is_passed(&self, table: TableNo) -> bool {
         passes(&self.since, table, self.here.order())
     }
@@ -29,7 +31,8 @@ impl Stream {
         tables.filter(|table| self.is_passed(*table)).collect()
     }
 
-    /// Takes a statement that may have changed more than the log says.
+    /// Handles a statement whose effect row events do not describe. Inside a transaction, the
+    /// report is deferred until the transaction ends.
     pub(super) async fn notice(&mut self, notice: Notice, seconds: u32) -> Result<()> {
         if let Some(group) = self.group.as_mut().filter(|group| group.begun) {
             group.notices.push(notice);
@@ -44,16 +47,16 @@ impl Stream {
         }
     }
 
-    /// Takes a statement that stands in place of the rows it changed: what of ours it may have
-    /// written to, itself or by what runs with it.
+    /// Handles statement-based DML by reporting every job table that it may have changed, directly
+    /// or through triggers, routines and cascades.
     pub(super) async fn written(
         &mut self,
         written: &Written,
         sql: &str,
         seconds: u32,
     ) -> Result<()> {
-        // What stands alone is the server's own: after a restart it empties tables that were in memory.
-        // Nothing runs with that.
+        // DML outside a transaction comes from the server itself, which empties MEMORY tables after
+        // a restart. It fires no triggers.
         let is_alone = self.group.as_ref().is_none_or(|group| !group.begun);
         let is_ours = |(schema, name): &(String, String)| self.names.find(schema, name).is_some();
         if is_alone
@@ -66,7 +69,7 @@ impl Stream {
             return Ok(());
         }
         let mut tables = Vec::new();
-        // An XA transaction that was prepared before the position may be committed beyond it.
+        // An XA transaction prepared before the resume position may commit after it.
         if !self.is_old() || !is_alone {
             if self.programs.is_none() {
                 self.programs = Some(Programs::of(&self.host).await?);
@@ -88,7 +91,8 @@ impl Stream {
         self.notice(Notice::new(touched, sql, false), seconds).await
     }
 
-    /// What must be told of a transaction before anything of it is delivered; true = it was.
+    /// Reports drift found in a transaction before any of its changes are delivered. Returns true
+    /// if the transaction must be withheld.
     pub(super) async fn tell_before(
         &mut self,
         group: &mut Group,
@@ -110,7 +114,7 @@ impl Stream {
                 return Ok(true);
             }
         }
-        // Tables that came are told last: they are no reason to read the transaction again.
+        // Report new tables last, because they do not require reading the transaction again.
         group
             .notices
             .sort_by_key(|notice| notice.touched.tables.is_empty());
@@ -134,7 +138,8 @@ impl Stream {
         Ok(false)
     }
 
-    /// Names the tables, unless their copies are newer; false = there is nothing to tell.
+    /// Queues a drift event for the affected tables, except those reloaded after this position.
+    /// Returns false if nothing remains to report.
     async fn tell(&mut self, notice: Notice, position: Position) -> Result<bool> {
         let Notice {
             mut touched,
@@ -167,7 +172,8 @@ impl Stream {
         Ok(true)
     }
 
-    /// Whether the tables can still be followed, as they are now.
+    /// Fails if the altered tables no longer support CDC. Requires a reload if a new foreign key
+    /// has cascades that the binlog does not record.
     async fn look_after(&mut self, touched: &mut Touched) -> Result<()> {
         if touched.tables.is_empty() {
             return Ok(());

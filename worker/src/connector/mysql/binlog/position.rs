@@ -1,8 +1,12 @@
-//! Points of a binary log, as text and in order.
+//! Parses, formats and orders binlog positions.
 //!
-//! `bin.000003:1234`, then what resuming there needs: ` from bin.000002:88` (reading begins there:
-//! the oldest prepared XA group that isn't ended yet), ` at 1763851234` (when its last transaction
-//! was logged), ` gtid 0-1-18` (all that was executed), ` given` (a user wrote it).
+//! The text form is `bin.000003:1234`, followed by optional parts needed to resume:
+//!
+//! - `from bin.000002:88`: the start of the oldest unresolved prepared XA transaction, where
+//!   reading must begin.
+//! - `at 1763851234`: the Unix time of the last transaction.
+//! - `gtid 0-1-18`: the executed GTID set.
+//! - `given`: the user supplied the position.
 
 use std::fmt;
 
@@ -12,24 +16,26 @@ use common::code::Code;
 use super::gtid::Executed;
 use crate::connector::{Error, Result};
 
-/// A place in one file.
+/// A binlog file name and a byte offset in that file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Point {
     pub file: String,
     pub offset: u64,
 }
 
-/// A [`Position`] of this engine, read.
+/// A parsed [`Position`]: binlog coordinates and the state needed to resume there.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Place {
     pub point: Point,
-    /// None = reading begins at `point`.
+    /// The start of the oldest unresolved prepared XA transaction, or `None` if reading resumes at
+    /// `point`.
     pub from: Option<Point>,
-    /// Seconds of Unix time; 0 = not known.
+    /// The time of the last transaction in Unix seconds, or 0 if unknown.
     pub at: u64,
-    /// None = the server numbers nothing.
+    /// The executed GTID set, or `None` if the server does not use GTIDs.
     pub executed: Option<Executed>,
-    /// The user says that this is where to begin; nothing was waited for there.
+    /// Whether the user supplied the start position, in which case Sterna did not wait for
+    /// transactions open at that position.
     pub given: bool,
 }
 
@@ -41,7 +47,7 @@ impl Point {
         }
     }
 
-    /// Reads `bin.000003:1234`.
+    /// Parses coordinates such as `bin.000003:1234`.
     pub fn parse(text: &str) -> Option<Point> {
         let (file, offset) = text.rsplit_once(':')?;
         file_number(file)?;
@@ -59,13 +65,13 @@ impl fmt::Display for Point {
     }
 }
 
-/// Of a position as text, or of its file and offset alone.
+/// Returns the sort key of a position, given its full text or only `file:offset`.
 pub fn order_of(text: &str) -> Option<LogOrder> {
     let point = text.split(' ').next().and_then(Point::parse)?;
     Some(point.order())
 }
 
-/// 3 of `bin.000003`.
+/// Returns the sequence number of a binlog file, such as 3 for `bin.000003`.
 pub fn file_number(file: &str) -> Option<u64> {
     file.rsplit_once('.')?.1.parse().ok()
 }
@@ -102,7 +108,7 @@ impl Place {
         Ok(place)
     }
 
-    /// Where reading begins.
+    /// Returns the coordinates from which the binlog must be read to resume at this position.
     pub fn start(&self) -> &Point {
         self.from.as_ref().unwrap_or(&self.point)
     }

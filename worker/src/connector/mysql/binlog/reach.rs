@@ -1,7 +1,7 @@
-//! What runs with a statement: triggers, functions and cascades, and the tables that they may write to. A log of
-//! rows has their rows as well; one of statements has only the statement.
+//! Finds the tables that a statement may write to indirectly, through triggers, stored routines and
+//! foreign key cascades. Statement-based logging records only the top-level statement.
 //!
-//! Every table and function that a body names counts as one that it uses.
+//! The analysis is conservative: every table and function named in a program body counts as used.
 
 use std::collections::BTreeSet;
 
@@ -15,14 +15,15 @@ use crate::connector::mysql::session::{Duty, Host, Session};
 use crate::connector::mysql::visibility::all_routines;
 use crate::connector::{Probed, Result, Role};
 
-/// Where the servers' own tables are, for which nobody can make a trigger.
+/// The system database, whose tables cannot have triggers.
 const SYSTEM: &str = "mysql";
 
-/// The server's triggers and routines as they are now.
+/// The server's current triggers, routines and cascading foreign keys, with the objects that each
+/// one uses.
 #[derive(Debug)]
 pub struct Programs {
     programs: Vec<Program>,
-    /// Says which right is missing to see all of them.
+    /// The `GRANT` needed to see all triggers and routines, if some may be hidden.
     hidden: Option<String>,
 }
 
@@ -30,9 +31,9 @@ type Name = (String, String);
 
 #[derive(Debug)]
 struct Program {
-    /// The table it belongs to, or its own name.
+    /// The table that fires the trigger or cascade, or the name of the routine.
     of: Name,
-    /// None = we may not see it.
+    /// The objects named in the body, or `None` if the user cannot read the body.
     uses: Option<BTreeSet<Name>>,
 }
 
@@ -73,7 +74,7 @@ impl Programs {
         Ok(Programs { programs, hidden })
     }
 
-    /// The job's tables that a statement may have written to.
+    /// Returns the job tables that a statement may have written to, directly or indirectly.
     pub fn reached(&self, names: &Names, written: &Written) -> Result<Vec<TableNo>> {
         let Some(to) = &written.to else {
             return Ok(names.all());
@@ -106,7 +107,7 @@ impl Programs {
     }
 }
 
-/// Foreign keys that change rows by themselves, as if they were triggers of the tables that they refer to.
+/// Reads the cascading foreign keys and models each as a trigger on its referenced table.
 async fn cascades(session: &mut Session) -> Result<Vec<Program>> {
     let sql = "SELECT unique_constraint_schema, referenced_table_name, constraint_schema, table_name FROM \
                information_schema.referential_constraints WHERE update_rule NOT IN ('RESTRICT', 'NO ACTION') OR \
@@ -121,11 +122,12 @@ async fn cascades(session: &mut Session) -> Result<Vec<Program>> {
     Ok(session.rows(sql).await?.into_iter().map(program).collect())
 }
 
-/// Whether nothing runs with a statement, seen or not. Amazon's servers note every few minutes that they live, by
-/// a statement whatever `binlog_format` says: `INSERT INTO mysql.rds_heartbeat2(id, value) values (1, …) …`.
+/// Returns whether a statement writes only to system tables and calls no functions, so that no
+/// hidden program can run. Amazon RDS logs `INSERT INTO mysql.rds_heartbeat2 …` as a statement
+/// every few minutes, regardless of `binlog_format`.
 fn runs_alone(to: &[Name], calls: &[Name]) -> bool {
     let is_system = |(schema, _): &Name| schema.eq_ignore_ascii_case(SYSTEM);
-    // What stands before a bracket there is no function.
+    // A table name or VALUES before a parenthesis is not a function call.
     let is_call = |(_, name): &Name| {
         let is_table = to.iter().any(|(_, table)| table == name);
         !is_table && !name.eq_ignore_ascii_case("values")
@@ -133,7 +135,8 @@ fn runs_alone(to: &[Name], calls: &[Name]) -> bool {
     !to.is_empty() && to.iter().all(is_system) && !calls.iter().any(is_call)
 }
 
-/// A server may compare names without case: one name too many does no harm.
+/// Converts a name to lower case, because the server may compare names case-insensitively. An extra
+/// match is harmless.
 fn folded(schema: &str, name: &str) -> Name {
     (schema.to_lowercase(), name.to_lowercase())
 }

@@ -1,9 +1,9 @@
-//! Rows of a row event as changes of a plan's table. Trusts nothing of the log that it can compare
-//! with the catalogue: a table that is another one there is an error by name.
+//! Decodes rows events into changes of a planned table. Every table map is validated against the
+//! catalog definition, and a mismatch is an error that names the table.
 //!
-//! MariaDB's system-versioned tables: their rows end with two moments between which the row was, or is,
-//! true. The log has history as rows of its own and a DELETE as an UPDATE of the second moment; only
-//! current rows, whose second moment is the last there can be, are the table's.
+//! Rows of MariaDB's system-versioned tables end with `ROW START` and `ROW END` columns. The binlog
+//! contains history rows, and records a DELETE as an UPDATE of `ROW END`. Only current rows, whose
+//! `ROW END` has the maximum value, are replicated.
 
 use common::change::{ChangeBatch, Op};
 use common::code::Code;
@@ -18,33 +18,37 @@ use super::map::TableMap;
 use super::value::{Cell, LONGLONG, TIMESTAMP2, Wire};
 use crate::connector::{Error, Result};
 
-/// Decodes the rows of one table; see [`RowDecoder::decode`].
+/// A decoder for the rows events of one table; see [`RowDecoder::decode`].
 pub struct RowDecoder {
     no: TableNo,
     table: String,
     mariadb: bool,
-    /// MariaDB's system versioning, with two columns that the catalogue doesn't show.
+    /// Whether the table uses MariaDB system versioning, which adds two columns that the catalog
+    /// does not show.
     versioned: bool,
-    /// As the source has them.
+    /// The column definitions on the source.
     columns: Vec<Column>,
-    /// By the table's columns, in order; None = generated, not copied.
+    /// One decoder per column, in table order. `None` marks a generated column, which is not
+    /// copied.
     cells: Vec<Option<Cell>>,
-    /// MariaDB keeps a hidden column for each unique key that is too long for its index.
+    /// The number of hidden hash columns. MariaDB adds one for each unique key that is too long for
+    /// a B-tree index.
     hashes: usize,
-    /// The last table map, and what it says: it comes before every row event, mostly the same.
+    /// The last validated table map. It is cached because a table map precedes every rows event and
+    /// rarely changes.
     map: Vec<u8>,
     next_map: Vec<u8>,
     layout: Vec<Wire>,
-    /// Where a system-versioned table keeps until when a row was true.
+    /// The index of the `ROW END` column of a system-versioned table.
     row_end: Option<usize>,
-    /// Room for what is made in steps.
+    /// A scratch buffer for value conversion.
     spare: Vec<u8>,
 }
 
-/// As `SHOW CREATE TABLE` writes it among the table's options.
+/// The table option that marks a system-versioned table in `SHOW CREATE TABLE`.
 const VERSIONED: &str = "WITH SYSTEM VERSIONING";
 
-/// Which columns an image holds, by position in the table map.
+/// One flag per table map column that indicates whether a row image includes the column.
 type Present = Vec<bool>;
 
 impl RowDecoder {
@@ -77,8 +81,8 @@ impl RowDecoder {
         })
     }
 
-    /// Appends the event's changes to `batch`, which is of this table. After an error the batch
-    /// may hold part of a row.
+    /// Appends the event's changes to `batch`, which must belong to this table. After an error, the
+    /// batch may contain a partial row.
     pub fn decode(
         &mut self,
         map: &TableMapEvent<'_>,
@@ -122,7 +126,8 @@ impl RowDecoder {
         Ok(())
     }
 
-    /// Takes one change of a system-versioned table: what it means for the current rows.
+    /// Decodes one change of a system-versioned table into its effect on current rows, ignoring
+    /// history rows.
     fn versioned(
         &mut self,
         row_end: usize,
@@ -155,7 +160,7 @@ impl RowDecoder {
         Ok(())
     }
 
-    /// Passes over one image.
+    /// Consumes one row image and returns whether it is a current row rather than a history row.
     fn is_current(&self, present: &Present, row_end: usize, data: &mut &[u8]) -> Result<bool> {
         let count = present.iter().filter(|present| **present).count();
         let nulls = data.split_at_checked(count.div_ceil(8));
@@ -173,7 +178,8 @@ impl RowDecoder {
             }
             let raw = wire.take(data).ok_or_else(|| self.damaged())?;
             if place == row_end {
-                // A moment up to 2038 or (MariaDB 11.5) 2106, or a transaction.
+                // The maximum ROW END: a timestamp in 2038, in 2106 since MariaDB 11.5, or the
+                // highest transaction ID.
                 found = matches!(raw, [0x7f | 0xff, 0xff, 0xff, 0xff, 0x0f, 0x42, 0x3f])
                     || raw == [0xff; 8];
             }
@@ -181,8 +187,8 @@ impl RowDecoder {
         Ok(found)
     }
 
-    /// Every copied column must be there: an image that leaves out what didn't change can't be told
-    /// from one that holds NULL.
+    /// Fails unless the row image includes every copied column. An omitted column would be
+    /// indistinguishable from NULL.
     fn check_whole(&self, present: &Present) -> Result<()> {
         let whole = self
             .cells
@@ -227,7 +233,7 @@ impl RowDecoder {
         Ok(())
     }
 
-    /// Takes a table map for the rows that follow, if it fits the definition in use.
+    /// Validates a table map against the planned definition and uses it for subsequent rows.
     fn learn(&mut self, map: &TableMapEvent<'_>) -> Result<()> {
         self.next_map.clear();
         map.serialize(&mut self.next_map);
@@ -242,13 +248,14 @@ impl RowDecoder {
         Ok(())
     }
 
-    /// What a table map says that isn't so in the definition in use.
+    /// Describes how a table map differs from the planned definition, or returns `None` if it
+    /// matches.
     pub fn misfit(&self, map: &[u8]) -> Option<String> {
         self.layout(map).err()
     }
 
-    /// How each column is stored, and which one says until when a row was true; else what doesn't
-    /// fit the definition in use.
+    /// Returns the binlog encoding of each column and the index of the `ROW END` column. The error
+    /// describes a mismatch with the planned definition.
     fn layout(&self, map: &[u8]) -> std::result::Result<(Vec<Wire>, Option<usize>), String> {
         let map = TableMap::read(map).ok_or("the table map event is malformed")?;
         let count = map.types.len();
@@ -300,7 +307,7 @@ impl RowDecoder {
             let fix = "SET GLOBAL binlog_row_value_options = ''";
             error.failure.fixes.push(fix.to_owned());
         }
-        // The log holds these rows so for ever.
+        // Rows that are already logged remain incomplete, so the table must be reloaded.
         let resume = Remedy::step("make sure that no session overrides these settings")
             .then(Action::Resume)
             .effect("reloads this table");
@@ -318,7 +325,8 @@ impl RowDecoder {
     }
 }
 
-/// Generated columns are planned as ordinary ones to another engine: the table's own text has them.
+/// Returns the table's columns with generation expressions restored from the native DDL. A
+/// cross-engine plan treats generated columns as ordinary columns.
 fn own_columns(table: &TableSchema) -> Vec<Column> {
     let mut columns = table.columns.clone();
     for column in &mut columns {

@@ -1,4 +1,4 @@
-//! The frames of a committed transaction to batches of changes.
+//! Converts the buffered events of a committed transaction into batches of row changes.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap};
@@ -24,13 +24,13 @@ use super::ddl::Names;
 use super::row::RowDecoder;
 use crate::connector::{Error, Result};
 
-/// Frame of our own: TRUNCATE of the table whose number it holds.
+/// Synthetic event type for `TRUNCATE`. Its payload is the job's table number.
 pub const TRUNCATE: u8 = 255;
 
-/// Among the flags of a row event, which follow its table's number.
+/// Rows event flag: the source session had `foreign_key_checks` off. The flags follow the table ID.
 const NO_FOREIGN_KEY_CHECKS: u8 = 0x02;
 
-/// What kind of event a type is, as far as rows go.
+/// The role of a binlog event type in row-based replication.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Map,
@@ -48,14 +48,14 @@ pub fn kind(number: u8) -> Kind {
     }
 }
 
-/// The number an event of either kind is about.
+/// Returns the table ID of a table map event or rows event.
 pub fn table_id(data: &[u8]) -> u64 {
     let mut id = [0; 8];
     id[..6].copy_from_slice(data.get(..6).unwrap_or(&[0; 6]));
     u64::from_le_bytes(id)
 }
 
-/// Database and table of a table map.
+/// Returns the database name and table name of a table map event.
 pub fn names_of(data: &[u8]) -> Option<(&str, &str)> {
     let rest = data.get(8..)?;
     let (database, rest) = prefixed(rest)?;
@@ -69,22 +69,24 @@ fn prefixed(data: &[u8]) -> Option<(&str, &[u8])> {
     Some((name, data.get(length + 2..)?))
 }
 
-/// Which of the numbers in use mean tables of ours. A number means the same until its map changes.
+/// A cache that maps binlog table IDs to job tables. An entry is valid until a different table map
+/// reuses the ID.
 #[derive(Default)]
 pub struct Known {
     maps: HashMap<u64, Noted>,
 }
 
-/// A table map, as far as a table of ours is concerned.
+/// A cached table map and the job table that it describes, if any.
 struct Noted {
     raw: Vec<u8>,
     table: Option<TableNo>,
-    /// What of it isn't so in the definition in use.
+    /// The difference between the table map and the planned definition, if any.
     misfit: Option<String>,
 }
 
 impl Known {
-    /// Takes a table map: the table of ours that it is about, and what doesn't fit it.
+    /// Records a table map. If it describes a job table, returns that table and any mismatch with
+    /// its planned definition.
     pub fn note(
         &mut self,
         names: &Names,
@@ -109,7 +111,7 @@ impl Known {
         Ok(known.and_then(|known| Some((known.table?, known.misfit.as_ref()))))
     }
 
-    /// Whether a row event is about a table of ours.
+    /// Returns whether a rows event belongs to a table of the job.
     pub fn is_ours(&self, data: &[u8]) -> bool {
         let known = self.maps.get(&table_id(data));
         known.is_some_and(|known| known.table.is_some())
@@ -126,7 +128,8 @@ struct Mapped {
     map: TableMapEvent<'static>,
 }
 
-/// Decodes frames. Lives as long as its stream: what it knows of tables is used again.
+/// A decoder from buffered events to change batches. It caches row decoders and table maps for the
+/// lifetime of the stream.
 pub struct Rows {
     tables: Arc<Vec<TablePlan>>,
     names: Arc<Names>,
@@ -134,7 +137,7 @@ pub struct Rows {
     decoders: HashMap<TableNo, RowDecoder>,
     maps: HashMap<u64, Mapped>,
     batch: Option<ChangeBatch>,
-    /// Tables whose rows are passed over.
+    /// Tables whose changes are skipped in the current transaction.
     skipped: BTreeSet<TableNo>,
 }
 
@@ -151,12 +154,13 @@ impl Rows {
         }
     }
 
-    /// A transaction begins in which the rows of these tables are passed over.
+    /// Starts a transaction in which changes to the `skipped` tables are ignored.
     pub fn begin(&mut self, skipped: BTreeSet<TableNo>) {
         self.skipped = skipped;
     }
 
-    /// What a table map says that isn't so in the definition in use.
+    /// Describes how a table map differs from the planned definition, or returns `None` if it
+    /// matches.
     fn misfit(&mut self, table: TableNo, map: &[u8]) -> Result<Option<String>> {
         Ok(self.decoder(table)?.misfit(map))
     }
@@ -171,7 +175,8 @@ impl Rows {
         }
     }
 
-    /// Takes a frame; gives a batch that is full, or complete because another table's comes.
+    /// Decodes one buffered event. Returns the previous batch if it is full or the event needs a
+    /// new batch, for example for another table.
     pub fn take(
         &mut self,
         fde: &FormatDescriptionEvent<'static>,
@@ -224,7 +229,7 @@ impl Rows {
         Ok(finished)
     }
 
-    /// What is left, if anything.
+    /// Returns the pending batch, unless it is empty.
     pub fn finish(&mut self) -> Option<ChangeBatch> {
         let batch = self.batch.take();
         batch.filter(|batch| !batch.ops.is_empty())
@@ -259,13 +264,13 @@ impl Rows {
         }
     }
 
-    /// The table's name, for messages.
+    /// Returns the source table's name, for messages.
     pub fn name(&self, table: TableNo) -> String {
         let table = self.tables.get(table.0 as usize);
         table.map_or_else(String::new, |table| table.source.name.clone())
     }
 
-    /// The table at the source.
+    /// Returns the definition of the source table.
     pub fn source(&self, table: TableNo) -> TableSchema {
         self.tables[table.0 as usize].source.clone()
     }

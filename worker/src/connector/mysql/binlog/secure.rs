@@ -1,9 +1,10 @@
-//! P0: a place in the log, and the end of every transaction whose rows might be before it in the
-//! log and not yet be seen by a reader.
+//! Establishes the binlog start position for CDC, and reports lag and remaining retention for a
+//! position.
 //!
-//! MariaDB gives a snapshot together with its place, so everything before that is seen at once.
-//! MySQL doesn't: the open transactions are waited out. On both a prepared XA transaction may have
-//! its rows before the place and become visible any time later.
+//! Every change logged before the start position must be visible to the copy. MariaDB provides a
+//! consistent snapshot together with its position. MySQL does not, so Sterna waits for open write
+//! transactions to end. On both servers Sterna waits for prepared XA transactions, whose rows are
+//! logged before they become visible.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -22,13 +23,14 @@ use crate::connector::mysql::transactions::{self, Transaction};
 use crate::connector::mysql::variables::global;
 use crate::connector::{Error, Result, Role, SecureWork};
 
-/// InnoDB's numbers of transactions that have written nothing so far: none of their rows is in the
-/// log, and a report that reads for an hour is nothing to wait for.
+/// The lowest ID that InnoDB shows for transactions that have not written anything. They have no
+/// rows in the binlog, so Sterna does not wait for them.
 const READS: u64 = 1 << 48;
 
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
-/// See [`crate::connector::Followable::secure`].
+/// Returns the current binlog position after waiting until all changes logged before it are visible
+/// to readers.
 pub async fn secure(host: &Host, _work: SecureWork) -> Result<Secured> {
     let mut session = host.open(Role::Source, Duty::Read).await?;
     let identity = log::identity(&mut session).await?;
@@ -48,7 +50,7 @@ pub async fn secure(host: &Host, _work: SecureWork) -> Result<Secured> {
     })
 }
 
-/// MariaDB: the place of a consistent snapshot.
+/// Returns the binlog position of a new consistent snapshot. MariaDB only.
 async fn snapshot_place(session: &mut Session) -> Result<Place> {
     session
         .run("SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ")
@@ -76,10 +78,10 @@ async fn snapshot_place(session: &mut Session) -> Result<Place> {
     Ok(place)
 }
 
-/// What is waited for, as people name it.
+/// A source transaction that must end before copying can start.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Open {
-    /// The server's number of it, of its session.
+    /// An active transaction, identified by its InnoDB transaction ID and connection ID.
     Transaction(u64, u64),
     Prepared(String),
 }
@@ -93,7 +95,7 @@ async fn prepared(session: &mut Session) -> Result<BTreeSet<Open>> {
     Ok(rows.into_iter().map(name).collect())
 }
 
-/// Those that may have rows in the log.
+/// Selects the transactions that may have written rows to the binlog.
 fn writing(all: Vec<Transaction>) -> impl Iterator<Item = Open> {
     let writing = all.into_iter().filter(|open| open.number < READS);
     writing.map(|open| Open::Transaction(open.number, open.session))
@@ -145,9 +147,10 @@ fn in_the_way(open: &Open, count: usize) -> Error {
     }
 }
 
-/// Asks for the log as a replica would, and takes the first event.
+/// Tests binlog access by connecting as a replica and reading one event.
 pub async fn try_stream(host: &Host) -> Result<()> {
-    // Of no job, and of no other try: the server ends an older session of the same replica, and takes 0.1 s for it.
+    // Use a unique replica ID. With a reused ID, the server would terminate the earlier session,
+    // which takes 0.1 s.
     let nobody = Uuid::now_v7().simple().to_string();
     let mut session = host.open(Role::Source, Duty::Read).await?;
     let end = log::status(&mut session).await?.ok_or_else(log::off)?.end;
@@ -155,8 +158,8 @@ pub async fn try_stream(host: &Host) -> Result<()> {
     source.next().await.map(drop)
 }
 
-/// Nothing of ours is kept at the server. A session of a worker that stands still is ended by the
-/// server when another one comes with its number.
+/// Terminates any remaining binlog dump session of the job, such as that of a stalled worker, by
+/// connecting with the same replica ID. CDC keeps no other state on the source.
 pub async fn release(host: &Host, job: &JobUid) -> Result<()> {
     let mut session = host.open(Role::Source, Duty::Read).await?;
     let replicas = log::either(&mut session, "SHOW SLAVE HOSTS", "SHOW REPLICAS").await;
@@ -167,11 +170,12 @@ pub async fn release(host: &Host, job: &JobUid) -> Result<()> {
         return Ok(());
     }
     let end = log::status(&mut session).await?.ok_or_else(log::off)?.end;
-    // It is ended before this one is answered, so nobody waits for that.
+    // The server terminates the old session before it answers, so no wait is needed.
     Source::open(host, session, job, &end).await.map(drop)
 }
 
-/// See [`crate::connector::Followable::log_state`].
+/// Returns how many bytes `position` lags behind the end of the binlog, and how much time and space
+/// remain before it is purged.
 pub async fn log_state(host: &Host, position: &Position) -> Result<LogState> {
     let place = Place::parse(&position.text)?;
     let mut session = host.open(Role::Source, Duty::Read).await?;
@@ -202,7 +206,7 @@ pub async fn log_state(host: &Host, position: &Position) -> Result<LogState> {
         .await?
         .seconds
         .map(|seconds| {
-            // The age of a file that is still written to begins once it isn't.
+            // The retention period of a binlog file starts only when the file is rotated.
             let age = if is_last || place.at == 0 {
                 0
             } else {

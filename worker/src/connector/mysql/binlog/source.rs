@@ -1,4 +1,5 @@
-//! One session that receives a server's log, event by event; knows nothing of what is in them.
+//! Receives raw binlog events over a replica connection and verifies their checksums, without
+//! interpreting them.
 
 use std::time::Duration;
 
@@ -19,20 +20,22 @@ use crate::connector::mysql::error::classify;
 use crate::connector::mysql::session::{Host, Session};
 use crate::connector::{Error, Result, Role};
 
-/// See the module. Dropping it closes the connection; the server notices at its next heartbeat.
+/// A replica connection that receives binlog events. Dropping it closes the connection, which the
+/// server notices at its next heartbeat.
 pub struct Source {
     feed: Feed,
     name: String,
 }
 
-/// Who takes the events out of the protocol.
+/// The implementation of the dump protocol in use: Sterna's or the driver's.
 enum Feed {
     Own(Box<Dump>),
     Driver(Box<BinlogStream>),
 }
 
 impl Feed {
-    /// None = the server has ended the stream. Whoever gives up waiting loses nothing.
+    /// Returns the next event, or `None` if the server has ended the stream. This method is cancel
+    /// safe.
     async fn next(&mut self) -> Option<mysql_async::Result<Event>> {
         match self {
             Feed::Own(dump) => dump.next().await.transpose(),
@@ -42,7 +45,7 @@ impl Feed {
 }
 
 impl Source {
-    /// Asks for everything from `start` on.
+    /// Connects as the job's replica and requests the binlog from `start`.
     pub async fn open(
         host: &Host,
         mut session: Session,
@@ -59,8 +62,9 @@ impl Source {
         }
         let heartbeat = limits::LOG_HEARTBEAT_MS * 1_000_000;
         let uuid = replica_uuid(job);
-        // Old and new names: which one is read depends on the server. Without capability 4 MariaDB
-        // rewrites its events for a replica that knows less, and fails at that (measured).
+        // Set both old and new variable names, since servers read different ones. Without
+        // capability 4, MariaDB tries to rewrite events for an older replica and was observed to
+        // fail.
         let settings = format!(
             "SET @mariadb_slave_capability = 4, @master_heartbeat_period = {heartbeat}, \
              @source_heartbeat_period = {heartbeat}, @slave_uuid = '{uuid}', \
@@ -70,7 +74,7 @@ impl Source {
         if session.facts.mariadb {
             end_stuck(&mut session).await?;
         } else {
-            // MariaDB has no transactions that are compressed as a whole.
+            // Only MySQL compresses whole transactions and therefore needs the direct reader.
             let dump = Dump::open(host, &settings, replica_id(job), start);
             if let Ok(Some(dump)) = timeout(deadline, dump).await {
                 return Ok(Source {
@@ -102,9 +106,9 @@ impl Source {
         }
     }
 
-    /// The next event, checked against its checksum.
+    /// Returns the next event after verifying its checksum.
     pub async fn next(&mut self) -> Result<Event> {
-        // Most events are there already: no timer for them.
+        // Most events are already buffered, so avoid creating a timer for them.
         let event = match self.feed.next().now_or_never() {
             Some(event) => event,
             None => {
@@ -137,7 +141,8 @@ impl Source {
         match log::refused(server.code, &server.message) {
             Some(mut failure) => {
                 failure.what = format!("{}: {}", self.name, failure.what);
-                // A server that is going down, or another session of this job.
+                // Retry if the server is shutting down or another session of this job has
+                // connected.
                 let passing = ["slave with the same", "replica with the same", "shutdown"];
                 let class = if passing.iter().any(|words| server.message.contains(words)) {
                     ErrorClass::Transient
@@ -153,7 +158,8 @@ impl Source {
     fn verify(&self, event: &Event) -> Result<()> {
         let (header, footer) = (event.header(), event.footer());
         let made_up = header.flags().contains(EventFlags::LOG_EVENT_ARTIFICIAL_F);
-        // Events inside a compressed transaction have none; a format description has one of its own.
+        // Events inside a compressed transaction have no checksum, and format description events
+        // use different checksum rules.
         if made_up
             || !footer.get_checksum_enabled()
             || header.event_type_raw() == EventType::FORMAT_DESCRIPTION_EVENT as u8
@@ -178,16 +184,18 @@ impl Source {
     }
 }
 
-/// MariaDB tells the older session of a replica to end, and says nothing to the newer one until it has. One that writes
-/// to a worker that stands still hears of that only when `net_write_timeout` is over (measured), so the attempt after a
-/// silent one ends it for good.
+/// Kills this user's dump sessions that are blocked on writing to a stalled worker.
+///
+/// MariaDB sends nothing to a reconnecting replica until its previous session has ended, and a
+/// blocked session was observed to end only after `net_write_timeout`. The retry after a timeout
+/// therefore kills the connection explicitly.
 async fn end_stuck(session: &mut Session) -> Result<()> {
     let sql = "SELECT id FROM information_schema.processlist WHERE command = 'Killed' AND state = 'Writing to net' \
                AND info IS NULL AND user = SUBSTRING_INDEX(USER(), '@', 1)";
     for id in session.rows(sql).await?.into_iter().flatten().flatten() {
         match session.run(&format!("KILL CONNECTION {id}")).await {
             Err(failed) if failed.number == 0 => return Err(failed.into()),
-            // It may have ended meanwhile.
+            // The session may have ended already.
             _ => {}
         }
     }

@@ -1,5 +1,5 @@
-//! A statement in the log: its words in Unicode, and by what rules they are to be read. Servers keep
-//! it as the client sent it, in the client's character set.
+//! Parses binlog query events into Unicode SQL text and the SQL modes needed to tokenize it. The
+//! server logs each statement in the client's character set.
 
 use std::borrow::Cow;
 
@@ -8,34 +8,35 @@ use mysql_common::collations::{Collation, CollationId};
 use super::value::charset::Charset;
 use super::words::Dialect;
 
-/// See the module.
+/// An SQL statement from a binlog query event, with its session context.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Statement {
-    /// The session's database, which needn't be the table's; may be empty.
+    /// The session's default database. It may be empty or differ from the database of the affected
+    /// table.
     pub schema: String,
     pub text: String,
     pub dialect: Dialect,
-    /// MySQL logs a CREATE … IF NOT EXISTS that found its table as well, but without a number of the
-    /// transaction that changed the catalogue.
+    /// Whether the statement may have changed the catalog. MySQL also logs `CREATE … IF NOT EXISTS`
+    /// for an existing table, but without a DDL transaction ID.
     pub changed: bool,
 }
 
-/// Bits of `sql_mode`.
+/// The `ANSI_QUOTES` bit of `sql_mode`.
 const ANSI_QUOTES: u64 = 1 << 2;
 const NO_BACKSLASH_ESCAPES: u64 = 1 << 20;
 
-/// What of the event's variables matters here.
+/// The status variables of a query event that Sterna uses.
 #[derive(Default)]
 struct Variables {
     sql_mode: u64,
-    /// Of the client's character set.
+    /// The collation ID that identifies the client's character set.
     collation: Option<u16>,
     is_change: bool,
 }
 
 impl Statement {
-    /// Reads the payload of a statement's event, of which `more` bytes follow the usual head (those
-    /// of LOAD DATA have some); None = it is damaged.
+    /// Parses the payload of a query event, or returns `None` if it is malformed. `more` is the
+    /// number of extra header bytes, which `LOAD DATA` events have.
     pub fn read(data: &[u8], more: usize, mariadb: bool) -> Option<Statement> {
         let schema = usize::from(*data.get(8)?);
         let variables = usize::from(u16::from_le_bytes(data.get(11..13)?.try_into().ok()?));
@@ -57,8 +58,8 @@ impl Statement {
     }
 }
 
-/// Code and value, one after another. What comes behind a code that isn't known can't be read; new
-/// ones have always been added at the end.
+/// Parses the status variables, a sequence of code and value pairs. Parsing stops at an unknown
+/// code, whose length is unknown; servers have always added new codes at the end.
 fn read_variables(mut data: &[u8]) -> Variables {
     let mut found = Variables::default();
     while let Some((code, rest)) = data.split_first() {
@@ -91,7 +92,8 @@ fn read_variables(mut data: &[u8]) -> Variables {
     found
 }
 
-/// Bytes of the list of databases: a count (254 = too many to be listed), names with zeros.
+/// Returns the byte length of the updated-databases variable: a count (254 if there are too many to
+/// list), then NUL-terminated names.
 fn databases(data: &[u8]) -> Option<usize> {
     let (count, rest) = data.split_first()?;
     if *count == 254 {
@@ -104,7 +106,8 @@ fn databases(data: &[u8]) -> Option<usize> {
     }
 }
 
-/// What has no character becomes U+FFFD: it is in a text or a comment, for the server knew each name.
+/// Converts SQL text from the client's character set. Invalid bytes become U+FFFD; they can occur
+/// only in literals and comments, because the server accepted all identifiers.
 fn unicode(words: &[u8], collation: Option<u16>) -> Cow<'_, str> {
     let charset = collation.and_then(charset_of);
     let charset = charset.and_then(|name| Charset::of(Some(name)).flatten());
@@ -114,9 +117,10 @@ fn unicode(words: &[u8], collation: Option<u16>) -> Cow<'_, str> {
     }
 }
 
-/// The character set of a collation's number; None = UTF-8.
+/// Returns the character set of a collation ID, or `None` if the text can be read as UTF-8.
 fn charset_of(number: u16) -> Option<&'static str> {
-    // MariaDB's own: those without padding, and those of Unicode 14, 256 for each character set.
+    // MariaDB numbers its NO PAD collations from 1024, and its Unicode 14 collations from 2048 with
+    // 256 IDs per character set.
     let number = match number {
         2048.. => return None,
         1024.. => number - 1024,
@@ -156,7 +160,7 @@ mod tests {
         let found = read(&[4, 33, 0, 33, 0, 33, 0], "truncate getränk".as_bytes());
         assert_eq!(found.text, "truncate getränk");
         assert!(!found.dialect.ansi_quotes);
-        // Shift JIS has 5C, a backslash, within characters.
+        // In Shift JIS, the backslash byte 0x5C also occurs inside multibyte characters.
         let found = read(&[4, 13, 0, 13, 0, 33, 0], b"drop table `\x95\x5c`");
         assert_eq!(found.text, "drop table `表`");
     }

@@ -1,6 +1,7 @@
-//! Events of the log to whole transactions. What was read up to the position that is resumed from
-//! is passed over, but prepared XA groups are kept until they are ended, so reading may have to
-//! begin before it.
+//! Assembles binlog events into a stream of committed transactions.
+//!
+//! Transactions up to the resume position are skipped. Prepared XA transactions are buffered until
+//! they commit or roll back, so reading may have to start before the resume position.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
@@ -24,32 +25,32 @@ use crate::connector::changes::{ChangeStream, Drift, Event, Origin};
 use crate::connector::mysql::session::{Duty, Host};
 use crate::connector::{Error, Result, Role};
 
-/// How often a position is said while nothing of ours happens.
+/// Interval between position reports while no table of the job changes.
 const IDLE: Duration = Duration::from_secs(1);
-/// How often the server is asked whether its log still ends where it says nothing more.
+/// Interval at which an idle stream checks that the binlog has not been reset or truncated.
 const LOOK: Duration = Duration::from_secs(10);
 
-/// See the module.
+/// A change stream that delivers committed transactions from the binlog.
 pub struct Stream {
-    /// For questions about what the log alone doesn't say.
+    /// The source server, for catalog and status queries.
     pub(super) host: Host,
-    /// The server's log that it is, see [`super::log::identity`].
+    /// The expected identity of the source server.
     identity: String,
     pub(super) source: Source,
     pub(super) names: Arc<Names>,
     pub(super) known: Known,
     pub(super) fde: Option<FormatDescriptionEvent<'static>>,
-    /// Where the event after the one at hand begins.
+    /// The binlog coordinates just after the current event.
     pub(super) here: Point,
-    /// What is confirmed by it is not delivered again.
+    /// The resume position. Transactions up to this position are not delivered again.
     after: Place,
-    /// The state beyond the last transaction that was read.
+    /// The position after the last transaction that was read.
     pub(super) place: Place,
-    /// See [`crate::connector::StreamRequest::since`].
+    /// For each reloaded table, the position up to which its changes are skipped.
     pub(super) since: BTreeMap<TableNo, LogOrder>,
-    /// The server's triggers and routines, once they matter.
+    /// The server's triggers and routines, loaded when statement-based DML is first seen.
     pub(super) programs: Option<Programs>,
-    /// Told after what is on its way out; nothing comes after it.
+    /// Schema drift to report after all queued events. It is the last event of the stream.
     pub(super) drift: Option<Drift>,
     pub(super) group: Option<Group>,
     held: HashMap<Xid, Group>,
@@ -58,13 +59,14 @@ pub struct Stream {
     out: VecDeque<Event>,
     said: Instant,
     said_order: LogOrder,
-    /// See [`ChangeStream::tell_at`]; 0 = nobody waits.
+    /// The position at which the consumer requested a report through [`ChangeStream::tell_at`], or
+    /// zero if none.
     awaited: LogOrder,
     looked: Instant,
     ended: bool,
 }
 
-/// A committed transaction on its way out.
+/// A committed transaction that is being decoded and delivered.
 struct Replay {
     frames: Frames,
     commit: Event,
@@ -106,12 +108,13 @@ impl Stream {
         }
     }
 
-    /// Whether what ends here was dealt with before.
+    /// Returns whether the current event is at or before the resume position.
     pub(super) fn is_old(&self) -> bool {
         self.here.order() <= self.after.point.order()
     }
 
-    /// The group at hand ends with `how`, logged at `seconds`.
+    /// Ends the current event group with the outcome `how`. `seconds` is the event's Unix
+    /// timestamp.
     pub(super) async fn end(&mut self, how: End, seconds: u32) -> Result<()> {
         let Some(mut group) = self.group.take() else {
             let what = format!("the transaction that ends at binlog position {} has no begin event", self.here);
@@ -144,7 +147,7 @@ impl Stream {
         }
     }
 
-    /// Moves the place beyond a transaction.
+    /// Advances the stream's position and GTID set past a transaction.
     pub(super) fn count(&mut self, gtid: Option<&Gtid>, seconds: u32) {
         if self.is_old() {
             return;
@@ -164,7 +167,8 @@ impl Stream {
         }
     }
 
-    /// Sets where reading must begin again: at the oldest prepared group that matters.
+    /// Sets the restart coordinates to the start of the oldest prepared XA transaction that is
+    /// relevant to the job.
     fn look_back(&mut self) {
         let names_ours = |group: &Group| {
             group
@@ -177,8 +181,9 @@ impl Stream {
         self.place.from = starts.min_by_key(|start| start.order()).cloned();
     }
 
-    /// All prepared groups since P0 were seen, and those before it were waited out: the rows of one
-    /// that wasn't seen are in the copy. Not so where the user says where to begin.
+    /// Handles an `XA COMMIT` whose prepare was not read. The copy already contains its rows,
+    /// because Sterna waited for all transactions prepared before the start position. With a
+    /// user-supplied position there was no such wait, so this is an error.
     fn unknown(&self, xid: &Xid) -> Result<()> {
         if !self.place.given || self.is_old() {
             return Ok(());
@@ -213,7 +218,7 @@ impl Stream {
         self.decode().await
     }
 
-    /// Goes on with the transaction on its way out until something of it can be given.
+    /// Decodes the committed transaction until at least one event is ready for delivery.
     async fn decode(&mut self) -> Result<()> {
         let (Some(replay), Some(fde)) = (&mut self.replay, &self.fde) else {
             return Ok(());
@@ -232,7 +237,7 @@ impl Stream {
         Ok(())
     }
 
-    /// TRUNCATE, which stands alone.
+    /// Delivers a standalone `TRUNCATE` as a transaction of its own.
     pub(super) fn truncate(&mut self, table: TableNo, seconds: u32) {
         let (gtid, at_ms) =
             { self.group.take() }.map_or((None, None), |group| (group.gtid, group.at_ms));
@@ -250,14 +255,14 @@ impl Stream {
         self.out.push_back(Event::Commit { position, at });
     }
 
-    /// A statement that stands alone and is nothing to us.
+    /// Skips a standalone statement that does not affect the job.
     pub(super) fn pass(&mut self, seconds: u32) {
         let gtid = self.group.take().and_then(|group| group.gtid);
         self.count(gtid.as_ref(), seconds);
     }
 
-    /// Says that the log was read up to `at`, which is between two transactions, when it is time to,
-    /// somebody waits for it, or the log ends there.
+    /// Reports that the binlog was read up to the transaction boundary `at`, if a periodic report
+    /// is due, the consumer awaits that position, or the binlog ends there.
     pub(super) fn idle(&mut self, at: &Point, is_end: bool) {
         let order = at.order();
         if self.group.is_some() || order < self.after.point.order() {
@@ -276,14 +281,15 @@ impl Stream {
         self.out.push_back(Event::Idle { position });
     }
 
-    /// Somebody waits for the place that was read up to. The server says nothing more there before its next
-    /// heartbeat.
+    /// Returns whether the stream has reached the position that the consumer awaits. Without this
+    /// check, the report would wait for the next heartbeat.
     fn is_awaited_here(&self) -> bool {
         let may_be = self.said_order < self.awaited && self.fde.is_some() && self.group.is_none();
         may_be && self.here.order() >= self.awaited.max(self.after.point.order())
     }
 
-    /// The server waits for something to send. It does so for ever if its log was begun anew.
+    /// Handles a heartbeat by reporting the position. Periodically checks for a binlog reset, after
+    /// which the server would send heartbeats forever.
     pub(super) async fn at_end(&mut self) -> Result<()> {
         let here = self.here.clone();
         self.idle(&here, true);
@@ -295,12 +301,12 @@ impl Stream {
         log::reaches(&mut session, &here, &self.identity).await
     }
 
-    /// Keeps what is in memory within its bound.
+    /// Spills the current transaction to disk if buffered events exceed the memory limit.
     pub(super) async fn bound(&mut self) -> Result<()> {
         let Some(group) = &mut self.group else {
             return Ok(());
         };
-        // The others were spilled when they were at hand, if they were large.
+        // Large prepared transactions were already spilled while they were being read.
         let held: usize = if group.in_memory() > limits::GROUP_BYTES / 8 {
             self.held.values().map(Group::in_memory).sum()
         } else {
@@ -314,7 +320,7 @@ impl Stream {
     }
 }
 
-/// How a group ends.
+/// The outcome that ends an event group.
 pub(super) enum End {
     Commit,
     Rollback,
@@ -323,7 +329,7 @@ pub(super) enum End {
     XaRollback(Xid),
 }
 
-/// The log has seconds: the middle of it.
+/// Converts a binlog timestamp to milliseconds, using the middle of that second.
 fn logged(seconds: u32) -> u64 {
     u64::from(seconds) * 1_000 + 500
 }
@@ -361,7 +367,7 @@ impl ChangeStream for Stream {
         self.awaited = place;
     }
 
-    /// The server keeps its log as it likes.
+    /// Does nothing, because binlog retention does not depend on acknowledgments.
     async fn confirm(&mut self, _position: &Position) -> Result<()> {
         Ok(())
     }

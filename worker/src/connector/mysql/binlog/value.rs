@@ -1,5 +1,5 @@
-//! One cell of a row image: how many bytes it has, and what the reader's SELECT would have printed for
-//! it. The table map of the log says how a value is stored, the catalogue what its column is.
+//! Decodes a value in a binlog row image into the same bytes that the copy's `SELECT` returns for
+//! it. The table map gives the encoding, and the catalog gives the column type.
 
 mod address;
 pub mod charset;
@@ -24,11 +24,11 @@ use super::compress::uncompress_value;
 use crate::connector::mysql::types::{Kind, foreign_charset, kind};
 use crate::connector::{Error, Result};
 
-/// What is printed for a column's values.
+/// The output format of a column's decoded values.
 #[derive(Debug)]
 enum Print {
     Signed,
-    /// With zeros up to a width.
+    /// An unsigned integer, padded with leading zeros to the given width.
     Unsigned(usize),
     Float,
     Double,
@@ -40,7 +40,8 @@ enum Print {
     Member(Vec<String>),
     Members(Vec<String>),
     Bytes,
-    /// With zeros up to a length: the log leaves them out.
+    /// A `BINARY` value, padded to the given length with the trailing zero bytes that the binlog
+    /// omits.
     Filled(usize),
     Text(Charset),
     Json,
@@ -58,16 +59,16 @@ enum Print {
     Inet6,
 }
 
-/// A copied column of the plan's table.
+/// A decoder for the binlog values of one copied column.
 #[derive(Debug)]
 pub struct Cell {
-    /// `table.column`, for errors.
+    /// The name as `table.column`, for error messages.
     place: String,
     print: Print,
     charset: String,
-    /// Types of the log that fit the column.
+    /// The binlog type codes that are compatible with the column.
     fits: &'static [u8],
-    /// What else of the table map must fit: a DECIMAL's digits, a moment's fraction.
+    /// The precision and scale of a `DECIMAL` column, which the table map must match.
     decimal: Option<(u16, u16)>,
     fraction: u8,
 }
@@ -104,7 +105,8 @@ impl Cell {
         })
     }
 
-    /// How the column is stored, if what the table map says fits it; else what doesn't.
+    /// Validates the encoding from the table map against the column definition. Returns the
+    /// encoding to use, or a description of the mismatch.
     pub fn fit(&self, wire: Wire) -> std::result::Result<Wire, String> {
         let differs = || format!("column {} has the unexpected encoding {wire:?}", self.place);
         let raw = wire.raw();
@@ -116,7 +118,8 @@ impl Cell {
                 Some(mine) if mine == (precision.into(), scale.into()) => Ok(wire),
                 _ => Err(differs()),
             },
-            // MariaDB's older moments don't say their fraction: the catalogue does.
+            // MariaDB's legacy temporal formats do not log their fractional precision, so take it
+            // from the catalog.
             Wire::Fixed {
                 raw: TIME | DATETIME | TIMESTAMP,
                 ..
@@ -142,7 +145,7 @@ impl Cell {
         }
     }
 
-    /// Bytes that every value has.
+    /// Returns the byte length of a fixed-length binary type.
     fn length(&self) -> Option<usize> {
         match self.print {
             Print::Filled(length) => Some(length),
@@ -152,7 +155,7 @@ impl Cell {
         }
     }
 
-    /// Appends the cell of a stored value; `spare` is room for what is made in steps.
+    /// Decodes a raw value and appends it to `rows`. `spare` is a scratch buffer.
     #[inline]
     pub fn append(
         &self,
@@ -213,7 +216,7 @@ impl Cell {
             (Print::DateTime, _) => moment::date_time(out, raw, fraction),
             (Print::Timestamp, TIMESTAMP) => moment::old::timestamp(out, raw, fraction),
             (Print::Timestamp, _) => moment::timestamp(out, raw, fraction),
-            // `fit` has let no other pair through.
+            // `fit` rejects all other combinations.
             _ => debug_assert!(false, "column {} has unexpected binlog type {of}", self.place),
         }
     }
@@ -251,7 +254,8 @@ impl Cell {
         Ok(())
     }
 
-    /// 0 = what the server stores for a value that is no member: its text is empty.
+    /// Returns the label of an `ENUM` index. Index 0, which the server stores for an invalid value,
+    /// yields the empty string.
     fn member<'a>(&self, texts: &'a [String], number: u64) -> Result<&'a [u8]> {
         match number {
             0 => Ok(b""),
@@ -316,7 +320,8 @@ fn address_text(print: &Print, raw: &[u8], out: &mut Vec<u8>) {
     }
 }
 
-/// The log's types that fit a column, and what its cells are; see `types::select`.
+/// Returns a column's compatible binlog type codes and its output format, which must match the
+/// copy's `SELECT` expression.
 fn form_of(column: &Column, native_type: &str, form: CellForm) -> Option<(&'static [u8], Print)> {
     let canonical = form == CellForm::Canonical;
     let word: String = native_type
@@ -378,7 +383,8 @@ fn form_of(column: &Column, native_type: &str, form: CellForm) -> Option<(&'stat
     })
 }
 
-/// Of types whose cells are the same in either form.
+/// Returns the binlog type codes and output format of a type whose native and canonical forms are
+/// identical.
 fn plain_form(word: &str, native_type: &str) -> (&'static [u8], Print) {
     match word {
         "binary" => (&[STRING], Print::Filled(width(native_type).unwrap_or(1))),
@@ -399,7 +405,7 @@ fn plain_form(word: &str, native_type: &str) -> (&'static [u8], Print) {
         }
         "inet4" => (&[STRING], Print::Inet4),
         "inet6" => (&[STRING], Print::Inet6),
-        // `kind` leaves only these.
+        // Only spatial types remain.
         _ => (&[GEOMETRY], Print::Bytes),
     }
 }
@@ -415,7 +421,7 @@ fn integer(word: &str) -> Option<&'static [u8]> {
     })
 }
 
-/// The number of `int(10)`.
+/// Returns the declared width of a type, such as 10 for `int(10)`.
 fn width(native_type: &str) -> Option<usize> {
     let (_, rest) = native_type.split_once('(')?;
     rest.split_once(')')?.0.parse().ok()

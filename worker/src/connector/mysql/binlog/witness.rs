@@ -1,6 +1,7 @@
-//! Who has written rows of some tables, as the log tells. Every transaction of ours changes a fence of ours beside
-//! the rows: whoever changes rows without one is somebody else. Only names are read, no values, and of a long log
-//! only its end.
+//! Scans the binlog for writes to given tables by clients other than Sterna.
+//!
+//! Every Sterna transaction also updates the fence table, so a transaction that does not is
+//! external. Only table names are decoded. If the binlog is long, only its end is scanned.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
@@ -22,7 +23,8 @@ use super::words::Words;
 use crate::connector::mysql::session::{Duty, Host};
 use crate::connector::{Error, Result, Role};
 
-/// As much of the log is read, for as long: a cutover waits for it, though nobody's writes do.
+/// Maximum number of binlog bytes to scan. The scan delays a cutover, although writes are not
+/// blocked during it.
 const BYTES_MAX: u64 = 1 << 30;
 const PATIENCE: Duration = Duration::from_secs(20);
 
@@ -33,10 +35,12 @@ const XID: u8 = 16;
 const HEARTBEAT: u8 = 27;
 const XA_PREPARE: u8 = 38;
 const MARIADB_QUERY_COMPRESSED: u8 = 165;
-/// GTIDs of MySQL, none, those with a tag, and MariaDB's: a transaction begins.
+/// Event types that start a transaction: MySQL's regular, anonymous and tagged GTID events, and
+/// MariaDB's GTID event.
 const BEGINS: [u8; 4] = [33, 34, 42, 162];
 
-/// The tables, by database, as the server compares names.
+/// The tables to watch for writes, grouped by database and matched with the server's case
+/// sensitivity.
 pub struct Tables {
     folds: bool,
     names: BTreeMap<String, BTreeSet<String>>,
@@ -44,20 +48,20 @@ pub struct Tables {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Whose {
-    /// A fence.
+    /// A fence table, which identifies a transaction as Sterna's.
     Ours,
     Watched(String),
     Other,
 }
 
-/// What was read.
+/// The external writes that a binlog scan found.
 #[derive(Debug, Default)]
 pub struct Heard {
-    /// Transactions of others that have changed rows of the tables.
+    /// The number of external transactions that changed the watched tables.
     pub transactions: u64,
-    /// Of the last of them: one of the tables, and when it was logged.
+    /// One table changed by the latest external transaction, and that transaction's time.
     pub last: Option<(String, Millis)>,
-    /// When the first of what was read was logged; None = everything was.
+    /// The time of the earliest scanned event, or `None` if the whole requested range was scanned.
     pub only_since: Option<Millis>,
 }
 
@@ -91,7 +95,8 @@ impl Tables {
     }
 }
 
-/// Reads what the server has logged since `from`, as far as that is possible in a few seconds.
+/// Scans the binlog from `from` for external writes to `tables`, within a size limit and a time
+/// limit.
 pub async fn hear(
     host: &Host,
     job: &JobUid,
@@ -102,7 +107,8 @@ pub async fn hear(
     log::check(&mut session, &Place::at(from.clone()), identity).await?;
     let status = log::status(&mut session).await?.ok_or_else(log::off)?;
     if status.filtered {
-        // Others may be missing there, or the fence by which ours are known.
+        // A filtered binlog may lack external writes, or the fence updates that identify Sterna's
+        // writes.
         let what =
             "the server excludes databases from its binlog (binlog_do_db or binlog_ignore_db)";
         return Err(Error::permanent(Code::LogUnusable, what));
@@ -110,7 +116,8 @@ pub async fn hear(
     let end = status.end;
     let (start, is_all) = last_part(&log::files(&mut session).await?, from);
     let mut scan = Scan::new(tables, session.facts.mariadb);
-    // A replica of another number than those that follow: the server would end one of them.
+    // Use a replica ID other than the CDC stream's, or the server would terminate one of the
+    // sessions.
     let reader = JobUid(job.0.chars().rev().collect());
     let mut source = Source::open(host, session, &reader, &start).await?;
     let (began, mut here, mut is_open) = (Instant::now(), start, false);
@@ -118,9 +125,9 @@ pub async fn hear(
         let event = source.next().await?;
         let number = event.header().event_type_raw();
         match number {
-            // It waits for something to send.
+            // A heartbeat means that the end of the binlog was reached.
             HEARTBEAT => break,
-            // The first one names the file that was asked for.
+            // The first rotate event only repeats the requested file name.
             ROTATE if is_open => here = next_file(&event, here),
             ROTATE => {}
             _ => move_to(&mut here, &event),
@@ -138,7 +145,8 @@ pub async fn hear(
     Ok(scan.heard)
 }
 
-/// The end of the log that can be read, and whether that is everything since `from`.
+/// Returns the start of a scan that fits the size limit, and whether that scan covers everything
+/// since `from`.
 fn last_part(files: &[LogFile], from: &Point) -> (Point, bool) {
     let (mut bytes, mut start) = (0, None);
     for file in files.iter().rev() {
@@ -153,7 +161,7 @@ fn last_part(files: &[LogFile], from: &Point) -> (Point, bool) {
         if is_first {
             break;
         }
-        // Behind the four bytes by which such a file is known.
+        // Skip the file's four-byte magic number.
         start = Some(Point::new(file.name.clone(), 4));
     }
     (from.clone(), true)
@@ -166,7 +174,8 @@ fn next_file(event: &Event, here: Point) -> Point {
     }
 }
 
-/// Where the next event begins. The header has 32 bits of it; those within a compressed transaction have none.
+/// Advances `here` to the start of the next event. The header holds only the low 32 bits of the
+/// offset, and events inside a compressed transaction have no offset.
 fn move_to(here: &mut Point, event: &Event) {
     let header = event.header();
     let made_up = header.flags().contains(EventFlags::LOG_EVENT_ARTIFICIAL_F);
@@ -182,7 +191,7 @@ fn move_to(here: &mut Point, event: &Event) {
     };
 }
 
-/// The transaction at hand, and what came of those before.
+/// The state of a binlog scan: the current transaction and the external writes found so far.
 struct Scan<'a> {
     tables: &'a Tables,
     mariadb: bool,
@@ -262,7 +271,8 @@ impl<'a> Scan<'a> {
         self.begin();
     }
 
-    /// Rows may be logged as the statement that wrote them, and TRUNCATE is.
+    /// Processes a query event, which may be transaction control, statement-based DML or
+    /// `TRUNCATE`.
     fn statement(&mut self, data: &[u8], seconds: u32) {
         let Some(statement) = Statement::read(data, 0, self.mariadb) else {
             return;
@@ -283,7 +293,8 @@ impl<'a> Scan<'a> {
     }
 }
 
-/// The tables that a statement writes to, by database and name; where that isn't clear, all that it names.
+/// Returns the tables that a statement writes to, as (database, table). If they cannot be
+/// determined, returns every name in the statement.
 fn written(statement: &Statement, words: &Words) -> Vec<(String, String)> {
     let to = match meaning(&Names::new(&[], "", false, None), statement) {
         Meaning::Written(written) => written.to,
@@ -318,7 +329,7 @@ mod tests {
         assert_eq!(start(&short), (from.clone(), true));
         let long = [file(2, 200), file(3, BYTES_MAX), file(4, 5)];
         assert_eq!(start(&long), (Point::new("bin.000004", 4), false));
-        // There is no later place from which it could be read.
+        // A single file offers no later starting point.
         assert_eq!(start(&[file(2, BYTES_MAX * 2)]), (from.clone(), true));
     }
 

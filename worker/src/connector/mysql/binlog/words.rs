@@ -1,16 +1,16 @@
-//! A statement's words, as the server that ran it reads them.
+//! Tokenizes SQL statements with the quoting and comment rules of the server that executed them.
 
 use common::schema::Engine;
 use common::sql::lexer::{CommentStyle, Syntax, TokenKind};
 
-/// By what rules.
+/// The SQL modes and server flavor that affect tokenization.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Dialect {
-    /// `"a"` is a name (ANSI_QUOTES), else a text.
+    /// Whether `"a"` is an identifier rather than a string (`ANSI_QUOTES`).
     pub ansi_quotes: bool,
-    /// A backslash in a text stands for itself (NO_BACKSLASH_ESCAPES).
+    /// Whether a backslash in a string is an ordinary character (`NO_BACKSLASH_ESCAPES`).
     pub plain_backslash: bool,
-    /// What is in `/*M! … */` was executed.
+    /// Whether the server is MariaDB, which executes the content of `/*M! … */` comments.
     pub mariadb: bool,
 }
 
@@ -34,13 +34,13 @@ impl Dialect {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Token {
-    /// As written, and whether it was in quotes that make it a name.
+    /// A keyword or identifier as written, and whether it was quoted.
     Word(String, bool),
     Text(String),
     Sign(char),
 }
 
-/// See the module.
+/// The tokens of one SQL statement.
 #[derive(Clone, Debug, Default)]
 pub struct Words(Vec<Token>);
 
@@ -58,7 +58,7 @@ impl Words {
                 TokenKind::Symbol => found.extend(token.text.chars().map(Token::Sign)),
             }
         }
-        // One that ends a statement says nothing.
+        // Trailing semicolons are insignificant.
         while found.last() == Some(&Token::Sign(';')) {
             found.pop();
         }
@@ -73,7 +73,8 @@ impl Words {
         self.0.is_empty()
     }
 
-    /// An unquoted word in capitals, else "".
+    /// Returns the unquoted word at index `at` in upper case, or an empty string for any other
+    /// token.
     pub fn word(&self, at: usize) -> String {
         match self.0.get(at) {
             Some(Token::Word(word, false)) => word.to_ascii_uppercase(),
@@ -88,7 +89,7 @@ impl Words {
         }
     }
 
-    /// Whether all of these words stand there, one after another.
+    /// Returns whether the given keywords appear consecutively from index `at`.
     pub fn are(&self, at: usize, words: &[&str]) -> bool {
         (at..).zip(words).all(|(at, word)| self.is(at, word))
     }
@@ -97,12 +98,13 @@ impl Words {
         self.0.get(at) == Some(&Token::Sign(sign))
     }
 
-    /// The first of `word` in a part of the statement.
+    /// Returns the index of the first occurrence of the keyword `word` in a range of tokens.
     pub fn find(&self, mut part: std::ops::Range<usize>, word: &str) -> Option<usize> {
         part.find(|at| self.is(*at, word))
     }
 
-    /// A name, in quotes or not; a text where the servers take one for a name.
+    /// Returns the identifier at index `at`. A string literal is also accepted, because the server
+    /// allows one as a name in some places.
     pub fn name(&self, at: usize) -> Option<&str> {
         match self.0.get(at)? {
             Token::Word(name, _) | Token::Text(name) => Some(name),
@@ -110,11 +112,12 @@ impl Words {
         }
     }
 
-    /// The database, if it is named, and the table of the name that begins at `at`, and where it ends.
+    /// Parses the table name that starts at index `at`. Returns the optional database, the table
+    /// and the index after the name.
     pub fn table(&self, at: usize) -> Option<(Option<&str>, &str, usize)> {
         let first = match self.0.get(at)? {
             Token::Word(first, _) => first,
-            // `.a` is a table of the session's database.
+            // `.a` names a table in the default database.
             Token::Sign('.') => return self.table(at + 1),
             _ => return None,
         };

@@ -1,4 +1,4 @@
-//! What the checks of a server ask with.
+//! The session and helper methods shared by all preflight checks.
 
 use common::change::FollowMode;
 use common::check::{Check, End, Grade};
@@ -12,10 +12,11 @@ use crate::connector::mysql::grants::probed;
 use crate::connector::mysql::session::{Duty, Host, Session};
 use crate::connector::{CheckRequest, Probed, Result, Role};
 
-/// A name nobody has: statements about it fail, of missing rights or because it isn't there.
+/// The name of a nonexistent object, used to test privileges without side effects. A statement on
+/// it fails with either a privilege error or another error, such as a missing table.
 pub const PROBE: &str = "sterna_check_probe";
 
-/// What a check asks with.
+/// The server session and request against which preflight checks run.
 pub struct Asker<'a> {
     pub host: &'a Host,
     pub request: &'a CheckRequest,
@@ -32,7 +33,8 @@ pub async fn open(host: &Host, role: Role) -> Result<Session> {
 }
 
 impl Asker<'_> {
-    /// What a check gave, or that it couldn't be made. Heals a session that broke meanwhile.
+    /// Returns the result of a check, converting an error into a failed check. Reconnects if the
+    /// session was lost.
     pub async fn settled(&mut self, name: &str, answer: Result<Check>) -> Check {
         if !self.session.is_alive()
             && let Ok(session) = open(self.host, self.request.role).await
@@ -57,13 +59,14 @@ impl Asker<'_> {
         Check::failed(name, self.end, code, found)
     }
 
-    /// Whether the job reads the source's log if it can.
+    /// Returns whether the job uses CDC when the source supports it.
     pub fn follows(&self) -> bool {
         let migrates = matches!(self.request.spec.purpose, Purpose::Migrate);
         migrates && self.request.spec.follow != FollowMode::Off
     }
 
-    /// Something is in the way of following: as bad as the job's need for it.
+    /// Reports a condition that prevents CDC: a failure if the job requires CDC, or a warning if it
+    /// can use a snapshot instead.
     pub fn unfollowable(&self, name: &str, found: impl Into<String>, why: &str) -> Check {
         let check = self.failed(name, Code::LogUnusable, found);
         match self.request.spec.follow {
@@ -77,20 +80,21 @@ impl Asker<'_> {
         }
     }
 
-    /// Rows of text, NULL as an empty one.
+    /// Runs a query and returns its rows as strings, with NULL as the empty string.
     pub async fn texts(&mut self, sql: &str) -> Asked<Vec<Vec<String>>> {
         let rows = self.session.rows(sql).await?;
         let texts = |row: Vec<Option<String>>| row.into_iter().map(Option::unwrap_or_default);
         Ok(rows.into_iter().map(|row| texts(row).collect()).collect())
     }
 
-    /// The first row.
+    /// Runs a query and returns its first row, or an empty vector if there is none.
     pub async fn line(&mut self, sql: &str) -> Asked<Vec<String>> {
         let rows = self.texts(sql).await?;
         Ok(rows.into_iter().next().unwrap_or_default())
     }
 
-    /// As [`Asker::texts`], for a query about `subject` that needs `privilege`.
+    /// Runs a query about `subject` like [`Asker::texts`]. If access is denied, returns an unknown
+    /// result with the `GRANT` for `privilege`.
     pub async fn probe(
         &mut self,
         sql: &str,

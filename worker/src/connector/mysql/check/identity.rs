@@ -1,7 +1,9 @@
-//! The signs of a server, and whether another's are this one's: see
-//! [`crate::connector::identity`]. A lock by name tells a server from all others, whatever leads to
-//! it. Where replication status is denied, primaries are recognized by GTIDs, which every account
-//! sees; the checks `upstream` and `replication-role` report what remains unknown.
+//! Detects whether two endpoints are the same server, members of one cluster, or primary and
+//! replica.
+//!
+//! A named lock identifies a server regardless of the address used. If replication status is
+//! denied, primaries are recognized by GTIDs, which every account can read. The checks `upstream`
+//! and `replication-role` report anything that remains unknown.
 
 use common::code::ErrorClass;
 
@@ -12,11 +14,12 @@ use super::super::variables::global;
 use crate::connector::identity::{Sign, Signs, lock_name};
 use crate::connector::{Probed, Result, Role};
 
-/// SHOW ALL SLAVES STATUS: what was taken over, in terms of the primary's log.
+/// Index of the `SHOW ALL SLAVES STATUS` column with the primary's binlog file of the last applied
+/// event.
 const LOG_FILE: usize = 11;
 const THREADS: [usize; 2] = [12, 13];
 const LOG_OFFSET: usize = 23;
-/// MySQL's SHOW REPLICA STATUS.
+/// Index of the `Replica_IO_Running` column in MySQL's `SHOW REPLICA STATUS`.
 const RECEIVER_THREAD: usize = 10;
 const SOURCE_UUID: usize = 40;
 
@@ -28,7 +31,7 @@ pub async fn signs(host: &Host) -> Result<Signs> {
     match session.run(&lock).await {
         Ok(_) => own.push(Sign::Lock(name)),
         Err(failed) if failed.number == 0 || session.facts.mariadb => return Err(failed.into()),
-        // A member of a strict cluster gives no locks.
+        // A Galera node in strict mode rejects named locks.
         Err(_) => own.extend(global(&mut session, "server_uuid").await?.map(Sign::Server)),
     }
     own.extend(cluster(&mut session).await?.map(Sign::Cluster));
@@ -78,7 +81,7 @@ pub async fn sees(host: &Host, sign: &Sign) -> Result<bool> {
     })
 }
 
-/// The name of the cluster that the server is a member of now.
+/// Returns the ID of the Galera or Group Replication cluster that the server currently belongs to.
 async fn cluster(session: &mut Session) -> Result<Option<String>> {
     let galera = "SHOW GLOBAL STATUS WHERE Variable_name IN ('wsrep_cluster_state_uuid', \
                   'wsrep_connected')";
@@ -95,7 +98,7 @@ async fn cluster(session: &mut Session) -> Result<Option<String>> {
     }
     let member = "SELECT member_state FROM performance_schema.replication_group_members WHERE \
                   member_id = @@server_uuid AND member_state <> 'OFFLINE'";
-    // If membership is hidden, a configured group counts.
+    // If membership is not visible, assume that the server belongs to its configured group.
     let members = if_available(session, member).await?;
     if members.is_some_and(|members| members.is_empty()) {
         Ok(None)
@@ -105,7 +108,7 @@ async fn cluster(session: &mut Session) -> Result<Option<String>> {
     }
 }
 
-/// MySQL: whose transactions it takes over, also by way of others.
+/// Returns the UUIDs of the servers that a MySQL server replicates from, directly or indirectly.
 async fn sources(session: &mut Session) -> Result<Vec<Sign>> {
     let asked = "SELECT source_uuid, received_transaction_set FROM \
                  performance_schema.replication_connection_status WHERE service_state <> 'OFF'";
@@ -115,7 +118,7 @@ async fn sources(session: &mut Session) -> Result<Vec<Sign>> {
     };
     let mut uuids = Vec::new();
     for cell in rows.iter().flatten().flatten() {
-        // A uuid, or uuid:1-7:9,uuid:1-3.
+        // The value is a UUID or a GTID set such as `uuid:1-7:9,uuid:1-3`.
         let named = cell
             .split(',')
             .filter_map(|set| set.trim().split(':').next());
@@ -126,7 +129,7 @@ async fn sources(session: &mut Session) -> Result<Vec<Sign>> {
     Ok(uuids.into_iter().map(Sign::Server).collect())
 }
 
-/// MariaDB: where in the logs of its primaries it is.
+/// Returns a MariaDB replica's positions in the binlogs of its primaries.
 async fn logged(session: &mut Session) -> Result<Vec<Sign>> {
     let rows = match channels(session).await? {
         Probed::Known(rows) => rows,
@@ -153,7 +156,8 @@ async fn logged(session: &mut Session) -> Result<Vec<Sign>> {
     Ok(rows.iter().filter(runs).map(sign).collect())
 }
 
-/// MySQL: UUIDs or GTID sets of the server's primaries.
+/// Returns UUIDs or GTID sets of a MySQL server's primaries when `performance_schema` is
+/// unavailable.
 async fn sources_without_performance_schema(session: &mut Session) -> Result<Vec<TextRow>> {
     Ok(match channels(session).await? {
         Probed::Known(rows) => {
@@ -171,9 +175,10 @@ async fn sources_without_performance_schema(session: &mut Session) -> Result<Vec
     })
 }
 
-/// MariaDB: whether this server feeds replicas and wrote one of the comma-separated `gtids`.
+/// Returns whether this is a MariaDB server that has connected replicas and originated one of the
+/// comma-separated `gtids`.
 async fn is_origin(session: &mut Session, gtids: &str) -> Result<bool> {
-    /// `domain-server` and the sequence number.
+    /// Splits a GTID into `domain-server` and the sequence number.
     fn parse(gtid: &str) -> Option<(&str, u64)> {
         let (origin, sequence) = gtid.trim().rsplit_once('-')?;
         Some((origin, sequence.parse().ok()?))
@@ -194,7 +199,7 @@ async fn is_origin(session: &mut Session, gtids: &str) -> Result<bool> {
     Ok(gtids.split(',').filter_map(parse).any(was_logged))
 }
 
-/// `None` if the server denies or lacks the query; the caller then needs other evidence.
+/// Runs a query, or returns `None` if the server denies or does not support it.
 async fn if_available(session: &mut Session, sql: &str) -> Result<Option<Vec<TextRow>>> {
     match session.rows(sql).await {
         Err(failed) if failed.error.class == ErrorClass::Permanent => Ok(None),

@@ -1,4 +1,5 @@
-//! Checks of following: whether the binary log holds what the job needs, for as long as it needs it.
+//! Preflight checks for CDC: binlog settings, privileges, table support, replica logging and
+//! retention.
 
 use common::check::{Check, Grade};
 use common::code::{Code, Failure};
@@ -12,9 +13,10 @@ use super::ask::{Asker, cell};
 use crate::connector::answers::with_fixes;
 use crate::connector::{Probed, Result};
 
-/// A copy and what follows it shouldn't race with the log's end.
+/// Minimum recommended binlog retention, so that files are not purged before the copy and catch-up
+/// finish.
 const RETENTION_MIN_SECONDS: u64 = 86_400;
-/// Bytes a second that a copy makes at the least.
+/// A pessimistic copy rate in bytes per second, used to estimate the required binlog retention.
 const SLOW_COPY: u64 = 10 << 20;
 
 pub async fn run(ask: &mut Asker<'_>) -> Vec<Check> {

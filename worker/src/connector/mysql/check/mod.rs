@@ -1,18 +1,8 @@
-//! Named checks of a server in either role, see [`crate::connector::Connector::check`]. Every check
-//! is a function of its own that gives exactly one [`Check`]; what can't be asked is a failed check
-//! of that name. Nothing stays: a right is tried by a statement that fails of another cause.
+//! Preflight checks of a MySQL or MariaDB source or target.
 //!
-//! | file | what |
-//! |---|---|
-//! | `ask` | what they ask with |
-//! | `identity` | what the data is, by whatever name it is reached |
-//! | `server` | both ends: version, character set, sessions, prepared and long transactions |
-//! | `source` | reading: rights, keys, storage engines |
-//! | `rows` | rows that break a constraint |
-//! | `log` | following: the binary log, its format, rights, what of the tables isn't in it |
-//! | `target` | writing: rights, XA, LOAD DATA, other writers, durability |
-//! | `triggers` | what would act on written rows |
-//! | `objects` | views, triggers and routines that are to be made |
+//! Each check is a function that returns one named [`Check`]. A check that cannot run is reported
+//! as failed. Checks leave nothing behind: privileges are tested with statements that always fail
+//! for another reason.
 
 mod ask;
 pub mod identity;
@@ -33,7 +23,7 @@ use super::session::Host;
 use crate::connector::answers::unasked;
 use crate::connector::{CheckRequest, Role};
 
-/// See [`crate::connector::Connector::check`].
+/// Runs all preflight checks for the server's role as source or target.
 pub async fn run(host: &Host, request: &CheckRequest) -> Vec<Check> {
     let end = match request.role {
         Role::Source => End::Source,
@@ -41,7 +31,7 @@ pub async fn run(host: &Host, request: &CheckRequest) -> Vec<Check> {
     };
     let session = match open(host, request.role).await {
         Ok(session) => session,
-        // Whoever asked has found the same out under the name `reachable`.
+        // The caller reports the same connection failure in the `reachable` check.
         Err(error) => return vec![unasked("version", end, error)],
     };
     let mut ask = Asker {

@@ -1,5 +1,5 @@
-//! What is made beside the tables: views, triggers, routines and events. It comes last, when all is copied, and asks
-//! for rights and a setting of its own.
+//! Checks that views, triggers, routines and events can be created on the target. They are created
+//! only after the copy and need additional privileges and settings.
 
 use std::collections::BTreeSet;
 
@@ -18,9 +18,10 @@ use crate::connector::answers::{in_the_way, listed};
 use crate::connector::replaced::refuse_namesakes;
 use crate::connector::{Probed, Result};
 
-/// Lets whoever may make triggers and functions do so where the server keeps a binary log.
+/// The statement that allows accounts without `SUPER` to create triggers and functions while binary
+/// logging is enabled.
 pub const TRUST: &str = "SET GLOBAL log_bin_trust_function_creators = 1";
-/// By which a function says that it does the same at every server.
+/// Characteristics that declare a stored function safe for replication.
 const SAFE: [&str; 3] = ["DETERMINISTIC", "NO SQL", "READS SQL DATA"];
 
 pub async fn check(ask: &mut Asker<'_>) -> Result<Check> {
@@ -63,8 +64,9 @@ pub async fn check(ask: &mut Asker<'_>) -> Result<Check> {
     Ok(check.means(means).fix(TRUST))
 }
 
-/// An account that the target has stays the definer, as on the source's own server: it may have rights in the source's
-/// database alone. Whoever gives them once the job has ended does right too, so this only warns.
+/// Warns about definers that exist on the target but cannot read the target database, as is common
+/// when both databases share a server. This is not a failure, because the privileges can be granted
+/// after the job.
 async fn definers(ask: &mut Asker<'_>, name: &str, missing: &[SchemaObject]) -> Result<Check> {
     let made = missing.iter().filter(|_| !ask.request.spec.grants);
     let made = made.filter_map(|object| object.statements.last());
@@ -120,7 +122,8 @@ fn right(kind: &str) -> Option<&'static str> {
     })
 }
 
-/// What the job has to make: all of it, or what isn't there.
+/// Returns the objects that the job must create: all of them in recreate mode, otherwise those
+/// missing on the target.
 async fn missing(ask: &mut Asker<'_>) -> Result<Vec<SchemaObject>> {
     let mut objects = ask.request.objects.clone();
     if objects.is_empty() || ask.request.replaces() {
@@ -152,7 +155,8 @@ async fn missing(ask: &mut Asker<'_>) -> Result<Vec<SchemaObject>> {
     Ok(objects)
 }
 
-/// Triggers and functions that the server wouldn't take for the sake of its binary log.
+/// Returns the triggers and functions that the server would reject because of its binary logging
+/// restrictions.
 async fn refused(ask: &mut Asker<'_>, missing: &[SchemaObject]) -> Result<Vec<String>> {
     let logged = missing
         .iter()
@@ -163,7 +167,8 @@ async fn refused(ask: &mut Asker<'_>, missing: &[SchemaObject]) -> Result<Vec<St
     if logged.is_empty() || trusted.as_deref() != Some("OFF") || writes.as_deref() != Some("ON") {
         return Ok(Vec::new());
     }
-    // Of a table that isn't there. In a cluster each member would log its error.
+    // Probe with a trigger on a nonexistent table, except on Galera, where every node would log the
+    // error.
     let probe = format!("{}.{}", ident(&ask.host.database), ident(PROBE));
     let sql = format!("CREATE TRIGGER {probe} BEFORE INSERT ON {probe} FOR EACH ROW SET @x = 1");
     let takes_none = if ask.session.facts.galera {
@@ -183,7 +188,8 @@ async fn refused(ask: &mut Asker<'_>, missing: &[SchemaObject]) -> Result<Vec<St
         .collect())
 }
 
-/// The server writes each clause of a declaration on a line of its own.
+/// Returns whether a function is declared safe for replication. The server prints each
+/// characteristic on its own line.
 fn is_safe(function: &SchemaObject) -> bool {
     let declared = function.statements.last();
     declared.is_some_and(|sql| sql.lines().any(|line| SAFE.contains(&line.trim())))

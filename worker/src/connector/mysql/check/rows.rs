@@ -1,5 +1,6 @@
-//! Rows that came in under `foreign_key_checks = 0`, or MariaDB's `check_constraint_checks = 0`, and those that are too long for
-//! the target's indexes.
+//! Checks for source rows that violate constraints or are too long for the target's indexes.
+//! Violations can be written with `foreign_key_checks = 0` or MariaDB's
+//! `check_constraint_checks = 0`.
 
 use std::time::Duration;
 
@@ -13,13 +14,13 @@ use super::ask::open;
 use crate::connector::counting::Counter;
 use crate::connector::{Role, broken, long_keys};
 
-/// See [`crate::connector::Connector::check_rows`].
+/// Counts source rows that violate constraints or exceed the index key limit of the engine `to`.
 pub async fn run(host: &Host, mut tables: Vec<TableSchema>, to: Engine) -> Vec<Check> {
     let Ok(session) = open(host, Role::Source).await else {
         return Vec::new();
     };
     if !session.facts.mariadb {
-        // Nothing gets past those of MySQL.
+        // MySQL's CHECK constraints cannot be bypassed.
         tables.iter_mut().for_each(|table| table.checks.clear());
     }
     let mut at = At { host, session };

@@ -1,4 +1,5 @@
-//! Checks of either end: what kind of server it is, and what others do there.
+//! Preflight checks for both source and target: version, character set, session defaults,
+//! connection and packet limits, and prepared or long-running transactions.
 
 use common::check::{Check, End};
 use common::code::Code;
@@ -8,13 +9,14 @@ use super::ask::{Asker, cell};
 use crate::connector::answers::{listed, with_fixes};
 use crate::connector::{Probed, Result};
 
-/// The oldest that the tests of Sterna run on, and their words for it.
+/// The oldest MariaDB version that Sterna is tested with, as (major, minor).
 const OLDEST_MARIADB: (u32, u32) = (10, 6);
 const OLDEST_MYSQL: (u32, u32) = (8, 0);
-/// Sessions that a few workers have at a time.
+/// The number of free connections that a few workers need.
 const SESSIONS_MIN: i64 = 20;
 const LONG_SECONDS: u32 = 300;
-/// Rows longer than that can't be carried; a server's default is 16 or 64 MiB.
+/// Minimum recommended `max_allowed_packet`, which limits the size of a copied row. Server defaults
+/// are 16 or 64 MiB.
 const PACKET_MIN: u64 = 64 << 20;
 const PACKET_MAX: u64 = 1 << 30;
 const MANY_CONNECTIONS: i64 = 50;
@@ -48,7 +50,7 @@ fn version(ask: &Asker<'_>) -> Check {
     } else {
         (OLDEST_MYSQL, "MySQL")
     };
-    // Old replicas prefix theirs with 5.5.5.
+    // MariaDB prefixes its version with 5.5.5 for compatibility with old replicas.
     let plain = facts.version.trim_start_matches("5.5.5-");
     let mut numbers = plain.split(|c: char| !c.is_ascii_digit());
     let mut number = || numbers.next().and_then(|n| n.parse().ok()).unwrap_or(0);
@@ -62,7 +64,8 @@ fn version(ask: &Asker<'_>) -> Check {
         .fix(format!("-- use {title} {}.{} or newer", oldest.0, oldest.1))
 }
 
-/// What a table gets that doesn't say otherwise; the job's tables always say.
+/// Warns if the target database's default character set is not utf8mb4. The job's own tables are
+/// unaffected, because they declare their character set.
 async fn charset(ask: &mut Asker<'_>) -> Result<Check> {
     let name = "charset";
     let sql = "SELECT default_character_set_name, default_collation_name FROM \
@@ -126,7 +129,7 @@ fn max_allowed_packet(ask: &Asker<'_>) -> Check {
     let name = "max-allowed-packet";
     let packet = ask.session.facts.max_allowed_packet as u64;
     let found = format!("{} MiB", packet >> 20);
-    // A declared length in bytes, as far as one is declared.
+    // The limit matters only if some column has a type for large values.
     let tables = ask.request.tables.iter();
     let long = |native: &str| {
         let native = native.to_ascii_lowercase();
@@ -187,7 +190,7 @@ async fn prepared_transactions(ask: &mut Asker<'_>) -> Result<Check> {
     Ok(with_fixes(check, fixes.collect::<Vec<_>>()))
 }
 
-/// `X'gtrid',X'bqual',format` of a row whose data are hexadecimal.
+/// Formats a row of `XA RECOVER CONVERT XID` as `X'gtrid',X'bqual',format`.
 fn xid(row: &[String]) -> Option<String> {
     let length: usize = cell(row, 1).parse().ok()?;
     let data = cell(row, 3).trim_start_matches("0x");
@@ -195,7 +198,7 @@ fn xid(row: &[String]) -> Option<String> {
     Some(format!("X'{gtrid}',X'{bqual}',{}", cell(row, 0)))
 }
 
-/// Ours begin with `sterna/`.
+/// Returns whether an XID has Sterna's prefix `sterna/`, as text or in hexadecimal.
 fn is_ours(xid: &str) -> bool {
     xid.to_ascii_lowercase().contains("737465726e612f") || xid.contains("sterna/")
 }
@@ -207,7 +210,7 @@ async fn long_transactions(ask: &mut Asker<'_>) -> Result<Check> {
          trx_mysql_thread_id NOT IN (0, CONNECTION_ID()) AND \
          trx_started < NOW() - INTERVAL {LONG_SECONDS} SECOND ORDER BY trx_started"
     );
-    // In the server's own time, as both times are.
+    // `trx_started` is in the system time zone, so NOW() must be too.
     ask.session.run("SET time_zone = 'SYSTEM'").await?;
     let rows = ask.probe(&sql, "open transactions", "PROCESS ON *.*").await;
     ask.session.run("SET time_zone = '+00:00'").await?;
@@ -238,7 +241,7 @@ async fn long_transactions(ask: &mut Asker<'_>) -> Result<Check> {
     Ok(with_fixes(check, fixes.collect::<Vec<_>>()))
 }
 
-/// A name as a value, for the other files.
+/// Returns the database name as an SQL string literal.
 pub fn of_database(ask: &Asker<'_>) -> String {
     text(&ask.host.database)
 }

@@ -1,4 +1,5 @@
-//! Checks of a source: whether everything the job wants can be read as it is.
+//! Preflight checks for a source: `SELECT` privileges, tables without keys, storage engines, and
+//! possible replication from the target.
 
 use common::check::Check;
 use common::code::Code;
@@ -53,7 +54,7 @@ async fn upstream(ask: &mut Asker<'_>) -> Result<Option<Check>> {
     })
 }
 
-/// Each table is asked for no row.
+/// Tests the `SELECT` privilege on each table with a `LIMIT 0` query.
 async fn privileges(ask: &mut Asker<'_>) -> Result<Check> {
     let name = "privileges";
     let tables: Vec<TableSchema> = ask.request.tables.clone();

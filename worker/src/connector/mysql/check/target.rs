@@ -1,4 +1,5 @@
-//! Checks of a target: whether it can be written to as the job has to, and what others do there.
+//! Preflight checks for a target: write access, privileges, XA support, bulk loading, replication
+//! role, other writers, durability and table restrictions.
 
 use common::check::Check;
 use common::code::Code;
@@ -14,9 +15,10 @@ use super::{objects, triggers};
 use crate::connector::answers::{listed, with_fixes};
 use crate::connector::{Probed, Result};
 
-/// Rights of which a cluster isn't asked by trying.
+/// DDL privileges. On Galera they are read from the grants instead of being tested with statements.
 const DEFINES: [&str; 4] = ["CREATE", "DROP", "ALTER", "INDEX"];
-/// No privilege overrides these. The last two are the names of one variable in different versions.
+/// Read-only variables that no privilege overrides. The last two name the same variable in
+/// different versions.
 const READ_ONLY_FOR_ALL: [&str; 3] = ["innodb_read_only", "tx_read_only", "transaction_read_only"];
 
 pub async fn run(ask: &mut Asker<'_>) -> Vec<Check> {
@@ -52,7 +54,8 @@ pub async fn run(ask: &mut Asker<'_>) -> Vec<Check> {
     checks
 }
 
-/// MariaDB can forbid InnoDB, and only `SUPER` may lift that for a session.
+/// Fails if MariaDB's `enforce_storage_engine` forbids InnoDB. Only `SUPER` can override the
+/// variable for a session.
 async fn enforced_engine(ask: &mut Asker<'_>) -> Result<Option<Check>> {
     let engine = global(&mut ask.session, "enforce_storage_engine").await?;
     let engine = engine.filter(|engine| !["", "InnoDB"].contains(&engine.as_str()));
@@ -64,11 +67,11 @@ async fn enforced_engine(ask: &mut Asker<'_>) -> Result<Option<Check>> {
     }))
 }
 
-/// MySQL may refuse tables without a primary key; whoever may, turns that off for the job's sessions,
-/// as this one's are.
+/// Checks that the target accepts the job's tables that have no primary key. Like the job's
+/// sessions, the check first tries to turn off `sql_require_primary_key`.
 async fn keys(ask: &mut Asker<'_>) -> Result<Check> {
     let name = "primary-keys";
-    // Refused where the right is missing; older servers don't know it.
+    // This fails without the privilege, and on older servers that lack the variable.
     let _ = ask
         .session
         .run("SET SESSION sql_require_primary_key = 0")
@@ -122,7 +125,7 @@ async fn read_only(ask: &mut Asker<'_>) -> Result<Check> {
         variable => format!("SET GLOBAL {variable} = 0"),
     });
     let found = format!("{} is on", set.join(", "));
-    // Somebody with the right to may write all the same.
+    // Privileged accounts can write despite read_only.
     let may = super::super::inspect::may_write_read_only(&mut ask.session).await?;
     let check = if may
         && !set
@@ -139,13 +142,14 @@ async fn read_only(ask: &mut Asker<'_>) -> Result<Check> {
     Ok(with_fixes(check, fixes.collect::<Vec<_>>()))
 }
 
-/// Each right is tried on a table that isn't there or can't be: the server looks at the right first.
+/// Tests each required privilege with a statement on a nonexistent or invalid table. The server
+/// checks privileges first, so the error shows whether the privilege is missing.
 async fn privileges(ask: &mut Asker<'_>) -> Result<Check> {
     let name = "privileges";
     let database = ident(&ask.host.database);
     let probe = format!("{database}.{}", ident(PROBE));
     let statements = [
-        // Two columns of one name: no such table can be.
+        // The duplicate column name guarantees that no table is created.
         ("CREATE", format!("CREATE TABLE {probe} (x INT, x INT)")),
         ("DROP", format!("DROP TABLE {probe}")),
         ("ALTER", format!("ALTER TABLE {probe} ENGINE = InnoDB")),
@@ -166,7 +170,7 @@ async fn privileges(ask: &mut Asker<'_>) -> Result<Check> {
         }
         match ask.session.run(&sql).await {
             Err(failed) if may_not(&failed) => lacking.push(right.to_owned()),
-            // A connection that broke says nothing.
+            // A connection error proves nothing about the privilege.
             Err(failed) if failed.number == 0 => return Err(failed.into()),
             _ => {}
         }
@@ -182,8 +186,8 @@ async fn privileges(ask: &mut Asker<'_>) -> Result<Check> {
         .fix(format!("GRANT {rights} ON {database}.* TO {grantee}")))
 }
 
-/// Which of the rights to define tables the user has, by its grants: a definition that fails is run by all members
-/// of a cluster, and each logs an error. None = it can be tried.
+/// Returns the user's DDL privileges on a Galera node according to its grants, or `None` on other
+/// servers. A failing test statement would run on every node and log an error on each.
 async fn granted(ask: &mut Asker<'_>) -> Result<Option<Vec<&'static str>>> {
     if !ask.session.facts.galera {
         return Ok(None);
@@ -194,7 +198,8 @@ async fn granted(ask: &mut Asker<'_>) -> Result<Option<Vec<&'static str>>> {
     Ok(Some(DEFINES.into_iter().filter(has).collect()))
 }
 
-/// A transaction that does nothing is prepared's first half, and prepared ones are listed.
+/// Checks two-phase commit support by starting and rolling back an empty XA transaction, then
+/// running `XA RECOVER`.
 async fn two_phase(ask: &mut Asker<'_>) -> Result<Check> {
     let name = "two-phase";
     if let Some(strict) = galera::strict(&mut ask.session)

@@ -1,5 +1,5 @@
-//! Triggers of tables that rows are written to. MySQL has no switch for them: where one would act,
-//! nothing is written.
+//! Detects triggers on target tables. MySQL cannot disable triggers, so Sterna refuses to write to
+//! a table on which one would fire.
 
 use std::collections::BTreeSet;
 
@@ -16,10 +16,10 @@ use crate::connector::answers::{at_target, listed, with_fixes};
 use crate::connector::guard::GUARDS;
 use crate::connector::{Error, Result};
 
-/// A table of a database.
+/// A (database, table) pair.
 type Name<'a> = (&'a str, &'a str);
 
-/// What would act on rows of these tables, and what to do about it; None = nothing.
+/// The triggers that would fire on writes to the target tables, and the remedies.
 struct Acting {
     triggers: Vec<String>,
     fixes: Vec<String>,
@@ -50,8 +50,9 @@ pub(super) async fn check(ask: &mut Asker<'_>) -> Result<Check> {
     Ok(with_fixes(check.means(means), acting.fixes))
 }
 
-/// For sessions that write: a trigger may have been made since the job began. Of tables that it made
-/// itself whoever lacks the right to see triggers needs none.
+/// Fails if a visible trigger exists on any of `tables`. Writing sessions call this because a
+/// trigger may have been created after preflight. Hidden triggers are ignored, so tables that the
+/// job created need no `TRIGGER` privilege.
 pub async fn refuse(session: &mut Session, host: &Host, tables: &[TablePlan]) -> Result<()> {
     let names = tables.iter().map(|plan| {
         let database = plan.target.schema.as_deref().unwrap_or(&host.database);
@@ -67,7 +68,8 @@ pub async fn refuse(session: &mut Session, host: &Host, tables: &[TablePlan]) ->
     Err(error)
 }
 
-/// What would act on rows of these tables, and the statements after which nothing does.
+/// Returns descriptions of the triggers that may fire on `tables` and the remedies, or `None` if
+/// there are no such triggers.
 pub async fn named(
     session: &mut Session,
     tables: &[Name<'_>],
@@ -76,7 +78,8 @@ pub async fn named(
     Ok(acting.map(|acting| (acting.triggers, acting.fixes)))
 }
 
-/// The triggers that are listed, or else those that the account could not see.
+/// Returns the visible triggers on `tables`. If there are none, reports whether the account could
+/// have missed hidden ones.
 async fn possibly_acting(session: &mut Session, tables: &[Name<'_>]) -> Result<Option<Acting>> {
     match acting(session, tables).await? {
         None => unseen(session, tables).await,
@@ -128,7 +131,8 @@ async fn acting(session: &mut Session, tables: &[Name<'_>]) -> Result<Option<Act
     Ok(found.then_some(Acting { triggers, fixes }))
 }
 
-/// Whoever lacks the right sees no triggers, and they act all the same.
+/// Reports an existing table on which the account lacks the `TRIGGER` privilege. Its triggers are
+/// hidden but still fire.
 async fn unseen(session: &mut Session, tables: &[Name<'_>]) -> Result<Option<Acting>> {
     let grants = Grants::current(session).await?;
     let mut hidden = tables.to_vec();

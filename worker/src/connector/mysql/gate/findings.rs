@@ -1,4 +1,5 @@
-//! What would be in the way of stopping this database's writers, or of what comes after it.
+//! Readiness checks before a cutover: conditions that would prevent blocking writes, let writes
+//! bypass the block, or break reverse replication.
 
 use std::time::Duration;
 
@@ -22,12 +23,14 @@ use super::writing::writers;
 use crate::connector::answers::{listed, unasked, with_fixes};
 use crate::connector::{Error, GuardWork, Place, Probed, Result};
 
-/// A transaction that has been open for longer would keep writers standing: nobody knows until when.
+/// The age at which an open write transaction fails the check, because it could extend write
+/// downtime indefinitely.
 const LONG_SECONDS: u32 = 10;
-/// An application that uses prepared transactions always has some, for a moment each.
+/// The time that prepared transactions get to end before they are reported. Applications that use
+/// XA always have some short-lived ones.
 const MOMENT: Duration = Duration::from_millis(300);
 
-/// See [`crate::connector::Guardable::findings`].
+/// Runs the cutover readiness checks for the old or new side, without changing anything.
 pub async fn run(host: &Host, work: &GuardWork, place: Place) -> Vec<Check> {
     let session = match super::open(host, work).await {
         Ok(session) => session,
@@ -44,7 +47,7 @@ pub async fn run(host: &Host, work: &GuardWork, place: Place) -> Vec<Check> {
         Stop::ReadOnly if place == Place::Old => {
             read_only::rights(&mut ask.session, host, work).await
         }
-        // Others do it, or have done it when the authority went.
+        // Writes are blocked externally, or were blocked when this side became inactive.
         _ => Ok(ask.passed(
             "write-stop-rights",
             "writes on this side are blocked without triggers",
@@ -79,7 +82,7 @@ pub async fn run(host: &Host, work: &GuardWork, place: Place) -> Vec<Check> {
     checks
 }
 
-/// What the questions are asked with.
+/// The session and parameters for the cutover readiness checks.
 struct Ask<'a> {
     host: &'a Host,
     work: &'a GuardWork,
@@ -107,14 +110,15 @@ impl Ask<'_> {
         let mut lacking = Vec::new();
         let mut fixes = Vec::new();
         for right in ["CREATE", "DROP", "TRIGGER"] {
-            // Of a role the making of the guards will tell.
+            // Roles are assumed to grant the privilege. If they do not, creating the triggers
+            // fails.
             if !grants.might_allow(right, database) {
                 lacking.push(right.to_owned());
                 let database = ident(database);
                 fixes.push(format!("GRANT {right} ON {database}.* TO {grantee}"));
             }
         }
-        // With a binary log that asks for SUPER, also to remove them.
+        // With binary logging, creating and dropping triggers requires SUPER.
         let trusted = global(&mut self.session, "log_bin_trust_function_creators").await?;
         let logged = global(&mut self.session, "log_bin").await?;
         let is = |value: &Option<String>, wanted: &str| value.as_deref() == Some(wanted);
@@ -188,7 +192,8 @@ impl Ask<'_> {
             .fix(format!("SET GLOBAL {setting} = 1")))
     }
 
-    /// Rows that come from another server run no trigger.
+    /// Fails if the server receives changes through replication or Galera, because those changes
+    /// fire no triggers.
     async fn replication(&mut self) -> Result<Check> {
         let name = "write-stop-gaps";
         let members = galera::members(&mut self.session).await?;
@@ -227,7 +232,8 @@ impl Ask<'_> {
             .fix(if self.session.facts.mariadb { "STOP SLAVE" } else { "STOP REPLICA" }))
     }
 
-    /// No session can switch them off.
+    /// Fails if triggers would fire on changes applied by reverse replication. MySQL cannot disable
+    /// triggers for a session.
     async fn triggers(&mut self) -> Result<Check> {
         let name = "way-back-triggers";
         let tables = self.work.tables.iter();
@@ -244,7 +250,8 @@ impl Ask<'_> {
         Ok(with_fixes(check, fixes))
     }
 
-    /// Who writes to a side that hasn't the authority. Sessions of our own user are taken for ours.
+    /// Fails if other users have uncommitted writes on the inactive side. Sessions of Sterna's user
+    /// are assumed to belong to Sterna.
     async fn others(&mut self) -> Result<Check> {
         let name = "other-writers";
         let sql = format!(
@@ -266,7 +273,7 @@ impl Ask<'_> {
     }
 }
 
-/// A refusal, with the statement that ends it.
+/// Converts a trigger DDL error, adding the `log_bin_trust_function_creators` remedy if it applies.
 pub fn with_right(failed: Failed) -> Error {
     let mut error = failed.error;
     if failed.number == MAY_NOT_LOG {
@@ -275,10 +282,10 @@ pub fn with_right(failed: Failed) -> Error {
     error
 }
 
-/// Prepared XA transactions of others.
+/// Describes the prepared XA transactions that do not belong to Sterna.
 pub async fn prepared(session: &mut Session) -> Result<Vec<String>> {
     let rows = session.rows("XA RECOVER").await?;
-    // Format, length of its first part, length of the second, both.
+    // Columns: formatID, gtrid_length, bqual_length, data.
     let name = |row: Vec<Option<String>>| {
         let cell = |at: usize| row.get(at).cloned().flatten().unwrap_or_default();
         let (length, data) = (cell(1).parse().unwrap_or(0), cell(3));

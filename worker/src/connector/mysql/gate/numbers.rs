@@ -1,5 +1,5 @@
-//! AUTO_INCREMENT and, on MariaDB, sequences: what each would give next, and moving them on. They are in
-//! no log of rows.
+//! Reads and advances `AUTO_INCREMENT` counters and MariaDB sequences during a cutover. Row
+//! replication does not transfer their state.
 
 use std::collections::BTreeMap;
 
@@ -13,20 +13,20 @@ use super::super::session::{Host, SQL_MODE, SQL_MODE_LAX, Session};
 use super::flush_all;
 use crate::connector::{GuardWork, Result};
 
-/// The server opens every table that it is asked about, while writers stand: up to so many are asked for by
-/// name, more by their database.
+/// Maximum number of tables that are queried by name; with more, the whole database is queried. The
+/// server opens every queried table while writes are blocked.
 const NAMED_MAX: usize = 200;
-/// Tables and sequences that one statement names.
+/// Maximum number of tables or sequences in one statement.
 const AT_ONCE: usize = 50;
 
-/// The column that counts by itself.
+/// Returns the name of the table's `AUTO_INCREMENT` column.
 fn counter(table: &TableSchema) -> Option<&str> {
     let mut columns = table.columns.iter();
     let column = columns.find(|column| column.auto_increment)?;
     Some(&column.name)
 }
 
-/// What these tables would give next, those that count.
+/// Returns the next `AUTO_INCREMENT` value of each given table that has one.
 async fn counters(
     session: &mut Session,
     host: &Host,
@@ -68,8 +68,9 @@ async fn counters(
     Ok(known)
 }
 
-/// Opens them. Of a table that nobody has opened lately MySQL's catalogue has the last number for the next:
-/// where that row is gone, the other side would give its number once more.
+/// Opens all `AUTO_INCREMENT` tables so that the catalog is accurate. For a table not opened
+/// recently, MySQL reports the last value as the next one, which the new side would reuse if that
+/// row was deleted.
 async fn awaken(session: &mut Session, host: &Host, work: &GuardWork) -> Result<()> {
     let tables = work.tables.iter();
     let tables = tables.filter(|table| counter(table).is_some());
@@ -87,7 +88,7 @@ async fn awaken(session: &mut Session, host: &Host, work: &GuardWork) -> Result<
     Ok(())
 }
 
-/// MariaDB's sequences in the endpoint's database.
+/// Returns the names of the MariaDB sequences in the endpoint's database.
 async fn sequences(session: &mut Session, host: &Host) -> Result<Vec<String>> {
     if !session.facts.mariadb {
         return Ok(Vec::new());
@@ -101,7 +102,7 @@ async fn sequences(session: &mut Session, host: &Host) -> Result<Vec<String>> {
     Ok(rows.into_iter().flatten().flatten().collect())
 }
 
-/// See [`crate::connector::Guardable::numbers`].
+/// Returns the next value of every `AUTO_INCREMENT` counter and sequence.
 pub async fn read(host: &Host, work: &GuardWork) -> Result<Vec<Number>> {
     let mut session = super::open(host, work).await?;
     if !session.facts.mariadb {
@@ -118,7 +119,7 @@ pub async fn read(host: &Host, work: &GuardWork) -> Result<Vec<Number>> {
     let database = ident(&host.database);
     for some in sequences(&mut session, host).await?.chunks(AT_ONCE) {
         let each = some.iter().enumerate().map(|(at, name)| {
-            // Beyond what the server keeps ready, which it may have given out.
+            // Skip cached values, which the server may already have issued.
             let name = ident(name);
             format!("SELECT {at}, next_not_cached_value FROM {database}.{name}")
         });
@@ -136,7 +137,8 @@ pub async fn read(host: &Host, work: &GuardWork) -> Result<Vec<Number>> {
     Ok(numbers)
 }
 
-/// See [`crate::connector::Guardable::raise`]. InnoDB keeps its counters ahead of the rows by itself.
+/// Advances `AUTO_INCREMENT` counters and sequences to `numbers`, never backwards. InnoDB itself
+/// keeps counters above the existing rows.
 pub async fn raise(host: &Host, work: &GuardWork, numbers: &[Number]) -> Result<()> {
     let mut session = super::open(host, work).await?;
     let wanted = numbers.iter();
@@ -145,7 +147,8 @@ pub async fn raise(host: &Host, work: &GuardWork, numbers: &[Number]) -> Result<
     let behind = behind(&mut session, host, work, &wanted).await?;
     if !behind.is_empty() {
         nudge(&mut session, host, work, &behind).await?;
-        // Of tables that take no such row, as where a check is in the way.
+        // Fall back to ALTER TABLE where the dummy row was rejected, for example by a CHECK
+        // constraint.
         for (no, next) in self::behind(&mut session, host, work, &behind).await? {
             work.current.still_ours().await?;
             let name = table_name(&host.database, &work.tables[no.0 as usize]);
@@ -156,8 +159,8 @@ pub async fn raise(host: &Host, work: &GuardWork, numbers: &[Number]) -> Result<
         }
     }
     if !wanted.is_empty() {
-        // What is rolled back is written down with the next commit, and none may come before a crash. Also what
-        // another worker has raised that died then.
+        // A rolled-back insert is flushed only with the next commit, which may not happen before a
+        // crash. This also flushes counters advanced by a worker that failed.
         flush_all(&mut session).await?;
     }
     let loose = numbers.iter().filter(|number| number.table.is_none());
@@ -175,13 +178,13 @@ pub async fn raise(host: &Host, work: &GuardWork, numbers: &[Number]) -> Result<
     let moves: Vec<String> = moves.collect();
     for some in moves.chunks(AT_ONCE) {
         work.current.still_ours().await?;
-        // They never go back.
+        // SETVAL never moves a sequence backwards.
         session.run(&format!("DO {}", some.join(", "))).await?;
     }
     Ok(())
 }
 
-/// Those whose counter isn't where it shall be.
+/// Returns the entries of `wanted` whose `AUTO_INCREMENT` counter is still too low.
 async fn behind(
     session: &mut Session,
     host: &Host,
@@ -192,7 +195,7 @@ async fn behind(
     let now = counters(session, host, work, &these).await?;
     let is_behind = |no: &TableNo, next: u64| {
         let table = work.tables.get(no.0 as usize);
-        // One that has given out nothing yet may say nothing.
+        // A counter that has never been used may not be reported.
         table.is_some_and(|table| counter(table).is_some())
             && now.get(no).copied().unwrap_or(1) < next
     };
@@ -200,16 +203,17 @@ async fn behind(
     Ok(behind.map(|(no, next)| (*no, *next)).collect())
 }
 
-/// A row with the number before, which is rolled back: its counter stays, after a crash too. ALTER TABLE
-/// does the same, but takes some 30 ms a table and waits for readers. Each for itself: whoever applies changes
-/// meanwhile waits for one of them at most, and nobody for two.
+/// Advances each counter by inserting a row with the preceding value and rolling it back. The new
+/// counter survives the rollback and a crash. `ALTER TABLE` would take about 30 ms per table and
+/// wait for readers. Each table uses its own transaction, so a concurrent applier waits for at most
+/// one.
 async fn nudge(
     session: &mut Session,
     host: &Host,
     work: &GuardWork,
     behind: &BTreeMap<TableNo, u64>,
 ) -> Result<()> {
-    // Columns that must have a value get one of their type.
+    // In non-strict mode, NOT NULL columns get implicit defaults.
     let lax = format!("SET SESSION sql_mode = '{SQL_MODE_LAX}'");
     session.run(&lax).await?;
     work.current.still_ours().await?;
@@ -225,7 +229,7 @@ async fn nudge(
         );
         match session.run_all(&row, limits::STATEMENT_DEADLINE_MS).await {
             Err(failed) if failed.number == 0 => return Err(failed.into()),
-            // Refused: seen by whoever looks next.
+            // The caller detects a rejected insert by reading the counter again.
             _ => {}
         }
     }

@@ -1,4 +1,5 @@
-//! Who has written to a target besides the job that follows into it: its binary log tells.
+//! Detects writes to the target by clients other than the job, by scanning the target's binlog from
+//! a position recorded when CDC started.
 
 use common::id::{JobUid, Millis};
 use common::schema::TableSchema;
@@ -16,15 +17,15 @@ use crate::connector::changes::WATCHED;
 use crate::connector::others::ago;
 use crate::connector::{Error, GuardWork, Others, Result, Role};
 
-/// Where the log ended when following began, as it is kept beside the job's mark.
+/// The target's binlog position when CDC started. It is stored with the job's checkpoint.
 #[derive(Debug, Serialize, Deserialize)]
 struct Noted {
-    /// By the server's clock.
+    /// The time at which the position was recorded, by the server's clock.
     since: Millis,
     place: String,
-    /// Whose log it is.
+    /// The identity of the server that writes the binlog.
     identity: String,
-    /// Another place was noted before, which the log has no more.
+    /// Whether this position replaced an earlier one that is no longer in the binlog.
     #[serde(default)]
     forgot: bool,
 }
@@ -37,8 +38,8 @@ impl Noted {
     }
 }
 
-/// See [`crate::connector::Guardable::watch`]. A place that the log has no more is given up for a new one: the first
-/// that is left, where the log was purged.
+/// Returns a new baseline position to store, or `None` if the stored one is still valid or the
+/// binlog is disabled. A purged position is replaced by the oldest available one.
 pub async fn watch(host: &Host, noted: Option<&str>) -> Result<Option<String>> {
     let mut session = host.open(Role::Target, Duty::Read).await?;
     let before = Noted::read(noted);
@@ -54,7 +55,7 @@ pub async fn watch(host: &Host, noted: Option<&str>) -> Result<Option<String>> {
     };
     let identity = log::identity(&mut session).await?;
     let files = log::files(&mut session).await?;
-    // Behind the four bytes by which such a file is known.
+    // Skip the file's four-byte magic number.
     let left = { files.into_iter().next() }.map(|file| Point::new(file.name, 4));
     let left = left.filter(|left| {
         let is_later = |(noted, place): &(Noted, Point)| {
@@ -71,14 +72,14 @@ pub async fn watch(host: &Host, noted: Option<&str>) -> Result<Option<String>> {
     Ok(serde_json::to_string(&noted).ok())
 }
 
-/// By the server's clock, as the times in its log are.
+/// Returns the current time by the server's clock, which binlog timestamps also use.
 async fn now(session: &mut Session) -> Result<Millis> {
     let seconds = session.cell("SELECT UNIX_TIMESTAMP()").await?;
     let seconds: u64 = seconds.and_then(|text| text.parse().ok()).unwrap_or(0);
     Ok(Millis(seconds * 1_000))
 }
 
-/// See [`crate::connector::Guardable::others`].
+/// Reports whether other clients have written to the job's tables since the baseline position.
 pub async fn look(host: &Host, work: &GuardWork) -> Result<Others> {
     let mut session = super::open(host, work).await?;
     let began = now(&mut session).await?;
@@ -125,7 +126,7 @@ async fn noted(session: &mut Session, host: &Host, job: &JobUid) -> Result<Optio
 }
 
 fn said(heard: Heard, noted: &Noted, Millis(now): Millis) -> Others {
-    // The log has whole seconds.
+    // Binlog timestamps have a resolution of one second.
     let at_least = |then: Millis| now.saturating_sub(then.0 + 1_000);
     let forgot = { heard.only_since }.or(noted.forgot.then_some(noted.since));
     let read = match heard.only_since {

@@ -1,12 +1,12 @@
-//! Stopping this server's writers without a trigger on any table: the whole server is read-only, by a setting
-//! that MySQL keeps when it restarts. Nobody who may write to such a server is stopped by it, and so we aren't
-//! either. The server waits for commits that are under way, and refuses those that come later.
+//! Blocks writes for a cutover with `SET PERSIST read_only` instead of triggers. The server waits
+//! for commits in progress and rejects later ones. Privileged accounts, including Sterna's, can
+//! still write.
 //!
-//! The setting is no part of a transaction. So the gate says how it is to be, and whoever has set it looks
-//! whether the gate still says so: one that slept before its statement sets right what it has undone.
+//! The variable is not transactional, so the control row records the desired state. A worker
+//! rereads the row after setting the variable, so a delayed worker corrects its own stale change.
 //!
-//! It is one for the whole server, so one job at a time has it: of two, the one that ended first would let
-//! writers go on whose rows the other one loses.
+//! The variable affects the whole server, so only one job may use it at a time. Otherwise the first
+//! job to finish would allow writes that the other job would lose.
 
 use common::check::Check;
 use common::code::Code;
@@ -23,10 +23,12 @@ use crate::connector::answers::{listed, with_fixes};
 use crate::connector::{Error, GuardWork, Result};
 use crate::faults;
 
-/// What the gate says of itself, beside what guards look at. As long as it does, no other job gets the server.
+/// Control row state: this job has made the server read-only, and no other job may claim it. The
+/// write-blocking triggers ignore this state.
 const READ_ONLY: u8 = 3;
 const OPENING: u8 = 4;
-/// The server is to be read-only, if nobody else has it. Nothing was set.
+/// Control row state: the job intends to make the server read-only, but has not yet changed the
+/// variable.
 const CLAIMED: u8 = 5;
 
 pub async fn begin(session: &mut Session, host: &Host, work: &GuardWork) -> Result<()> {
@@ -34,15 +36,16 @@ pub async fn begin(session: &mut Session, host: &Host, work: &GuardWork) -> Resu
     if ![READ_ONLY, OPENING].contains(&stands) {
         claim(session, host, work).await?;
     }
-    // Also where it stands so: by this turn from now on.
+    // Update the row even if the state is unchanged, to record this fencing token.
     move_to(session, host, work, READ_ONLY).await?;
-    // The setting outlives a crash, and only the gate says that it is ours to take back.
+    // The variable survives a crash, and only the control row records that this job must reset it.
     flush(session).await?;
     faults::point(Fault::CutoverCloseMidway).await?;
     set(session, host, work).await
 }
 
-/// Each job says that it wants the server before it looks who else does: of two at least one sees the other.
+/// Claims exclusive use of `read_only`. Each job records its claim before checking for others, so
+/// at least one of two competing jobs sees the conflict.
 async fn claim(session: &mut Session, host: &Host, work: &GuardWork) -> Result<()> {
     stand(session, host, work, CLAIMED).await?;
     move_to(session, host, work, CLAIMED).await?;
@@ -55,7 +58,8 @@ async fn claim(session: &mut Session, host: &Host, work: &GuardWork) -> Result<(
     Err(error)
 }
 
-/// What says that somebody else has the server; None = nothing that this user may see.
+/// Returns a failed check if `read_only` is already on or another job that is visible to this user
+/// has claimed it.
 async fn taken(session: &mut Session, work: &GuardWork) -> Result<Option<Check>> {
     let check = |found: String, fix: String| {
         let means = "read_only applies to the whole server, so this job would later turn off a \
@@ -75,9 +79,9 @@ async fn taken(session: &mut Session, work: &GuardWork) -> Result<Option<Check>>
             work.job
         );
         let job = match session.cell(&sql).await {
-            // Its last job has just been completed.
+            // The last job that used the table has just dropped it.
             Err(failed) if failed.number == NO_SUCH_TABLE => None,
-            // Shown for another right than to read it.
+            // The table is visible through a privilege other than SELECT.
             Err(failed) if failed.error.failure.code == Code::Privileges => None,
             job => job?,
         };
@@ -97,7 +101,7 @@ async fn taken(session: &mut Session, work: &GuardWork) -> Result<Option<Check>>
     }))
 }
 
-/// Lets the server be written to; false = it isn't read-only by us.
+/// Turns `read_only` off. Returns false without changing anything if this job did not turn it on.
 pub async fn end(session: &mut Session, host: &Host, work: &GuardWork) -> Result<bool> {
     let (_, stands) = gate(session, host, work).await?;
     if ![READ_ONLY, OPENING].contains(&stands) {
@@ -109,8 +113,8 @@ pub async fn end(session: &mut Session, host: &Host, work: &GuardWork) -> Result
     Ok(true)
 }
 
-/// By which turn it was moved, and how it stands. One that a later turn has removed meanwhile is open, by none:
-/// whoever slept until then mustn't leave the server closed.
+/// Returns the fencing token and state of the job's control row. A deleted row counts as open with
+/// token 0, so that a delayed worker does not leave the server read-only.
 async fn gate(session: &mut Session, host: &Host, work: &GuardWork) -> Result<(u64, u8)> {
     let (gates, job) = (gates(host), &work.job);
     let sql = format!("SELECT turn, closed FROM {gates} WHERE job = '{job}'");
@@ -124,12 +128,13 @@ async fn gate(session: &mut Session, host: &Host, work: &GuardWork) -> Result<(u
     Ok((turn.unwrap_or(0), closed.unwrap_or(OPEN)))
 }
 
-/// Has the server be as its gate says.
+/// Sets `read_only` to match the control row, repeating if the row changes concurrently.
 async fn set(session: &mut Session, host: &Host, work: &GuardWork) -> Result<()> {
     work.current.still_ours().await?;
     let mut stands = gate(session, host, work).await?;
     if stands.0 != work.turn {
-        // It slept before it set anything: the server may be another job's by now.
+        // This worker is stale and has changed nothing yet. Another job may control the server by
+        // now.
         return Err(work.passed(&stands.0.to_string()));
     }
     loop {
@@ -152,7 +157,8 @@ async fn set(session: &mut Session, host: &Host, work: &GuardWork) -> Result<()>
     }
 }
 
-/// The rights to do it and to write all the same, and whoever else has the second.
+/// Checks that the user can persistently enable `read_only` and still write, and reports other
+/// accounts that can bypass it.
 pub async fn rights(session: &mut Session, host: &Host, work: &GuardWork) -> Result<Check> {
     let forgets = if session.facts.mariadb {
         Some("MariaDB does not persist read_only across a restart")
@@ -214,7 +220,8 @@ pub async fn rights(session: &mut Session, host: &Host, work: &GuardWork) -> Res
     ))
 }
 
-/// Every account with that right but ours and the server's own, as far as we may see them.
+/// Returns the visible accounts that can bypass `read_only`, except Sterna's user and system
+/// accounts.
 async fn may_come(session: &mut Session) -> Result<Vec<String>> {
     let sql = "SELECT DISTINCT grantee FROM information_schema.user_privileges WHERE privilege_type IN ('SUPER', \
                'CONNECTION_ADMIN') AND grantee NOT LIKE '''mysql.%' AND grantee NOT LIKE CONCAT('''', \
@@ -223,7 +230,8 @@ async fn may_come(session: &mut Session) -> Result<Vec<String>> {
     Ok(rows.into_iter().flatten().flatten().collect())
 }
 
-/// Users of the database, beside us, who may write to a server that is read-only, and what takes that from them.
+/// Returns the other accounts that are connected to the database and can bypass `read_only`, with
+/// the `REVOKE` statements that prevent this.
 async fn exempt(session: &mut Session, host: &Host) -> Result<(Vec<String>, Vec<String>)> {
     let sql = format!(
         "SELECT DISTINCT u.grantee, CONCAT('REVOKE ', u.privilege_type, ' ON *.* FROM ', u.grantee) FROM \

@@ -1,4 +1,5 @@
-//! Which tables are guarded: the job's, and those above them by whose foreign keys their rows are changed.
+//! Determines which tables need write-blocking triggers: the job's tables and all ancestors whose
+//! foreign key cascades can change them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,12 +10,12 @@ use super::super::session::{Host, Session};
 use super::{EVENTS, Guard, Name};
 use crate::connector::{GuardWork, Result};
 
-/// What is guarded.
+/// The set of tables that need write-blocking triggers.
 pub(super) struct Guarded {
-    /// The server takes names that differ in case alone for one. Where it doesn't, `A` and `a` are two
-    /// tables, and a guard of one is none of the other.
+    /// Whether the server compares table names case-insensitively. If it does not, `A` and `a` need
+    /// separate triggers.
     folds: bool,
-    /// As they are written, by what the server compares.
+    /// The original table names, keyed by the form that the server compares.
     tables: BTreeMap<Name, Name>,
 }
 
@@ -45,7 +46,7 @@ impl Guarded {
         databases.collect()
     }
 
-    /// Every event of a table for which no guard stands.
+    /// Returns every (event, table) pair that has no write-blocking trigger.
     pub(super) fn bare(&self, there: &[Guard]) -> Vec<(&'static str, &Name)> {
         let duty = |guard: &Guard| (guard.event.clone(), self.key(&guard.table));
         let duties: BTreeSet<(String, Name)> = there.iter().map(duty).collect();
@@ -99,7 +100,7 @@ pub(super) async fn guarded(
     }
 }
 
-/// Foreign keys of a database's tables that change rows by themselves: child and parent.
+/// Returns the (child, parent) tables of every cascading foreign key in a database.
 async fn acting_keys(session: &mut Session, database: &str) -> Result<Vec<(Name, Name)>> {
     let acts = "('CASCADE', 'SET NULL', 'SET DEFAULT')";
     let sql = format!(
@@ -119,12 +120,12 @@ async fn acting_keys(session: &mut Session, database: &str) -> Result<Vec<(Name,
     Ok(rows.into_iter().map(pair).collect())
 }
 
-/// The tables that foreign keys mean by these names, as the catalogue has them.
+/// Resolves parent table names from foreign keys to their names in the catalog.
 async fn listed(session: &mut Session, parents: &BTreeSet<Name>) -> Result<Vec<Name>> {
     let databases: BTreeSet<&String> = parents.iter().map(|(database, _)| database).collect();
     let mut there: Vec<Name> = Vec::new();
     for database in databases {
-        // Names alone, for which no table is opened.
+        // Selecting only names avoids opening the tables.
         let sql = format!(
             "SELECT table_name FROM information_schema.tables WHERE table_schema = {}",
             text(database)
@@ -139,8 +140,8 @@ async fn listed(session: &mut Session, parents: &BTreeSet<Name>) -> Result<Vec<N
     Ok(meant.collect())
 }
 
-/// A key may name its parent in another case than the catalogue does. One that isn't listed keeps its
-/// name: whoever makes its guards is told why they can't be made.
+/// Matches a parent table name against the catalog, ignoring case if there is no exact match. An
+/// unlisted name is kept, so that creating its triggers reports the problem.
 fn meant(parent: &Name, there: &[Name]) -> Vec<Name> {
     if there.contains(parent) {
         return vec![parent.clone()];

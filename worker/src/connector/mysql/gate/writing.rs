@@ -1,4 +1,4 @@
-//! Who is writing at this server now, in words for people, and waiting for them.
+//! Lists open write transactions for cutover messages and waits for them to end.
 
 use std::time::Duration;
 
@@ -8,15 +8,17 @@ use super::super::session::Session;
 use super::super::transactions;
 use crate::connector::{GuardWork, Result};
 
-/// An application's transactions are shorter; a report or a dump isn't waited for beyond it.
+/// Maximum wait for open transactions before installing triggers. It covers typical application
+/// transactions, but not reports or dumps.
 const SNAPSHOTS_WAIT: Duration = Duration::from_secs(5);
 
-/// As many are named as anybody reads.
+/// Maximum number of sessions listed in a message.
 const NAMED_MAX: u32 = 5;
 
-/// Transactions that have written, the oldest first, as `session 7 of app (…)`.
+/// Describes the write transactions that have been open for at least `older_than_s` seconds, oldest
+/// first, as `session 7 of app (…)`.
 pub async fn writers(session: &mut Session, older_than_s: u32) -> Result<Vec<String>> {
-    // The times are the server's own.
+    // `trx_started` is in the system time zone.
     session.run("SET time_zone = 'SYSTEM'").await?;
     let sql = format!(
         "SELECT CONCAT('session ', p.id, ' of ', p.user, COALESCE(CONCAT(' on ', p.db), ''), ' (', \
@@ -30,10 +32,10 @@ pub async fn writers(session: &mut Session, older_than_s: u32) -> Result<Vec<Str
     Ok(rows?.into_iter().flatten().flatten().collect())
 }
 
-/// Waits for everybody who has written by now.
+/// Waits for all currently open write transactions to end, and fails on timeout.
 pub async fn writers_have_ended(session: &mut Session, work: &GuardWork) -> Result<()> {
     let mut open = transactions::open(session).await?;
-    // Without a session they are prepared, and not waited for here.
+    // Transactions without a session are prepared, and are awaited separately.
     open.retain(|open| open.has_written && open.session != 0);
     let patience = Duration::from_millis(limits::GATE_WAIT_MS);
     if transactions::have_ended(session, open, patience).await? {
@@ -43,8 +45,9 @@ pub async fn writers_have_ended(session: &mut Session, work: &GuardWork) -> Resu
     Err(work.in_the_way("blocking writes", &who))
 }
 
-/// Waits a while for the transactions that are open now. One whose snapshot is older than the table of gates can't
-/// read it, and a guard would answer its first write with error 1412.
+/// Waits a limited time for the currently open transactions to end. A snapshot older than the
+/// control table cannot read it, so the trigger would fail that transaction's first write with
+/// error 1412.
 pub async fn outlast_snapshots(session: &mut Session) -> Result<()> {
     let mut open = transactions::open(session).await?;
     open.retain(|open| open.session != 0);

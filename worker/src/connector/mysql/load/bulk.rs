@@ -1,5 +1,6 @@
-//! Rows into MariaDB as the parameters of one prepared INSERT, thousands at a time (`COM_STMT_BULK_EXECUTE`). The
-//! server parses no text, which is a fifth of what LOAD DATA costs it, and more the longer the rows are (measured).
+//! Loads thousands of rows at a time into MariaDB as parameters of one prepared `INSERT`
+//! (`COM_STMT_BULK_EXECUTE`). This avoids text parsing, measured at a fifth of the server's cost
+//! for `LOAD DATA` and more for long rows.
 
 use common::value::{Cells, RowBatch};
 use mysql_async::{Statement, Value};
@@ -11,24 +12,25 @@ use crate::connector::mysql::error::{Failed, NOT_FOR_PREPARED};
 use crate::connector::mysql::session::Session;
 use crate::connector::mysql::types::{Kind, Store};
 
-/// Cells of one statement. The driver holds each several times, in 32 bytes and more.
+/// Maximum number of values per execution. The driver keeps several copies of each, at 32 bytes or
+/// more.
 const CELLS_MAX: usize = 32 << 10;
-/// The most that the protocol adds to a cell.
+/// Maximum protocol overhead per value, in bytes.
 const CELL_OVERHEAD: usize = 16;
 
-/// As what the cells of a column are sent.
+/// The binary protocol type in which a column's values are sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sent {
     Signed,
     Unsigned,
-    /// A day, with a time of it or without.
+    /// A date with an optional time of day.
     Moment,
-    /// As they are, for the server to read.
+    /// Unconverted bytes, which the server parses.
     Bytes,
 }
 
 impl Sent {
-    /// By the column's type as DDL spells it, in small letters.
+    /// Selects the parameter type for a lower-case native column type.
     pub fn of(native_type: &str, kind: Kind) -> Sent {
         let has = |words: [&str; 2]| words.iter().any(|word| native_type.contains(word));
         match kind {
@@ -39,7 +41,8 @@ impl Sent {
         }
     }
 
-    /// None = the cell is no plain value of this sort, as `0000-00-00` is none.
+    /// Converts a cell to a typed parameter. Returns `None` if the type cannot represent it, as
+    /// with `0000-00-00`.
     #[inline]
     fn value(self, cell: &[u8]) -> Option<Value> {
         Some(match self {
@@ -68,8 +71,8 @@ fn moment(cell: &[u8]) -> Option<Value> {
     Some(Value::Date(year, month, day, hour, minute, second, us))
 }
 
-/// The next `rows` rows. One statement has one type for each column: a column with a cell that isn't plain becomes
-/// [`Sent::Bytes`], for good.
+/// Converts the next `rows` rows to parameters. A column has one type per statement, so a value
+/// that cannot be converted permanently switches its column to [`Sent::Bytes`].
 fn values(columns: &mut [Sent], cells: &mut Cells<'_>, rows: usize) -> Vec<Vec<Value>> {
     let first = cells.clone();
     let mut all = Vec::with_capacity(rows);
@@ -91,7 +94,8 @@ fn values(columns: &mut [Sent], cells: &mut Cells<'_>, rows: usize) -> Vec<Vec<V
     all
 }
 
-/// A parameter is a text of the session's character set; a cell is bytes, as in the other ways of loading.
+/// Returns the placeholder expression for a column. Text is cast to binary, as in the other load
+/// paths, because parameters otherwise use the session's character set.
 fn parameter(field: &Field) -> String {
     let bytes = "CAST(? AS BINARY)";
     match (&field.store, field.kind) {
@@ -101,13 +105,13 @@ fn parameter(field: &Field) -> String {
     }
 }
 
-/// The statement for one table, on one session.
+/// A prepared bulk `INSERT` for one table, valid on one session.
 pub struct Bulk {
     statement: Statement,
     columns: Vec<Sent>,
 }
 
-/// None where the server has refused; an error where it is lost.
+/// Converts a server error into `None`, but propagates connection errors.
 fn unless_refused<T>(answer: std::result::Result<T, Failed>) -> Result<Option<T>> {
     match answer {
         Ok(value) => Ok(Some(value)),
@@ -116,8 +120,8 @@ fn unless_refused<T>(answer: std::result::Result<T, Failed>) -> Result<Option<T>
     }
 }
 
-/// Whether parameters go in bulk on this session. A proxy may know nothing of it, and then the driver sends row
-/// after row without a word. It doesn't tell which it does; but a server refuses `DO` in bulk, and only so.
+/// Returns whether the session supports bulk execution. Behind a proxy without it, the driver
+/// silently sends rows one by one. The probe uses `DO`, which the server rejects only in bulk mode.
 async fn goes_in_bulk(session: &mut Session) -> Result<bool> {
     let sql = "DO ?";
     let Some(statement) = unless_refused(session.prepare(sql).await)? else {
@@ -131,15 +135,17 @@ async fn goes_in_bulk(session: &mut Session) -> Result<bool> {
 }
 
 impl Load {
-    /// None where this table can't be loaded so on this session.
+    /// Prepares the bulk `INSERT`, or returns `None` if this table or session cannot use bulk
+    /// execution.
     pub async fn prepare(&self, session: &mut Session) -> Result<Option<Bulk>> {
-        // The driver takes `:name` for a parameter.
+        // The driver interprets `:name` as a named parameter.
         let is_plain = !self.fields.is_empty() && !self.insert.contains(':');
-        // Galera's members are left to the ways that were tried with them.
+        // Bulk execution has not been tested with Galera.
         if !session.facts.mariadb || session.facts.galera || !is_plain {
             return Ok(None);
         }
-        // A log of statements can't hold it, and a trigger that inserts takes the rows for its own (MDEV-24411).
+        // Statement-based logging cannot record bulk execution, and an INSERT in a trigger consumes
+        // the bulk parameters (MDEV-24411).
         let triggers = &self.triggers;
         let sql = format!("SELECT @@binlog_format = 'STATEMENT' OR EXISTS ({triggers})");
         let obstacle = unless_refused(session.cell(&sql).await)?.flatten();
@@ -155,7 +161,8 @@ impl Load {
         }))
     }
 
-    /// As [`Load::run`], which gets what isn't for `bulk`: huge rows, and those that strict mode would refuse.
+    /// Loads a batch with bulk execution. Falls back to [`Load::run`] for very large rows and for
+    /// values that strict mode would reject.
     pub async fn run_by(
         &self,
         bulk: &mut Bulk,

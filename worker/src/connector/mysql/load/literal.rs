@@ -1,10 +1,10 @@
-//! A cell as a statement says it.
+//! Formats cells as SQL literals.
 
 use super::Field;
 use crate::connector::mysql::quote::{binary, hex, plain};
 use crate::connector::mysql::types::{Kind, Store};
 
-/// Appends a cell as SQL.
+/// Appends a cell as an SQL literal, with text and binary data in hexadecimal.
 pub fn literal(cell: Option<&[u8]>, field: &Field, sql: &mut String) {
     let Some(cell) = cell else {
         sql.push_str("NULL");
@@ -28,7 +28,8 @@ pub fn literal(cell: Option<&[u8]>, field: &Field, sql: &mut String) {
     sql.push_str(after);
 }
 
-/// Appends a cell as SQL of bytes: a text or bytes as they are, the rest as [`literal`].
+/// Appends a cell like [`literal`], but writes text and binary data as escaped bytes instead of
+/// hexadecimal.
 pub fn literal_bytes(cell: Option<&[u8]>, field: &Field, sql: &mut Vec<u8>) {
     let (before, after) = match field.store {
         Store::Direct => ("", ""),

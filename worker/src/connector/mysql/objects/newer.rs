@@ -1,4 +1,4 @@
-//! Kinds of objects that only newer MySQLs have. Others have no catalogue of them.
+//! Object kinds that exist only in newer MySQL versions.
 
 use common::code::ErrorClass;
 use common::schema::SchemaObject;
@@ -9,7 +9,7 @@ use super::shown::show;
 use super::{Collection, made_under};
 use crate::connector::Result;
 
-/// What routines in JavaScript import.
+/// Collects the libraries that JavaScript routines import. Only newer MySQL versions have them.
 pub async fn libraries(
     session: &mut Session,
     database: &str,
@@ -31,8 +31,8 @@ pub async fn libraries(
     Ok(())
 }
 
-/// A routine's definition without its own database before its libraries, which the server writes on a line of their
-/// own: at the target they are those of its database there.
+/// Removes `database` from the library names in a routine's `USING` clause, so that they resolve in
+/// the target database. The server prints that clause on its own line.
 pub fn with_own_libraries(create: &str, database: &str) -> String {
     const USING: &str = "\n    LANGUAGE JAVASCRIPT\n    USING (";
     let Some((head, rest)) = create.split_once(USING) else {
@@ -43,7 +43,7 @@ pub fn with_own_libraries(create: &str, database: &str) -> String {
     format!("{head}{USING}{list}{body}")
 }
 
-/// Names what isn't carried.
+/// Adds notes for histograms and JSON duality views, which are not migrated.
 pub async fn left_behind(
     session: &mut Session,
     database: &str,
@@ -57,7 +57,7 @@ pub async fn left_behind(
     }
     let views = ("json_duality_views", "table_name", "table_schema");
     for name in names(session, database, views).await? {
-        // The server may list it among its views, too.
+        // The server may also list a duality view as an ordinary view.
         let is_it = |object: &SchemaObject| object.kind == "view" && object.name == name;
         found.objects.retain(|object| !is_it(object));
         found
@@ -67,7 +67,8 @@ pub async fn left_behind(
     Ok(())
 }
 
-/// By a catalogue, and its columns of names and of databases.
+/// Lists object names from a MySQL-only `information_schema` table, given as (table, name column,
+/// schema column). Returns an empty list if the server lacks that table.
 async fn names(
     session: &mut Session,
     database: &str,

@@ -1,10 +1,11 @@
-//! SHOW CREATE of what isn't a table. The server keeps a definition in the character set of the client that made it.
+//! Runs `SHOW CREATE` for objects other than tables, and converts the definition to UTF-8. The
+//! server stores a definition in the character set of the client that created it.
 
 use super::super::quote::ident;
 use super::super::session::{Session, TextRow};
 use crate::connector::Result;
 
-/// One answer of SHOW CREATE.
+/// The result row of a `SHOW CREATE` statement.
 pub struct Shown {
     row: TextRow,
 }
@@ -15,10 +16,10 @@ impl Shown {
     }
 }
 
-/// The server's errors of a table, routine, trigger, event or sequence that isn't there.
+/// Server errors for a table, routine, trigger, event or sequence that does not exist.
 const MISSING: [u16; 5] = [1146, 1305, 1360, 1539, 4091];
 
-/// None = it was dropped since it was listed.
+/// Runs `SHOW CREATE` for an object. Returns `None` if the object was dropped after it was listed.
 pub async fn show(
     session: &mut Session,
     what: &str,
@@ -29,7 +30,7 @@ pub async fn show(
     let Some(shown) = ask(session, &sql).await? else {
         return Ok(None);
     };
-    // The client's character set follows the definition.
+    // The `character_set_client` column follows the definition column.
     let at = match what {
         "VIEW" => 1,
         "EVENT" => 3,
@@ -42,7 +43,8 @@ pub async fn show(
     session.run("SET character_set_results = utf8mb4").await?;
     let converted = ask(session, &sql).await;
     session.run("SET character_set_results = NULL").await?;
-    // A routine's own name is in UTF-8 already, and converted all the same.
+    // A routine's name is already UTF-8 and is corrupted by the conversion. Keep the original in
+    // that case.
     let has_name = |one: &Shown| {
         one.cell(at)
             .is_some_and(|text| name.is_ascii() || text.contains(name))
@@ -59,7 +61,9 @@ async fn ask(session: &mut Session, sql: &str) -> Result<Option<Shown>> {
     }
 }
 
-/// A text that is no UTF-8 was read as digits. One behind an introducer means its bytes, which must stay.
+/// Returns whether a definition must be read again with conversion to UTF-8. Non-UTF-8 literals
+/// appear as hexadecimal on the first read. A definition with a character set introducer is not
+/// converted, because those bytes must be preserved.
 fn needs_conversion(definition: &str, charset: &str) -> bool {
     let is_plain = definition.is_ascii() && !definition.contains("0x");
     let introducers = [

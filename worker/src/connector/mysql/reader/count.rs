@@ -1,4 +1,4 @@
-//! `COUNT(*)` over the key ranges that a reader reads.
+//! Counts rows with `COUNT(*)` over the same key ranges that a reader reads.
 
 use common::schema::KeyRange;
 
@@ -9,7 +9,7 @@ use super::condition;
 use crate::connector::row_count::{self, Coverage, deadline_ms};
 use crate::connector::{ReadRequest, Result, Role};
 
-/// See [`crate::connector::Connector::count_rows`]. Runs in the session's transaction, if one is open.
+/// Counts the rows in the requested ranges, within the session's transaction if one is open.
 pub async fn on_session(session: &mut Session, host: &Host, request: &ReadRequest) -> Result<u64> {
     let mut count = 0;
     for sql in statements(host, request) {
@@ -19,7 +19,7 @@ pub async fn on_session(session: &mut Session, host: &Host, request: &ReadReques
     Ok(count)
 }
 
-/// The same on the bulk reader's connection.
+/// Counts the rows in the requested ranges on a direct protocol connection.
 pub async fn on_bulk(rows: &mut Rows, host: &Host, request: &ReadRequest) -> Result<u64> {
     let mut count = 0;
     for sql in statements(host, request) {
@@ -28,7 +28,8 @@ pub async fn on_bulk(rows: &mut Rows, host: &Host, request: &ReadRequest) -> Res
     Ok(count)
 }
 
-/// See [`crate::connector::Connector::count_coverage`].
+/// Counts the whole table and the requested ranges in one statement, to check that the ranges cover
+/// every row.
 pub async fn coverage(host: &Host, request: &ReadRequest) -> Result<Coverage> {
     let sql = row_count::coverage_sql(&select(host, request), &statements(host, request));
     let mut session = host.open(Role::Source, Duty::Read).await?;

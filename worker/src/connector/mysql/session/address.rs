@@ -1,4 +1,4 @@
-//! What an endpoint's URL says of a server.
+//! Parses a MySQL endpoint URL into connection settings.
 
 use std::path::PathBuf;
 
@@ -15,7 +15,8 @@ use crate::connector::tls::ClientCertificate;
 use crate::secret::Password;
 
 impl Host {
-    /// Reads `mysql://user@host:port/database?ssl-mode=…&socket=…&local-infile=off`.
+    /// Parses a URL of the form
+    /// `mysql://user@host:port/database?ssl-mode=…&socket=…&local-infile=off`.
     pub fn new(endpoint: &Endpoint, password: Password) -> Result<Host, Error> {
         let usage = |what: &str| {
             Error::permanent(

@@ -5,12 +5,13 @@ use super::super::error::Failed;
 use super::{Host, Session};
 use crate::connector::instance::{Sighting, number};
 
-/// The runtime id and the server's clock. MariaDB has no UUID and skips comments for version 5.7.
+/// A query for the server's runtime identity and clock. MariaDB has no `server_uuid` and skips
+/// versioned comments for 5.7.
 pub const SIGHTING: &str = "SELECT CONCAT_WS(' ', @@hostname, 'port', @@port, @@datadir, 'server_id', @@GLOBAL.server_id \
     /*!50700 , @@server_uuid */), UNIX_TIMESTAMP() * 1000";
 pub const GALERA_SIGHTING: &str = "SELECT CONCAT_WS(' ', 'cluster', @@wsrep_cluster_name, 'wsrep_on', @@wsrep_on), UNIX_TIMESTAMP() * 1000";
 
-/// Fails if the session reached another server than the pinned one.
+/// Fails if the session reached a different server instance than the job expects.
 pub async fn confirm(host: &Host, session: &mut Session) -> Result<(), Failed> {
     let Some(pin) = &host.instance else {
         return Ok(());
@@ -27,7 +28,8 @@ pub async fn confirm(host: &Host, session: &mut Session) -> Result<(), Failed> {
     // A container that is recreated on the same data gets a new host name.
     let uptime = session.row("SHOW GLOBAL STATUS LIKE 'Uptime'").await?;
     let uptime_ms = number(&uptime.unwrap_or_default(), 1) * 1_000;
-    // Both times are whole seconds. A server that started in the second of the last sighting may have been running then.
+    // Both times are whole seconds. A server that started in the second of the last observation may
+    // already have been running then.
     let started_at_ms = sighting.seen_at_ms.saturating_sub(uptime_ms + 1);
     let persistent_id = session.cell(persistent_sql).await?.unwrap_or_default();
     let found = sighting.into_instance(persistent_id, started_at_ms);

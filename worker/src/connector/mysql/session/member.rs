@@ -1,22 +1,23 @@
-//! A session at a member of a Galera cluster, as it begins: it waits for what the others have committed. What else
-//! follows from a cluster stands in `galera.rs`.
+//! Detects Galera nodes and enables causal reads.
 
 use super::super::error::Failed;
 use super::Session;
 
-/// Reads, updates and deletes wait until what the others had committed by then is here.
+/// The statement that makes reads, updates and deletes on a Galera node wait for earlier commits
+/// from other nodes.
 pub const IN_TIME: &str = "SET SESSION wsrep_sync_wait = 3, wsrep_dirty_reads = 0";
 
-/// Whether a server of this version may be a member: MySQL's own versions are three numbers.
+/// Returns whether a version string could belong to a Galera node. Stock MySQL versions have no
+/// suffix.
 pub fn may_be(version: &str) -> bool {
     version.contains('-')
 }
 
-/// Whether the session's server is a member of a cluster; if it is, the session sees what the others did.
+/// Returns whether the server is a Galera node and, if so, enables causal reads for the session.
 pub async fn join(session: &mut Session) -> Result<bool, Failed> {
     let asked = "SELECT @@wsrep_on, @@wsrep_provider";
     let row = match session.row(asked).await {
-        // Other servers have no such variables.
+        // Servers without Galera do not have these variables.
         Err(failed) if failed.number != 0 => return Ok(false),
         row => row?.unwrap_or_default(),
     };

@@ -1,4 +1,4 @@
-//! Prepared statements. They last as long as their session.
+//! Prepared statements, which are valid until their session ends.
 
 use std::time::Duration;
 
@@ -12,15 +12,16 @@ use crate::connector::mysql::error::Failed;
 use crate::connector::own;
 
 impl Session {
-    /// Of a statement with `?` for its parameters.
+    /// Prepares a statement with `?` placeholders. It is valid until the session ends.
     pub async fn prepare(&mut self, sql: &str) -> Result<Statement, Failed> {
         let deadline = Duration::from_millis(limits::STATEMENT_DEADLINE_MS);
         let prepared = timeout(deadline, self.conn()?.prep(sql)).await;
         self.answered(prepared, sql)
     }
 
-    /// Runs it for all `rows` of parameters: at once where the server can, else one by one, and then what was done is
-    /// said of the last alone. `named` is what an error shows of it.
+    /// Executes a prepared statement for all parameter `rows`, in bulk if the server supports it.
+    /// Otherwise rows are executed one by one and the outcome covers only the last. `named`
+    /// identifies the statement in a timeout error.
     pub async fn run_batch(
         &mut self,
         statement: &Statement,
@@ -30,7 +31,7 @@ impl Session {
         own::count(&self.name);
         let conn = self.conn()?;
         let deadline = Duration::from_millis(limits::TRANSFER_DEADLINE_MS);
-        // Of a plain list the driver would make another.
+        // The driver would copy a plain vector.
         let rows = rows.into_iter().map(Params::Positional);
         let ran = timeout(deadline, conn.exec_batch(statement, rows)).await;
         let done = Done::on(conn);

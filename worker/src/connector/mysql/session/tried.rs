@@ -1,10 +1,11 @@
-//! Settings that not every server has, nor every user may set: those stay as they are.
+//! Optional session settings.
 
 use super::{Duty, Session};
 use crate::connector::mysql::error::Failed;
 
 impl Session {
-    /// Sets those that are of use for a `purpose`. Fails only if the server doesn't answer.
+    /// Applies the optional session settings for `purpose`, ignoring those that the server rejects.
+    /// Fails only on connection errors.
     pub async fn try_settings(&mut self, purpose: Duty) -> Result<(), Failed> {
         let settings = if self.facts.mariadb {
             tried_mariadb(purpose)
@@ -30,7 +31,8 @@ impl Session {
     }
 }
 
-/// MariaDB variables that were added in minor releases or are deprecated.
+/// Returns the optional settings for MariaDB, whose variables were added in minor releases or are
+/// deprecated.
 fn tried_mariadb(purpose: Duty) -> &'static [&'static str] {
     match purpose {
         Duty::Read => &[],
@@ -43,11 +45,13 @@ fn tried_mariadb(purpose: Duty) -> &'static [&'static str] {
     }
 }
 
-/// What MySQL 8 and newer may do to tables by themselves, and hide of them. Some of it asks for a right
-/// (SESSION_VARIABLES_ADMIN); `sterna check` says where that matters.
+/// Returns the optional settings that stop MySQL 8 and later from implicitly changing or hiding
+/// parts of table definitions. Some require `SESSION_VARIABLES_ADMIN`; `sterna check` reports when
+/// that matters.
 fn tried(purpose: Duty) -> &'static [&'static str] {
     match purpose {
-        // A key that the log has and the catalogue hides would look like an altered table.
+        // An invisible primary key that is in the binlog but hidden in the catalog would look like
+        // schema drift.
         Duty::Read => &[
             "show_gipk_in_create_table_and_information_schema = 1",
             "show_create_table_verbosity = 0",

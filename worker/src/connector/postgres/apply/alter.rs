@@ -1,5 +1,6 @@
-//! Changes of a table's definition that refuse no row, as its source has them now: a new table, a new column, a wider
-//! type, another default, an index, a foreign key or a partition less. Looks at what is there and does the rest, so a second run ends the same.
+//! Applies source schema changes that cannot cause the target to reject rows: new tables and
+//! columns, wider types, changed defaults, dropped indexes and foreign keys, and detached
+//! partitions. Each operation inspects the target first and is idempotent.
 
 use common::code::Code;
 use common::job::TargetMode;
@@ -16,7 +17,7 @@ use crate::connector::postgres::session::Session;
 use crate::connector::postgres::{ddl, inspect_tables};
 use crate::connector::{Error, Result};
 
-/// See [`crate::connector::TargetApplier::alter`].
+/// Creates the target table, or alters it to match `plan`. Implements `TargetApplier::alter`.
 pub async fn run(
     at: &mut Target,
     before: Option<&TablePlan>,
@@ -78,7 +79,7 @@ pub async fn run(
     Ok(())
 }
 
-/// See [`crate::connector::TargetApplier::detach`].
+/// Detaches a table partition or child table from its parents. Implements `TargetApplier::detach`.
 pub async fn detach(session: &mut Session, partition: &TableSchema, home: &str) -> Result<()> {
     let sql = format!(
         "SELECT string_agg(format(CASE WHEN relispartition THEN 'ALTER TABLE %1$s DETACH PARTITION %2$s' ELSE \
@@ -100,7 +101,8 @@ pub async fn detach(session: &mut Session, partition: &TableSchema, home: &str) 
     Ok(())
 }
 
-/// What drops an index of a table, with the constraint that it is for; None = the table has no such one.
+/// Returns the statement that drops an index, or the constraint that owns it. Returns `None` if the
+/// table has no such index.
 async fn drop_index(at: &mut Target, table: &str, index: &str) -> Result<Option<String>> {
     let sql = format!(
         "SELECT CASE WHEN k.conname IS NULL THEN format('DROP INDEX %s', i.indexrelid::regclass) \
@@ -114,7 +116,8 @@ async fn drop_index(at: &mut Target, table: &str, index: &str) -> Result<Option<
     Ok(at.session.cell(&sql).await?)
 }
 
-/// What the rows that are there hold in the new column at the source must be known here.
+/// Fails if a new column is an identity or has a non-constant default, because the target cannot
+/// reproduce its values for existing rows.
 fn refuse_unknown(column: &Column, plan: &TablePlan) -> Result<()> {
     let moment = match &column.default {
         Some(ColumnDefault::CurrentTimestamp { .. }) => true,
@@ -133,7 +136,8 @@ fn refuse_unknown(column: &Column, plan: &TablePlan) -> Result<()> {
     Err(Error::permanent(Code::NotBuilt, what))
 }
 
-/// No function is called in it.
+/// Returns whether a default expression contains no function call and no keyword such as
+/// CURRENT_TIMESTAMP.
 fn is_constant(expression: &str) -> bool {
     let outside: String = Syntax::STANDARD
         .tokens(expression)

@@ -1,8 +1,12 @@
-//! New copies in the place of tables, all in one transaction: the old ones move out of the way, the new
-//! ones move in with what hangs on the old ones (rights, views, triggers, routines, foreign keys of others), the old
-//! ones go, or wait for [`discard`]. Foreign keys are there at once and checked when the job ends, for until
-//! the others are at the copy's position rows may refer to what comes with the next changes. A key of a copy whose
-//! other end the target doesn't have yet is made when the job ends, too.
+//! Swaps reloaded staging tables into the place of the live target tables, in one transaction.
+//!
+//! The old tables move to another schema. The new tables take over their privileges, views,
+//! triggers, routines and referencing foreign keys. The old tables are dropped immediately, or
+//! later by [`discard`].
+//!
+//! Foreign keys are added as NOT VALID and validated when the job ends: until the other tables
+//! reach the position of the new copy, its rows may reference rows that have not been replicated
+//! yet. A foreign key whose referenced table or key is still missing is created when the job ends.
 
 use common::code::Code;
 use common::fault::Fault;
@@ -19,29 +23,33 @@ use crate::connector::postgres::session::Session;
 use crate::connector::{Error, Exchange, Result};
 use crate::faults;
 
-/// Where old tables go until they are dropped.
+/// Name suffix of the schema that holds replaced tables until they are dropped.
 const AWAY: &str = "_old";
-/// What an error is about.
+/// Message prefix for errors that occur while dependent objects are transferred.
 const HANGS: &str = "cannot transfer dependent objects to the reloaded table";
 
-/// What is to be done once all tables are moved, in this order.
+/// Statements to run after all tables have been moved, in field order.
 #[derive(Default)]
 struct Then {
-    /// What hung on the old ones: rights, views, triggers.
+    /// Statements that restore the privileges, views and triggers of the old tables.
     hung: Vec<String>,
     routines: Vec<String>,
     dropped: Vec<String>,
-    /// A partition or an heir takes its place when the old one is gone.
+    /// Statements that attach table partitions and child tables, which requires the old tables to
+    /// be gone.
     attached: Vec<String>,
-    /// Foreign keys of others hold on to every partition of the table they refer to.
+    /// Foreign keys that reference the swapped tables. These follow the attachments, because a key
+    /// depends on every partition of the referenced table.
     keys: Vec<String>,
-    /// Those of tables that aren't followed, and of another engine's: see [`add_if_it_can_be`].
+    /// Referencing foreign keys of suspended tables, or of tables from another engine. Each is
+    /// added only if possible; see [`add_if_it_can_be`].
     loose: Vec<String>,
-    /// Those of the copies, likewise.
+    /// Foreign keys of the new tables, each added only if the referenced table and key exist.
     tried: Vec<String>,
 }
 
-/// See [`crate::connector::TargetApplier::exchange`]; `own` are all tables of the job.
+/// Replaces target tables with their staging tables. `own` lists all tables of the job. Implements
+/// `TargetApplier::exchange`.
 pub async fn run(at: &mut Target, tables: &[Exchange], own: &[TablePlan]) -> Result<()> {
     let mut left = Vec::new();
     for exchange in tables {
@@ -60,14 +68,16 @@ pub async fn run(at: &mut Target, tables: &[Exchange], own: &[TablePlan]) -> Res
         .map(|exchange| text(&exchange.table.target.name))
         .collect();
     let copied = copied.join(", ");
-    // Another engine may let a key refer to what this one doesn't. The job's end names such a key.
+    // Other engines allow foreign key references that PostgreSQL rejects. Such keys are reported
+    // when the job ends.
     let own = if at.same_engine { &[] } else { own };
-    // While all have their names: what hangs on several is read as it is to be made again.
+    // Read the dependent objects before any table moves, so that definitions that span several
+    // tables use the final names.
     for exchange in &left {
         make_room(at, exchange).await?;
         free(at, exchange, (&copied, own), &mut then).await?;
     }
-    // A routine is put back as it was, whatever it would find.
+    // Recreate routines unchanged, even if their bodies no longer match the tables.
     at.change("SET LOCAL check_function_bodies = off").await?;
     for exchange in &left {
         change_places(at, exchange, &mut then).await?;
@@ -105,9 +115,10 @@ pub async fn run(at: &mut Target, tables: &[Exchange], own: &[TablePlan]) -> Res
     Ok(())
 }
 
-/// Begins the transaction with a lock on old and new tables that sends autovacuum away and lets readers be. A table
-/// that was just loaded is likely being vacuumed, which gives way only to who has waited for `deadlock_timeout`: a
-/// second for each, in which no change is applied.
+/// Begins the transaction and locks the old and new tables in a mode that cancels autovacuum
+/// without blocking readers. A newly loaded table is probably being vacuumed, and autovacuum yields
+/// only after `deadlock_timeout`. The timeout is lowered, because its default would stall
+/// replication for one second per table.
 async fn begin_without_vacuum(at: &mut Target, exchanges: &[&Exchange]) -> Result<()> {
     let tables = { exchanges.iter() }.flat_map(|one| [&one.table.target, &one.beside.target]);
     let sql = format!(
@@ -116,20 +127,22 @@ async fn begin_without_vacuum(at: &mut Target, exchanges: &[&Exchange]) -> Resul
         ddl::numbers(tables, &at.schema)
     );
     let locks = first_cells(&mut at.session, &sql).await?;
-    // Not every user may.
+    // The user may lack the privilege to change this setting.
     let is_impatient = at.session.run("SET deadlock_timeout = 20").await.is_ok();
     at.change("BEGIN").await?;
     for lock in &locks {
         at.change(lock).await?;
     }
     if is_impatient {
-        // Who looks for a deadlock too early leaves it to a reader to find it, and to fail.
+        // If this session ran its deadlock check too early, a reader would detect the deadlock
+        // instead and be aborted.
         at.change("RESET deadlock_timeout").await?;
     }
     Ok(())
 }
 
-/// What makes a copy in its place the partition or the heir that it is at the source.
+/// Returns the statements that make a swapped-in table a table partition or child table, as it is
+/// on the source.
 fn into_family(exchange: &Exchange, home: &str) -> Vec<String> {
     let (table, stand_ins) = (&exchange.table.target, parents(&exchange.beside.target));
     let alter = |what: String| format!("ALTER TABLE {} {what}", ddl::name(table, home));
@@ -137,15 +150,19 @@ fn into_family(exchange: &Exchange, home: &str) -> Vec<String> {
         let unbound = alter(format!("DROP CONSTRAINT IF EXISTS {BOUNDS}"));
         return vec![attach.to_owned(), unbound];
     }
-    // In this order no column is without a parent for a moment, which would make it the table's own.
+    // Add the real parents before removing the placeholders: a column left without a parent would
+    // become local to the table.
     let joined = parents(table).into_iter().map(|of| format!("INHERIT {of}"));
     let left = stand_ins.into_iter().map(|of| format!("NO INHERIT {of}"));
     joined.chain(left).map(alter).collect()
 }
 
-/// A copy has the keys that the source has by now. What they refer to may have come to the source, or got its name
-/// there, after it was copied. A table that isn't followed has those of its time, and is gone or comes anew.
-/// False = there is nothing that it could refer to.
+/// Adds a foreign key inside a savepoint. Returns `false` if the referenced table, column or unique
+/// key is missing or incompatible.
+///
+/// A reloaded table has the source's current foreign keys, which may reference objects created or
+/// renamed after the initial copy. A suspended table has outdated keys, and will be dropped or
+/// reloaded.
 async fn add_if_it_can_be(at: &mut Target, key: &str) -> Result<bool> {
     let tried = format!("SAVEPOINT tried; {key}; RELEASE tried");
     let Err(failed) = at.change(&tried).await else {
@@ -160,8 +177,8 @@ async fn add_if_it_can_be(at: &mut Target, key: &str) -> Result<bool> {
     Ok(false)
 }
 
-/// Rows that are there aren't looked at, but for a partitioned table's, which knows no such keys (before
-/// PostgreSQL 18).
+/// Appends NOT VALID to a foreign key statement, so that existing rows are not scanned. Partitioned
+/// tables are exempt, because they do not support NOT VALID foreign keys before PostgreSQL 18.
 fn unchecked(key: &str, is_root: bool) -> String {
     if is_root || key.ends_with("NOT VALID") || key.ends_with("NOT ENFORCED") {
         key.to_owned()
@@ -175,8 +192,9 @@ async fn relation(session: &mut Session, name: &str) -> Result<Option<String>> {
     Ok(session.cell(&sql).await?)
 }
 
-/// Names of indexes and sequences are their schema's: those of what the job has left behind there make room for
-/// what the new table brings. So does a sequence that the old one leaves behind, see [`sequences`].
+/// Renames indexes and sequences whose names the new table needs; such names are unique per schema.
+/// Only objects of the job's suspended tables, and sequences that the old table leaves behind (see
+/// [`sequences`]), are renamed.
 async fn make_room(at: &mut Target, exchange: &Exchange) -> Result<()> {
     let (new, table) = (&exchange.beside.target, &exchange.table.target);
     let (place, name) = (ddl::name(new, &at.schema), ddl::name(table, &at.schema));
@@ -207,7 +225,7 @@ async fn make_room(at: &mut Target, exchange: &Exchange) -> Result<()> {
             let home = old.schema.as_deref().unwrap_or(&at.schema);
             old.name == *holder && home == schema
         });
-        // Of a stranger's the server says that the name is taken.
+        // Objects outside the job are not renamed; the server reports the name conflict.
         renames.extend(is_own.then(|| rename.clone()));
     }
     for rename in renames {
@@ -216,7 +234,8 @@ async fn make_room(at: &mut Target, exchange: &Exchange) -> Result<()> {
     Ok(())
 }
 
-/// Takes off what hangs on the old table, if there is one. Keys of `own` tables come back only if they can.
+/// Detaches dependent objects from the old table, if that table exists. Foreign keys of the `own`
+/// tables are restored only if they are still compatible.
 async fn free(
     at: &mut Target,
     exchange: &Exchange,
@@ -225,7 +244,8 @@ async fn free(
 ) -> Result<()> {
     let (new, table) = (&exchange.beside.target, &exchange.table.target);
     let (place, name) = (ddl::name(new, &at.schema), ddl::name(table, &at.schema));
-    // Before the table gets its owner, and they with it.
+    // Attach the sequences before the table's owner is restored, so that they change owner with the
+    // table.
     if ddl::is_native(&exchange.table) {
         then.hung.extend(owned(&exchange.table));
     }
@@ -243,7 +263,7 @@ async fn free(
     Ok(())
 }
 
-/// Moves the old table out and the new one in.
+/// Moves the old table out of the target schema and the staging table into it.
 async fn change_places(at: &mut Target, exchange: &Exchange, then: &mut Then) -> Result<()> {
     let (new, table) = (&exchange.beside.target, &exchange.table.target);
     let (place, name) = (ddl::name(new, &at.schema), ddl::name(table, &at.schema));
@@ -256,11 +276,12 @@ async fn change_places(at: &mut Target, exchange: &Exchange, then: &mut Then) ->
             .await?;
         at.change(&format!("ALTER TABLE {name} SET SCHEMA {away}"))
             .await?;
-        // With its root a partition is gone already.
+        // A table partition may already have been dropped with its partitioned table.
         let old = format!("{away}.{}", ident(&table.name));
         let drop = format!("DROP TABLE IF EXISTS {old}");
         then.dropped.push(if lingers {
-            // Only to learn that nothing else hangs on it: `discard` takes along whatever does.
+            // The trial drop proves that no dependent object remains, because `discard` later drops
+            // with CASCADE.
             format!("SAVEPOINT tried; {drop}; ROLLBACK TO tried")
         } else {
             drop
@@ -274,7 +295,8 @@ async fn change_places(at: &mut Target, exchange: &Exchange, then: &mut Then) ->
     Ok(())
 }
 
-/// Parts the old table from its parents, and from those of its heirs that are `left`, as all are that are exchanged.
+/// Detaches the old table from its inheritance parents, and from those child tables that are in
+/// `left`, which includes all tables being swapped.
 async fn disinherit(at: &mut Target, old: &str, left: &[TableSchema]) -> Result<()> {
     let sql = format!(
         "SELECT format('ALTER TABLE %s NO INHERIT %s', h.oid::regclass, i.inhparent::regclass) FROM pg_inherits i \
@@ -288,8 +310,9 @@ async fn disinherit(at: &mut Target, old: &str, left: &[TableSchema]) -> Result<
     Ok(())
 }
 
-/// Whether the old table may stay until the reload ends: a commit that removes its files takes seconds, for which no
-/// change is applied. Not where its rows would still be seen in a table that it is a part of. Its foreign keys go now.
+/// Returns whether dropping the old table can wait until the reload ends, and if so drops its
+/// foreign keys now. A commit that removes the table's files would stall replication for seconds.
+/// The drop cannot wait in a table hierarchy, where the old rows would remain visible.
 async fn cut_loose(at: &mut Target, old: &str, name: &str) -> Result<bool> {
     let parent =
         format!("SELECT 'yes' FROM pg_inherits WHERE {old} IN (inhrelid, inhparent) LIMIT 1");
@@ -316,7 +339,8 @@ async fn cut_loose(at: &mut Target, old: &str, name: &str) -> Result<bool> {
     Ok(true)
 }
 
-/// What would be lost, or would change who sees what, stops this by name.
+/// Fails if the old table has a materialized view, policy or child table, because the swap would
+/// lose that object or change row visibility.
 async fn refuse_unknown(session: &mut Session, old: &str, name: &str) -> Result<()> {
     let sql = format!(
         "SELECT 'm', v.oid::regclass::text FROM pg_depend d JOIN pg_rewrite r ON r.oid = d.objid \
@@ -349,18 +373,18 @@ async fn refuse_unknown(session: &mut Session, old: &str, name: &str) -> Result<
     Err(error)
 }
 
-/// Statements that take off what hangs on the old table, before it is moved; what puts it on the new one
-/// comes `then`. `copied` are the names of all tables that are exchanged, `loose` is an array of those whose
-/// keys are only tried.
+/// Returns the statements that detach dependent objects before the old table moves, and adds the
+/// statements that restore them to `then`. `copied` is an SQL list of the names of all swapped
+/// tables. `loose` is an OID array of the tables whose foreign keys are restored only if possible.
 async fn take_off(
     at: &mut Target,
     (old, name, new): (&str, &str, &str),
     (copied, loose): (&str, &str),
     then: &mut Then,
 ) -> Result<Vec<String>> {
-    // So that every name is printed whole.
+    // Make the server print schema-qualified names.
     at.change("SET LOCAL search_path = pg_catalog").await?;
-    // Keys that refer to a partitioned table refer to each of its partitions.
+    // A foreign key that references a partitioned table also references each of its partitions.
     let keys = format!(
         "SELECT format('ALTER TABLE %s DROP CONSTRAINT %I', c.conrelid::regclass, c.conname), \
          format('ALTER TABLE %s ADD CONSTRAINT %I %s', c.conrelid::regclass, c.conname, \
@@ -374,7 +398,7 @@ async fn take_off(
         let mut cells = row.into_iter().flatten();
         before.extend(cells.next());
         let (key, of) = (cells.next(), cells.next().unwrap_or_default());
-        // A table that was copied too brings its own.
+        // A table that was also reloaded has its own foreign keys.
         let key = key.filter(|_| of != "own");
         let is_loose = cells.next().is_some_and(|said| said == "true");
         let keys = if is_loose {
@@ -384,7 +408,7 @@ async fn take_off(
         };
         keys.extend(key.map(|key| unchecked(&key, of == "p")));
     }
-    // Whoever has the table has its sequences.
+    // Restore the owner first: a sequence must have the same owner as its table.
     for row in at.session.rows(&rest(old, name)).await? {
         then.hung.extend(row.into_iter().flatten());
     }
@@ -407,8 +431,9 @@ async fn take_off(
     Ok(before)
 }
 
-/// Those that belong to its columns. They go to the new table's column that takes its values from them, whatever
-/// it is called by now; if there is none, to nobody.
+/// Returns the query that generates statements to transfer the sequences owned by the old table's
+/// columns. Each sequence goes to the new column that uses it, even if renamed, or is left unowned
+/// if there is no such column.
 fn sequences(old: &str, name: &str, new: &str) -> String {
     format!(
         "SELECT format('ALTER SEQUENCE %s OWNED BY NONE', d.objid::regclass), (SELECT format('ALTER \
@@ -425,7 +450,8 @@ fn sequences(old: &str, name: &str, new: &str) -> String {
     )
 }
 
-/// Those that take or give its rows, or whose body the server has parsed; with their owners, rights and comments.
+/// Returns the query that generates statements to drop and recreate the routines that depend on the
+/// old table through its row type or a parsed body. Owners, privileges and comments are preserved.
 fn routines(old: &str) -> String {
     format!(
         "SELECT format('DROP ROUTINE %s', p.oid::regprocedure), concat_ws('; ', pg_get_functiondef(p.oid), CASE \
@@ -441,7 +467,8 @@ fn routines(old: &str) -> String {
     )
 }
 
-/// Those that aren't copied again go over to the new table as they are.
+/// Returns the query that generates statements to move the table partitions that were not reloaded
+/// from the old table to the new one.
 fn partitions(old: &str, name: &str, copied: &str) -> String {
     format!(
         "SELECT format('ALTER TABLE ONLY %s DETACH PARTITION %s', i.inhparent::regclass, \
@@ -452,7 +479,8 @@ fn partitions(old: &str, name: &str, copied: &str) -> String {
     )
 }
 
-/// Its owner, rights, views and triggers.
+/// Returns the query that generates statements to restore the old table's owner, privileges, views
+/// and triggers on the new table.
 fn rest(old: &str, name: &str) -> String {
     format!(
         "SELECT format('ALTER TABLE %s OWNER TO %I', {table}, pg_get_userbyid(relowner)) FROM pg_class \
@@ -470,7 +498,8 @@ fn rest(old: &str, name: &str) -> String {
     )
 }
 
-/// See [`crate::connector::Writable::discard`].
+/// Drops the staging schemas whose names start with `place`, and outdated types that are no longer
+/// used. Implements `Writable::discard`.
 pub async fn discard(session: &mut Session, place: &str) -> Result<()> {
     let sql = format!(
         "SELECT nspname::text FROM pg_catalog.pg_namespace WHERE starts_with(nspname::text, {})",

@@ -1,5 +1,5 @@
-//! Which rows of a table changes are about, and cells as SQL: a row is found by its key, or by all
-//! its cells where it has none.
+//! Builds the SQL literals and conditions that locate the target rows of a change. A row is matched
+//! by its key, or by all columns if the table has no key.
 
 use common::code::Code;
 use common::plan::TablePlan;
@@ -10,10 +10,11 @@ use crate::connector::postgres::quote::{ident, text};
 use crate::connector::postgres::types::Shape;
 use crate::connector::{Error, Result};
 
-/// Characters of a value that an error shows.
+/// Maximum number of characters of a value in an error message.
 const SHOWN_CHARS: usize = 60;
 
-/// A text literal of any bytes: what isn't UTF-8 is for the server to take or refuse.
+/// Quotes arbitrary bytes as a string literal. Invalid UTF-8 is hex-escaped and left for the server
+/// to accept or reject.
 fn quoted(bytes: &[u8]) -> String {
     if let Ok(utf8) = std::str::from_utf8(bytes) {
         return text(utf8);
@@ -26,7 +27,7 @@ fn quoted(bytes: &[u8]) -> String {
     literal
 }
 
-/// A cell as a literal without a type.
+/// Formats a value as an untyped SQL literal.
 pub fn literal(table: &str, field: &Field, cell: Option<&[u8]>) -> Result<String> {
     let Some(cell) = cell else {
         return Ok("NULL".to_owned());
@@ -56,34 +57,35 @@ pub fn literal(table: &str, field: &Field, cell: Option<&[u8]>) -> Result<String
     })
 }
 
-/// A column by which rows are found.
+/// A column used to match rows.
 struct Part {
     field: Field,
     r#type: String,
-    /// An index begins with it.
+    /// True if the column is the first column of an index.
     is_indexed: bool,
 }
 
 impl Part {
-    /// Column `at` of the VALUES list `v`, as the table would store it. Such a list takes its types from its first
-    /// row but not their modifiers: without the cast, 7.5 stays 7.5 where `numeric(12,2)` holds 7.50.
+    /// Returns column `at` of the VALUES list `v`, cast to the table column's type. A VALUES list
+    /// takes its types from the first row, but not the type modifiers: without the cast, 7.5 stays
+    /// 7.5 although `numeric(12,2)` stores 7.50.
     fn given(&self, at: usize) -> String {
         format!("CAST(v.k{at} AS {})", self.r#type)
     }
 }
 
-/// The columns that say which row it is.
+/// The columns that identify a row of a target table.
 pub struct Rows {
     table: String,
     parts: Vec<Part>,
-    /// False: all copied columns, since no key does.
+    /// False if the table has no key, in which case all copied columns are matched.
     pub keyed: bool,
-    /// Where they are among the copied columns.
+    /// Positions of the match columns among the copied columns.
     pub places: Vec<usize>,
 }
 
 impl Rows {
-    /// By the table's change key, or all its copied columns.
+    /// Creates a matcher for the table's change key, or for all copied columns if there is no key.
     pub fn of(plan: &TablePlan, fields: &[Field], indexed: &[String]) -> Rows {
         let key = plan.change_key();
         let rows: Vec<&Column> = plan.rows().copied_columns().collect();
@@ -99,7 +101,7 @@ impl Rows {
         }
     }
 
-    /// By the copied columns at these places, which needn't tell rows apart.
+    /// Creates a matcher for the copied columns at the given positions, which need not be unique.
     pub fn by(plan: &TablePlan, fields: &[Field], indexed: &[String], places: Vec<usize>) -> Rows {
         let columns: Vec<&Column> = plan.target.copied_columns().collect();
         let part = |at: &usize| {
@@ -126,14 +128,14 @@ impl Rows {
         Ok(format!("CAST({literal} AS {})", part.r#type))
     }
 
-    /// `(VALUES …) AS v (k0, …)`, typed as the table's columns.
+    /// Formats keys as `(VALUES …) AS v (k0, …)`, with the types of the table's columns.
     pub fn values(&self, keys: &[&[Option<&[u8]>]]) -> Result<String> {
         let mut sql = "(VALUES ".to_owned();
         for (no, key) in keys.iter().enumerate() {
             sql.push_str(if no > 0 { ", (" } else { "(" });
             for (at, (part, cell)) in self.parts.iter().zip(*key).enumerate() {
                 sql.push_str(if at > 0 { ", " } else { "" });
-                // The first row's types are those of all.
+                // The first row determines the column types of the whole list.
                 sql.push_str(&match no {
                     0 => self.cast(part, *cell)?,
                     _ => literal(&self.table, &part.field, *cell)?,
@@ -146,7 +148,7 @@ impl Rows {
         Ok(sql)
     }
 
-    /// The rows of `t` that [`Rows::values`] names.
+    /// Returns the condition that joins the table alias `t` to the key list from [`Rows::values`].
     pub fn joined(&self) -> String {
         let parts = self.parts.iter().enumerate();
         let parts =
@@ -154,7 +156,7 @@ impl Rows {
         parts.collect::<Vec<_>>().join(" AND ")
     }
 
-    /// The condition that this key is the row's.
+    /// Returns the condition that selects the row with `key` from the table alias `t`.
     pub fn equal(&self, key: &[Option<&[u8]>]) -> Result<String> {
         let mut parts = Vec::with_capacity(self.parts.len());
         for (part, cell) in self.parts.iter().zip(key) {
@@ -164,7 +166,8 @@ impl Rows {
         Ok(parts.join(" AND "))
     }
 
-    /// `(VALUES …) AS v (no, copies, k0, …)`: whole rows, and how many of each are meant.
+    /// Formats complete rows, each with its number of duplicates, as
+    /// `(VALUES …) AS v (no, copies, k0, …)`.
     pub fn copies(&self, rows: &[(&[Option<&[u8]>], u64)]) -> Result<String> {
         let mut sql = "(VALUES ".to_owned();
         for (no, (row, copies)) in rows.iter().enumerate() {
@@ -184,9 +187,12 @@ impl Rows {
         Ok(sql)
     }
 
-    /// The rows of `t` that are exactly one of [`Rows::copies`], all of which have NULL where `like`
-    /// has: every type has a text that tells all its values apart (json has no other equality, a
-    /// float's -0 equals 0). Where values can be compared as such, an index may find them.
+    /// Returns the condition that matches rows of `t` exactly against the list from
+    /// [`Rows::copies`]. All listed rows must have NULL in the same columns as `like`.
+    ///
+    /// Values are compared as text, which distinguishes all values of every type (`json` has no
+    /// equality operator, and the float -0 equals 0). Indexed columns are also compared directly,
+    /// so that the index can be used.
     pub fn same(&self, like: &[Option<&[u8]>]) -> String {
         let mut all = vec!["true".to_owned()];
         for (at, (part, cell)) in self.parts.iter().zip(like).enumerate() {
@@ -205,7 +211,7 @@ impl Rows {
         all.join(" AND ")
     }
 
-    /// A row as an error names it.
+    /// Formats up to eight columns of a row as `name = value` pairs for an error message.
     pub fn shown(&self, cells: &[Option<&[u8]>]) -> String {
         let each = self.parts.iter().zip(cells);
         let each = each.map(|(part, cell)| format!("{} = {}", part.field.name, shown(*cell)));

@@ -1,4 +1,4 @@
-//! Rows of a target by other columns than their key.
+//! Finds target rows by non-key columns, so that cascading foreign key actions can be replicated.
 
 use common::plan::TablePlan;
 use common::schema::TableSchema;
@@ -12,7 +12,8 @@ use crate::connector::postgres::reader::rows_on;
 use crate::connector::postgres::session::{Host, Session};
 use crate::connector::search::{Among, Search, columns_at, orphans, planned};
 
-/// See [`crate::connector::TargetApplier::search`].
+/// Returns the target rows that have the given column values, or that lack a parent row. Implements
+/// `TargetApplier::search`.
 pub async fn run(
     session: &mut Session,
     host: &Host,

@@ -1,4 +1,5 @@
-//! One table's changes: rows go by lists of keys, come by COPY, or by INSERT where they are few.
+//! Applies the net changes of one table: deletes by key list, inserts with COPY (or INSERT for a
+//! few rows), and partial updates.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,32 +18,33 @@ use crate::connector::postgres::session::{Host, Session};
 use crate::connector::recovery::applier::Keys;
 use crate::connector::{Error, Result};
 
-/// Keys of one statement.
+/// Maximum number of keys in one statement.
 const KEYS_MAX: usize = 5_000;
-/// Bytes of one message.
+/// Approximate size limit of one query message.
 const MESSAGE_BYTES: usize = 1 << 20;
-/// Rows that come by INSERT instead of COPY.
+/// Largest number of rows that is written with INSERT instead of COPY.
 const FEW_ROWS: usize = 100;
 const FEW_BYTES: usize = 64 << 10;
 const SAVEPOINT: &str = "SAVEPOINT sterna_set; ";
 
 type Row<'a> = &'a [Option<&'a [u8]>];
 
-/// How one table gets its changes.
+/// The catalog information needed to apply changes to one target table.
 pub struct Table {
     load: Arc<Load>,
     rows: Rows,
-    /// `[ONLY] schema.table`: what inherits from it has rows of its own.
+    /// The table as `[ONLY] schema.table`. ONLY excludes child tables, whose changes are applied
+    /// separately.
     pub relation: String,
-    /// Rows of a partitioned table are known by their table too.
+    /// True for a partitioned table, whose rows are identified by `tableoid` as well as `ctid`.
     partitioned: bool,
-    /// A unique key of it can be deferred.
+    /// True if the table has a deferrable primary key, unique or exclusion constraint.
     deferrable: bool,
-    /// GENERATED ALWAYS AS IDENTITY: no UPDATE sets them.
+    /// Columns declared GENERATED ALWAYS AS IDENTITY, which UPDATE cannot set.
     identities: Vec<String>,
 }
 
-/// A row that isn't there, or is there already.
+/// Returns the error for a change whose row is missing from the target, or already exists there.
 fn mismatch(what: String) -> Error {
     Error::permanent(Code::ReplayMismatch, what)
 }
@@ -91,7 +93,7 @@ impl Table {
         &self.load.table
     }
 
-    /// As SQL, and whether its rows are in others.
+    /// Returns the quoted table name and whether the table is partitioned.
     pub fn name(&self) -> (&str, bool) {
         (&self.load.relation, self.partitioned)
     }
@@ -135,7 +137,8 @@ impl Table {
         Ok(())
     }
 
-    /// Names the first key that doesn't hit one row, as the table was before the set.
+    /// Rolls back to the savepoint before the deletes, and describes the first key that does not
+    /// match exactly one row.
     async fn look_for_missing(&self, session: &mut Session, keys: &[Row<'_>]) -> Result<String> {
         session.run("ROLLBACK TO SAVEPOINT sterna_set").await?;
         let mut rest = keys;
@@ -159,7 +162,7 @@ impl Table {
         ))
     }
 
-    /// Rows with these keys.
+    /// Counts the target rows that have one of `keys`.
     async fn count(&self, session: &mut Session, keys: &[Row<'_>]) -> Result<u64> {
         let sql = format!(
             "SELECT count(*)::text FROM {} AS t, {} WHERE {}",
@@ -173,7 +176,8 @@ impl Table {
         Ok(count.and_then(|count| count.parse().ok()).unwrap_or(0))
     }
 
-    /// As many copies of each whole row as are given, in a table without a key.
+    /// Deletes rows from a table without a key. Each given row removes exactly one of any identical
+    /// target rows.
     async fn delete_copies(
         &self,
         session: &mut Session,
@@ -188,7 +192,7 @@ impl Table {
         if self.rows.width() == 0 && changes.deletes.rows() > 0 {
             copies.insert(&[], changes.deletes.rows() as u64);
         }
-        // One look at the table for all rows that have NULL in the same columns.
+        // Rows with NULL in the same columns share one table scan.
         let mut alike: BTreeMap<Vec<bool>, Vec<(Row, u64)>> = BTreeMap::new();
         for (row, n) in copies {
             let nulls = row.iter().map(Option::is_none).collect();
@@ -232,7 +236,8 @@ impl Table {
         })
     }
 
-    /// Names a row of which there are too few, as the table was before the set.
+    /// Rolls back to the savepoint before the deletes, and describes a row that has fewer
+    /// duplicates on the target than the source deleted.
     async fn look_for_copies(
         &self,
         session: &mut Session,
@@ -280,7 +285,7 @@ impl Table {
             self.load.run(session, rows.clone()).await
         };
         taken.map_err(|mut error| {
-            // A row of this key is there already.
+            // Unique violation: a row with this key already exists.
             if changes.strict && is_duplicate_key(&error) {
                 let what = std::mem::take(&mut error.failure.what);
                 error.failure = Failure::new(Code::ReplayMismatch, what);
@@ -332,7 +337,8 @@ impl Table {
         Ok(())
     }
 
-    /// No key is there twice: nothing else looks at a key that can be deferred.
+    /// Fails unless each inserted key occurs exactly once. The server does not enforce deferrable
+    /// constraints under `session_replication_role = replica`.
     async fn check_unique(&self, session: &mut Session, rows: &RowBatch) -> Result<()> {
         let cells: Vec<Option<&[u8]>> = rows.cells().collect();
         let rows = cells.chunks(rows.columns().max(1));
@@ -427,7 +433,7 @@ impl Table {
     }
 }
 
-/// Rows, as many as fit in one statement each.
+/// Splits rows into chunks that each fit in one statement.
 fn chunks<'k, 'c: 'k, T>(rows: &'k [T], cells: impl Fn(&'k T) -> &'k Row<'c>) -> Vec<&'k [T]> {
     let (mut chunks, mut first, mut bytes) = (Vec::new(), 0, 0);
     for (at, row) in rows.iter().enumerate() {
@@ -445,7 +451,8 @@ fn chunks<'k, 'c: 'k, T>(rows: &'k [T], cells: impl Fn(&'k T) -> &'k Row<'c>) ->
     chunks
 }
 
-/// Sends what was to go before a statement.
+/// Runs and clears the statements pending in `begin`, such as BEGIN, which are normally sent with
+/// the next query.
 pub async fn open_transaction(session: &mut Session, begin: &mut String) -> Result<()> {
     if !begin.is_empty() {
         session.run(begin.trim_end_matches("; ")).await?;

@@ -1,4 +1,5 @@
-//! What the checks of a server ask with.
+//! The context shared by all preflight checks of one server, with helpers to run queries and build
+//! results.
 
 use common::change::FollowMode;
 use common::check::{Check, End, Grade};
@@ -11,7 +12,7 @@ use crate::connector::postgres::quote::{qualified, text};
 use crate::connector::postgres::session::{Duty, Host, Session};
 use crate::connector::{CheckRequest, Result, Role};
 
-/// What a check asks with.
+/// The session and request with which preflight checks run.
 pub struct Asker<'a> {
     pub host: &'a Host,
     pub request: &'a CheckRequest,
@@ -19,17 +20,18 @@ pub struct Asker<'a> {
     pub session: Session,
 }
 
-/// What the job wants of the source's log.
+/// The degree to which a job depends on CDC.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Need {
-    /// It doesn't read it.
+    /// The job does not read the WAL.
     Nothing,
-    /// It reads it if it can.
+    /// The job uses CDC if it is available.
     Wanted,
     Must,
 }
 
-/// A source's session can't write; at a target rights to write are tried.
+/// Opens a session for checks: read-only on a source, and writable on a target so that write
+/// privileges can be tested.
 pub async fn open(host: &Host, role: Role) -> Result<Session> {
     let purpose = match role {
         Role::Source => Duty::Read,
@@ -41,8 +43,8 @@ pub async fn open(host: &Host, role: Role) -> Result<Session> {
 }
 
 impl Asker<'_> {
-    /// What a check gave, or that it couldn't be made. Heals what it left: a broken session, an
-    /// open transaction.
+    /// Returns a check's result, converting an error into a failed check. Reconnects if the check
+    /// left the session broken.
     pub async fn settled(&mut self, name: &str, answer: Result<Check>) -> Check {
         if !self.session.is_alive()
             && let Ok(session) = open(self.host, self.request.role).await
@@ -75,7 +77,8 @@ impl Asker<'_> {
         }
     }
 
-    /// Something is in the way of following: as bad as the job's need for it.
+    /// Reports a problem that prevents CDC: as a failure if the job requires CDC, and as a warning
+    /// otherwise.
     pub fn unfollowable(&self, name: &str, found: impl Into<String>, why: &str) -> Check {
         let check = self.failed(name, Code::LogUnusable, found);
         match self.need() {
@@ -87,26 +90,27 @@ impl Asker<'_> {
         }
     }
 
-    /// A table as SQL.
+    /// Returns the quoted, schema-qualified name of `table`.
     pub fn sql_of(&self, table: &TableSchema) -> String {
         qualified(self.host.schema_of(table.schema.as_deref()), &table.name)
     }
 
-    /// The job's tables as an array of text; None = there are none.
+    /// Returns the job's table names as an SQL `text[]` expression, or `None` if the job has no
+    /// tables.
     pub fn names(&self) -> Option<String> {
         let tables = self.request.tables.iter();
         let list: Vec<String> = tables.map(|table| text(&self.sql_of(table))).collect();
         (!list.is_empty()).then(|| format!("ARRAY[{}]::text[]", list.join(", ")))
     }
 
-    /// Rows of text, NULL as an empty one.
+    /// Runs a query and returns its rows as text, with NULL as an empty string.
     pub async fn texts(&mut self, sql: &str) -> Result<Vec<Vec<String>>> {
         let rows = self.session.rows(sql).await?;
         let texts = |row: Vec<Option<String>>| row.into_iter().map(Option::unwrap_or_default);
         Ok(rows.into_iter().map(|row| texts(row).collect()).collect())
     }
 
-    /// A row of text; one of no cells if there is none.
+    /// Runs a query and returns its first row, or an empty row if there is none.
     pub async fn line(&mut self, sql: &str) -> Result<Line> {
         Ok(Line(
             self.texts(sql)
@@ -117,7 +121,7 @@ impl Asker<'_> {
         ))
     }
 
-    /// A setting as the server would give it to others.
+    /// Returns the `reset_val` of a server setting, which ignores SET commands in this session.
     pub async fn setting(&mut self, name: &str) -> Result<String> {
         let sql = format!(
             "SELECT coalesce(reset_val, '') FROM pg_catalog.pg_settings WHERE name = {}",
@@ -127,7 +131,7 @@ impl Asker<'_> {
     }
 }
 
-/// Cells of a row by their place.
+/// A result row of text values, accessed by column position.
 pub struct Line(Vec<String>);
 
 impl Line {

@@ -1,12 +1,15 @@
-//! The signs of a database, and whether another's are this one's: see
-//! [`crate::connector::identity`]. An advisory lock tells a database from its copies, whatever
-//! leads to it; a standby has the primary's system identifier, and its timeline.
+//! Detects whether two endpoints are the same database, or a standby and its primary.
+//!
+//! An advisory lock distinguishes a database from its clones, regardless of the address used to
+//! reach it. A standby is recognized by the system identifier and timeline that it shares with its
+//! primary.
 
 use super::super::session::{Duty, Host, Session};
 use crate::connector::identity::{Sign, Signs, lock_name};
 use crate::connector::{Result, Role};
 
-/// Identifier and database of the cluster, and the newest timeline that this server knows of.
+/// Query for the cluster's system identifier, the database OID and the latest timeline known to the
+/// server.
 const LINEAGE: &str = "SELECT (pg_catalog.pg_control_system()).system_identifier::text, \
     (SELECT oid::text FROM pg_catalog.pg_database WHERE datname = current_database()), \
     greatest((pg_catalog.pg_control_checkpoint()).timeline_id, \
@@ -21,7 +24,7 @@ pub async fn signs(host: &Host) -> Result<Signs> {
         Vec::new()
     };
     let name = lock_name();
-    // In a transaction a pooler leaves the server's session to us.
+    // An open transaction keeps a connection pooler from reassigning the server session.
     session.run("BEGIN").await?;
     let lock = format!("SELECT pg_catalog.pg_advisory_xact_lock({name})");
     session.run(&lock).await?;
@@ -56,7 +59,7 @@ pub async fn sees(host: &Host, sign: &Sign) -> Result<bool> {
             );
             Ok(session.cell(&sql).await?.is_some_and(|count| count != "0"))
         }
-        // Of two standbys of one primary neither takes over what the other gets.
+        // Only a primary can match: two standbys of one primary do not replicate to each other.
         Sign::Primary { .. } if !session.facts.in_recovery => {
             Ok(lineage(&mut session).await? == *sign)
         }

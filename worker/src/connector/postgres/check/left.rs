@@ -1,5 +1,5 @@
-//! What jobs that are no more have left at a source: nobody reads such a slot, and the server keeps
-//! its log for it until the disk is full.
+//! Checks the source for replication slots and publications left by jobs that no longer run. The
+//! server retains WAL for an inactive slot until the disk is full.
 
 use common::check::Check;
 use common::code::Code;
@@ -50,7 +50,7 @@ pub async fn run(ask: &mut Asker<'_>) -> Result<Check> {
         if found.is_empty() {
             found.push(format!("publication {publication}"));
         }
-        // It has noted what its tables logged before.
+        // The publication records the previous replica identities of its tables.
         let before = whole::end(&mut ask.session, &publication).await?;
         fixes.push(format!("DROP PUBLICATION {}", ident(&publication)));
         fixes.extend(before);

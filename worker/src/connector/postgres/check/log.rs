@@ -1,5 +1,6 @@
-//! Checks of a source that is to be followed: its log, its slots, and what of the tables isn't in
-//! the log. The job finds the same out in `stream::facts`, all in one failure.
+//! Preflight checks for CDC on a source: `wal_level`, replication slots, WAL retention, privileges,
+//! unlogged tables and replica identities. The job tests the CDC prerequisites again itself and
+//! reports all problems in one failure.
 
 use common::check::Check;
 use common::code::Code;
@@ -11,14 +12,15 @@ use super::ask::{Asker, Need};
 use crate::connector::Result;
 use crate::connector::answers::{listed, with_fixes};
 
-/// WAL that a slot may hold back at the least.
+/// Smallest `max_slot_wal_keep_size` that is accepted without a warning.
 const KEEP_MIN_MB: i64 = 1024;
-/// Slots and senders a job uses.
+/// Number of replication slots, and of WAL senders, that a job needs.
 const SLOTS_MIN: i64 = 1;
 
 pub async fn run(ask: &mut Asker<'_>) -> Vec<Check> {
     let mut checks = Vec::new();
-    // A standby's own log isn't read, and `read-only` has said so; most can't be asked of it.
+    // CDC does not run on a standby, which the `read-only` check reports. Most of these queries
+    // would fail there.
     if ask.need() == Need::Nothing || ask.session.facts.in_recovery {
         let found = if ask.session.facts.in_recovery {
             "not applicable: CDC is not used on a standby"
@@ -91,9 +93,10 @@ async fn slots(ask: &mut Asker<'_>) -> Result<Check> {
     Ok(with_fixes(check, fixes))
 }
 
-/// Slots that nobody reads, and what each holds.
+/// Returns the name and retained WAL size of each inactive replication slot that no running job
+/// uses.
 async fn idle(ask: &mut Asker<'_>) -> Result<Vec<Vec<String>>> {
-    // Backups go on from theirs.
+    // Sterna's slots are expected to be inactive between incremental backups.
     let others = match ask.request.spec.chain {
         Some(_) => " AND slot_name !~ '^sterna_[0-9a-f]{32}$'",
         None => "",
@@ -107,7 +110,8 @@ async fn idle(ask: &mut Asker<'_>) -> Result<Vec<Vec<String>>> {
     ask.texts(&sql).await
 }
 
-/// Slots that nobody reads hold the log back for ever; a limit takes it away from those who do.
+/// Warns about inactive replication slots, which retain WAL indefinitely, and about limits that
+/// could invalidate the job's slot.
 async fn retention(ask: &mut Asker<'_>) -> Result<Check> {
     let name = "log-retention";
     let idle = idle(ask).await?;
@@ -155,7 +159,7 @@ async fn retention(ask: &mut Asker<'_>) -> Result<Check> {
         ));
         fixes.push("SELECT pg_reload_conf()".to_owned());
     }
-    // PostgreSQL 18's. Nobody reads the job's slot before all rows are copied.
+    // New in PostgreSQL 18. The job's slot is inactive until the copy finishes.
     let timeout = ask.setting("idle_replication_slot_timeout").await?;
     if !["", "0"].contains(&timeout.as_str()) {
         found.push(format!("idle_replication_slot_timeout is {timeout} s"));
@@ -239,7 +243,8 @@ async fn storage(ask: &mut Asker<'_>) -> Result<Check> {
     Ok(with_fixes(check, fixes))
 }
 
-/// What a change says about the row it is about: the key, if the replica identity is one.
+/// Checks that each table has a replica identity that identifies the rows of updates and deletes in
+/// the WAL.
 async fn keyless_tables(ask: &mut Asker<'_>) -> Result<Check> {
     let name = "keyless-tables";
     let (host, tables) = (ask.host, &ask.request.tables);
@@ -249,7 +254,8 @@ async fn keyless_tables(ask: &mut Asker<'_>) -> Result<Check> {
         let Some(table) = tables.get(relation.at) else {
             continue;
         };
-        // The log has nothing of an unlogged one whatever its identity: `storage` says so.
+        // Unlogged tables write no WAL regardless of their replica identity; a separate check
+        // reports them.
         if relation.persistence == "p"
             && let Some(lacks) = facts::identity_lacks(table, &relation)
         {

@@ -1,19 +1,8 @@
-//! Named checks of a server in either role, see [`crate::connector::Connector::check`]. Every check
-//! is a function of its own that gives exactly one [`Check`]; what can't be asked is a failed check
-//! of that name. Nothing stays: a right is tried in a transaction that is rolled back.
+//! Preflight checks of a PostgreSQL source or target.
 //!
-//! | file | what |
-//! |---|---|
-//! | `ask` | what they ask with |
-//! | `identity` | what the data is, by whatever name it is reached |
-//! | `server` | both ends: version, encoding, sessions, prepared transactions |
-//! | `source` | reading: rights, row security, indexes |
-//! | `rows` | rows that break a constraint |
-//! | `log` | following: WAL, slots, replica identity |
-//! | `left` | slots and publications that nobody uses |
-//! | `target` | writing: rights, two-phase commit, other writers, durability |
-//! | `triggers` | what would act on what is written |
-//! | `objects` | what extensions, collations and policies need; objects that are in the way |
+//! Each check is a function that returns one named [`Check`]. If its query fails, that check is
+//! reported as failed. Checks leave nothing behind: privileges are tested in transactions that are
+//! rolled back.
 
 mod ask;
 pub mod identity;
@@ -35,7 +24,7 @@ use super::session::Host;
 use crate::connector::answers::unasked;
 use crate::connector::{CheckRequest, Role};
 
-/// See [`crate::connector::Connector::check`].
+/// Runs all preflight checks for the server's role in the job. Implements `Connector::check`.
 pub async fn run(host: &Host, request: &CheckRequest) -> Vec<Check> {
     let end = match request.role {
         Role::Source => End::Source,
@@ -43,7 +32,7 @@ pub async fn run(host: &Host, request: &CheckRequest) -> Vec<Check> {
     };
     let session = match open(host, request.role).await {
         Ok(session) => session,
-        // Whoever asked has found the same out under the name `reachable`.
+        // The caller has already reported the connection failure in the `reachable` check.
         Err(error) => return vec![unasked("version", end, error)],
     };
     let mut ask = Asker {

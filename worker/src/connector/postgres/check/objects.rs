@@ -1,5 +1,5 @@
-//! What is made beside the tables and needs something of the target's server or machine: extensions, locales, files of
-//! dictionaries, roles; and whether others of their names are in the way.
+//! Checks that the job's non-table objects can be created on the target: the required extensions,
+//! locales, dictionary files and roles exist, and no conflicting object has the same name.
 
 use common::check::Check;
 use common::code::Code;
@@ -14,9 +14,9 @@ use super::ask::Asker;
 use crate::connector::Result;
 use crate::connector::answers::{in_the_way, listed, with_fixes};
 
-/// Kinds that need no table, in the order in which they are made.
+/// Object kinds that depend on no table and can therefore be created as a test, in creation order.
 const TRIED: [&str; 4] = ["schema", "extension", "collation", "text search dictionary"];
-/// Something of that name is there.
+/// SQLSTATEs that indicate that an object with the same name already exists.
 const DUPLICATE: [&str; 2] = ["42710", "23505"];
 
 pub async fn check(ask: &mut Asker<'_>) -> Result<Check> {
@@ -51,7 +51,8 @@ pub async fn check(ask: &mut Asker<'_>) -> Result<Check> {
     ))
 }
 
-/// Makes those that aren't `there`, and rolls that back. Those that the server refused, and why.
+/// Creates the missing objects in a transaction that is rolled back. Returns the objects that the
+/// server rejected, with error code and message.
 async fn tried<'a>(
     ask: &mut Asker<'a>,
     there: &There,
@@ -77,7 +78,7 @@ async fn tried<'a>(
             return Err(failed.into());
         }
         ask.session.run("ROLLBACK TO tried").await?;
-        // Of rights on schemas another check tells.
+        // A separate check reports missing schema privileges.
         let object = object.filter(|object| object.kind != "schema");
         if let Some(object) = object.filter(|_| !DUPLICATE.contains(&failed.sqlstate.as_str())) {
             let failure = failed.error.failure;

@@ -1,4 +1,5 @@
-//! Rows that a foreign key didn't see: it is NOT VALID, or they came in while triggers were off.
+//! Checks source rows for foreign key violations, and for keys that are too long for the target.
+//! Violations can exist if a foreign key is NOT VALID or rows were written with triggers disabled.
 
 use std::time::Duration;
 
@@ -12,15 +13,17 @@ use super::ask::open;
 use crate::connector::counting::Counter;
 use crate::connector::{Role, broken, long_keys};
 
-/// See [`crate::connector::Connector::check_rows`].
+/// Counts the source rows that would violate a constraint on the target. Implements
+/// `Connector::check_rows`.
 pub async fn run(host: &Host, mut tables: Vec<TableSchema>, to: Engine) -> Vec<Check> {
     let Ok(session) = open(host, Role::Source).await else {
         return Vec::new();
     };
-    // One over a period isn't about equal values.
+    // A temporal (PERIOD) foreign key cannot be checked by equality.
     let is_plain = |key: &ForeignKey| !key.native.iter().any(|sql| sql.contains(", PERIOD "));
     for table in &mut tables {
-        // Nothing gets past a CHECK that is valid, and no other one is made before the rows.
+        // A valid CHECK constraint cannot be bypassed, and NOT VALID ones are created only after
+        // the copy.
         table.checks.clear();
         table.foreign_keys.retain(is_plain);
     }
@@ -39,7 +42,7 @@ struct At<'a> {
 impl Counter for At<'_> {
     fn table(&self, table: &TableSchema) -> String {
         let name = qualified(self.host.schema_of(table.schema.as_deref()), &table.name);
-        // A foreign key is about the rows of partitions, and not about those of heirs.
+        // A foreign key covers the rows of table partitions, but not those of inheritance children.
         match table.member {
             Some(_) => name,
             None => format!("ONLY {name}"),

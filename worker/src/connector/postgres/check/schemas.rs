@@ -1,5 +1,5 @@
-//! Whether the job's user may make things in the schemas that they go to. Others don't count: since PostgreSQL 15
-//! few users may make anything in `public`.
+//! Checks that the job's user can create objects in the target schemas. Only schemas that the job
+//! uses are tested, because since PostgreSQL 15 most users lack CREATE on `public`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,9 +14,9 @@ use crate::connector::Result;
 use crate::connector::answers::{listed, with_fixes};
 
 const NAME: &str = "privileges";
-/// A name nobody has: what is made under it never outlives its transaction.
+/// Name of the test table, which is created only in transactions that are rolled back.
 const PROBE: &str = "sterna_check_probe";
-/// Kinds of objects whose names begin with their schema's, unless that is the default one.
+/// Object kinds whose names are schema-qualified, except in the default schema.
 const IN_SCHEMAS: [&str; 8] = [
     "type",
     "domain",
@@ -39,7 +39,7 @@ pub async fn privileges(ask: &mut Asker<'_>) -> Result<Check> {
         rows.map(|row| (row[0].clone(), row[1] == "true")).collect();
     let mut wanted = of_tables(ask).await?;
     wanted.extend(closed_to_objects(ask, &is_open).await?);
-    // One stands for all that are open, and one for all that aren't there.
+    // Test only one of the writable schemas, and one of the missing schemas.
     let first = |state| wanted.iter().find(|one| is_open.get(*one) == state);
     let closed = wanted
         .iter()
@@ -71,9 +71,10 @@ pub async fn privileges(ask: &mut Asker<'_>) -> Result<Check> {
     Ok(ask.passed(NAME, found))
 }
 
-/// What the server says against a statement, for want of a right. It is rolled back.
+/// Runs a statement and rolls it back. Returns the server's error message if a privilege is
+/// missing.
 async fn refusal(ask: &mut Asker<'_>, make: &str) -> Result<Option<String>> {
-    // A default of reading only is another check's to tell.
+    // A separate check reports `default_transaction_read_only`.
     ask.session.run("BEGIN READ WRITE").await?;
     let made = ask.session.run(make).await;
     ask.session.run("ROLLBACK").await?;
@@ -86,7 +87,8 @@ async fn refusal(ask: &mut Asker<'_>, make: &str) -> Result<Option<String>> {
     }
 }
 
-/// The schemas of the tables that are made; the default one too where it isn't known what goes there.
+/// Returns the schemas in which the job creates tables, or the default schema if no tables are
+/// known.
 async fn of_tables(ask: &mut Asker<'_>) -> Result<BTreeSet<String>> {
     let (request, host) = (ask.request, ask.host);
     let mut filled = BTreeSet::new();
@@ -107,7 +109,8 @@ async fn of_tables(ask: &mut Asker<'_>) -> Result<BTreeSet<String>> {
     Ok(schemas)
 }
 
-/// Closed schemas that lack one of the job's objects. Some are made after the rows: it would show only then.
+/// Returns the schemas in which the job must create a non-table object but lacks privileges. Some
+/// objects are created after the copy, so the error would otherwise appear late.
 async fn closed_to_objects(
     ask: &mut Asker<'_>,
     is_open: &BTreeMap<String, bool>,

@@ -1,4 +1,5 @@
-//! Checks of a server whichever end it is.
+//! Preflight checks that apply to both source and target servers: version, encoding, collations,
+//! settings, open transactions and connection limits.
 
 use common::check::{Check, End};
 use common::code::Code;
@@ -10,13 +11,13 @@ use super::ask::Asker;
 use crate::connector::answers::{listed, with_fixes};
 use crate::connector::{Probed, Result, Unknown};
 
-/// The oldest server whose catalogue is known.
+/// Oldest supported server version, as `server_version_num`.
 const VERSION_MIN: u32 = 140_000;
-/// A transaction that is open for longer is long.
+/// Age after which an open transaction is reported as long-running.
 const LONG_SECONDS: u32 = 60;
-/// A session that says nothing for longer within its transaction may never say anything again.
+/// Time after which a session that is idle in a transaction is reported as possibly abandoned.
 const IDLE_SECONDS: u32 = 5;
-/// Connections that a job of a few workers uses.
+/// Number of free connections that a job with a few workers needs.
 const CONNECTIONS_MIN: i64 = 12;
 
 pub async fn run(ask: &mut Asker<'_>) -> Vec<Check> {
@@ -42,7 +43,8 @@ pub async fn run(ask: &mut Asker<'_>) -> Vec<Check> {
     checks
 }
 
-/// Warns if the job has a load or lag limit at this end that the role cannot measure.
+/// Warns if the job has a load or lag limit for this server that the role lacks the privileges to
+/// measure.
 async fn throttle_statistics(ask: &mut Asker<'_>) -> Result<Option<Check>> {
     let here = match ask.end {
         End::Target => throttle::End::Target,
@@ -153,10 +155,12 @@ fn encoding(ask: &Asker<'_>) -> Check {
     }
 }
 
-/// A collation whose library was replaced sorts otherwise than its indexes: rows are not found.
+/// Warns about collation version mismatches. After a collation library upgrade, existing indexes
+/// may be in the wrong order, so queries can miss rows.
 async fn collations(ask: &mut Asker<'_>) -> Result<Check> {
     let name = "collations";
-    // Asking for the version that is there costs much for all the collations that a server has.
+    // Looking up the actual version of every collation is slow, so only user-defined collations and
+    // those in use are checked.
     let mut sql = "WITH used AS MATERIALIZED (SELECT c.oid, format('%I.%I', n.nspname, c.collname) \
          AS name, c.collversion FROM pg_catalog.pg_collation c JOIN pg_catalog.pg_namespace n ON \
          n.oid = c.collnamespace WHERE c.collversion IS NOT NULL AND (n.nspname <> 'pg_catalog' OR \
@@ -206,7 +210,8 @@ async fn time_zone(ask: &mut Asker<'_>) -> Result<Check> {
     Ok(ask.passed("time-zone", found))
 }
 
-/// What the role or the database sets is overruled in every session: said, so that nobody wonders.
+/// Lists the timeouts configured for the role or database. The check is informational, because
+/// Sterna's sessions override them.
 async fn timeouts(ask: &mut Asker<'_>) -> Result<Check> {
     let sql = "SELECT name || ' = ' || reset_val FROM pg_catalog.pg_settings WHERE name IN \
          ('statement_timeout', 'lock_timeout', 'idle_in_transaction_session_timeout', \
@@ -231,7 +236,8 @@ async fn prepared_transactions(ask: &mut Asker<'_>) -> Result<Check> {
     for row in &rows {
         let cell = |at: usize| row.get(at).map_or("", String::as_str);
         let (gid, here) = (cell(0), cell(4) == "true");
-        // In another database it keeps nobody here from anything, but for the making of a slot.
+        // A prepared transaction in another database blocks only the creation of a replication
+        // slot.
         if !here && ask.end == End::Target {
             continue;
         }
@@ -267,7 +273,7 @@ async fn prepared_transactions(ask: &mut Asker<'_>) -> Result<Check> {
 
 async fn long_transactions(ask: &mut Asker<'_>) -> Result<Check> {
     let name = "long-transactions";
-    // What a role may not see of others' sessions is NULL.
+    // Details of other sessions are NULL if the role lacks the privilege to see them.
     let sql = format!(
         "SELECT pid::text, usename::text, coalesce(state, ''), date_trunc('second', \
          xact_start)::text FROM pg_catalog.pg_stat_activity WHERE datname = current_database() AND \

@@ -1,4 +1,5 @@
-//! Checks of a source: whether all of it can be read.
+//! Preflight checks that the source can be read completely: standby status, SELECT privileges,
+//! row-level security and invalid indexes.
 
 use common::check::Check;
 use common::code::{Code, Failure};
@@ -22,7 +23,7 @@ pub async fn run(ask: &mut Asker<'_>) -> Vec<Check> {
     checks
 }
 
-/// A standby can be read, and has no log of its own to follow.
+/// Reports a source that is a standby, which can be copied but cannot be used for CDC.
 fn read_only(ask: &Asker<'_>) -> Check {
     let name = "read-only";
     if !ask.session.facts.in_recovery {
@@ -41,7 +42,7 @@ fn read_only(ask: &Asker<'_>) -> Check {
     }
 }
 
-/// Tables that couldn't be read.
+/// The result of testing read access to the job's tables.
 struct Tried {
     refused: Vec<Refused>,
     count: usize,
@@ -49,13 +50,13 @@ struct Tried {
 
 struct Refused {
     schema: String,
-    /// As SQL.
+    /// The quoted, schema-qualified table name.
     table: String,
     said: String,
     row_security: bool,
 }
 
-/// Reads no row of every table, which asks for the same rights as reading all.
+/// Runs `SELECT … LIMIT 0` on every table, which requires the same privileges as reading all rows.
 async fn tried(ask: &mut Asker<'_>) -> Result<Tried> {
     let tables: Vec<(String, String, String)> = ask
         .request
@@ -125,7 +126,8 @@ async fn privileges(ask: &mut Asker<'_>, tried: &Tried) -> Result<Check> {
                 fixes.push(fix);
             }
         }
-        // Without the schema's right the table's own can't be tried: both are given.
+        // Table privileges cannot be tested without USAGE on the schema, so both grants are
+        // suggested.
         fixes.push(format!("GRANT SELECT ON {} TO {user}", one.table));
     }
     let names: Vec<String> = refused.iter().map(|one| one.table.clone()).collect();
@@ -140,7 +142,8 @@ async fn privileges(ask: &mut Asker<'_>, tried: &Tried) -> Result<Check> {
     Ok(with_fixes(check, fixes))
 }
 
-/// Sessions have row_security off: a table that would hide rows is an error, never a smaller table.
+/// Fails if row-level security applies to a job table. Sessions set `row_security = off`, so
+/// reading such a table raises an error instead of omitting rows.
 fn row_security(ask: &Asker<'_>, tried: &Tried) -> Check {
     let name = "row-security";
     let hidden = tried.refused.iter().filter(|one| one.row_security);

@@ -1,4 +1,5 @@
-//! Checks of a target: whether it can be written to as the job has to, and what others do there.
+//! Preflight checks of the target: write access, existing tables and objects, two-phase commit,
+//! concurrent writers, durability and disk usage.
 
 use common::check::Check;
 use common::code::Code;
@@ -11,7 +12,7 @@ use super::{objects, schemas, triggers};
 use crate::connector::answers::{listed, with_fixes};
 use crate::connector::{Error, Result};
 
-/// Prepared transactions that a job of a few workers has at a time.
+/// Number of concurrent prepared transactions that a job with a few workers needs.
 const PREPARED_MIN: i64 = 8;
 
 pub async fn run(ask: &mut Asker<'_>) -> Vec<Check> {
@@ -27,7 +28,7 @@ pub async fn run(ask: &mut Asker<'_>) -> Vec<Check> {
     }
     let answer = objects::check(ask).await;
     checks.push(ask.settled("objects", answer).await);
-    // Those at a side that a cutover leads back to are the job's own.
+    // In reverse replication, the existing large objects are the job's own.
     if ask.request.spec.large_objects && ask.request.spec.reverse.is_none() {
         let answer = large_objects(ask).await;
         checks.push(ask.settled("large-objects", answer).await);
@@ -47,7 +48,8 @@ pub async fn run(ask: &mut Asker<'_>) -> Vec<Check> {
     checks
 }
 
-/// Those of the source keep their numbers, and would take the place of others that have them.
+/// Fails if the target already has large objects. Copied large objects keep their OIDs and would
+/// overwrite those with the same OID.
 async fn large_objects(ask: &mut Asker<'_>) -> Result<Check> {
     let name = "large-objects";
     let count = "SELECT count(*)::text FROM pg_catalog.pg_largeobject_metadata";
@@ -84,7 +86,7 @@ async fn read_only(ask: &mut Asker<'_>) -> Result<Check> {
     if ask.setting("default_transaction_read_only").await? != "on" {
         return Ok(ask.passed(name, "the server is a writable primary"));
     }
-    // Whoever runs the fix may be under the same setting.
+    // The administrator's session may also be read-only by default.
     let mut fixes = vec!["SET default_transaction_read_only = off".to_owned()];
     let sql = "SELECT 'ALTER ' || CASE WHEN s.setrole = 0 THEN format('DATABASE %I', d.datname) \
          WHEN s.setdatabase = 0 THEN format('ROLE %I', r.rolname) ELSE format('ROLE %I IN DATABASE \
@@ -109,8 +111,8 @@ async fn read_only(ask: &mut Asker<'_>) -> Result<Check> {
     Ok(with_fixes(check, fixes))
 }
 
-/// Makes a table as the job would, and rolls it back.
-/// Tables of the job's that are there already: whether the job may do with them what it says.
+/// Checks that the user has the privileges that the job needs on tables that already exist on the
+/// target.
 async fn existing(ask: &mut Asker<'_>) -> Result<Check> {
     let name = "existing-tables";
     let Some((need, says, rights)) = wanted(ask) else {
@@ -148,7 +150,8 @@ async fn existing(ask: &mut Asker<'_>) -> Result<Check> {
     Ok(with_fixes(check, fixes))
 }
 
-/// What isn't the job's and keeps its tables from being dropped or emptied. None = they are neither.
+/// Checks for objects outside the job that prevent its tables from being dropped or truncated.
+/// Returns `None` if the job does neither.
 async fn dependents(ask: &mut Asker<'_>) -> Result<Option<Check>> {
     let (name, request) = ("dependents", ask.request);
     let spec = &request.spec;
@@ -178,8 +181,9 @@ async fn dependents(ask: &mut Asker<'_>) -> Result<Option<Check>> {
     }))
 }
 
-/// What the job does to tables that are there: the right as a condition, in words, and the
-/// privileges that give it (none = only an owner has it). None = it touches none.
+/// Returns the access that the job needs to existing tables: an SQL condition that tests it, a verb
+/// for messages, and the privileges to grant (empty if ownership is required). Returns `None` if
+/// the job uses no existing tables.
 fn wanted(ask: &Asker<'_>) -> Option<(&'static str, &'static str, &'static str)> {
     let read = "has_table_privilege(c.oid, 'SELECT')";
     match (&ask.request.spec.purpose, ask.request.spec.target_mode) {
@@ -203,7 +207,7 @@ fn wanted(ask: &Asker<'_>) -> Option<(&'static str, &'static str, &'static str)>
             "truncate and load",
             "",
         )),
-        // Who owns the schema may drop what is in it.
+        // The owner of a schema can drop the tables in it.
         (Purpose::Migrate, TargetMode::Recreate) => Some((
             "pg_has_role(c.relowner, 'USAGE') OR EXISTS (SELECT FROM pg_catalog.pg_namespace n \
              WHERE n.oid = c.relnamespace AND pg_has_role(n.nspowner, 'USAGE'))",
@@ -246,7 +250,7 @@ async fn two_phase(ask: &mut Asker<'_>) -> Result<Check> {
         )))
 }
 
-/// Sessions that hold a writer's lock on an ordinary table.
+/// Warns about sessions of other applications that hold a write lock on a user table.
 async fn foreign_writers(ask: &mut Asker<'_>) -> Result<Check> {
     let name = "foreign-writers";
     let sql = "SELECT a.pid::text, coalesce(a.usename::text, ''), \
@@ -290,7 +294,7 @@ async fn durability(ask: &mut Asker<'_>) -> Result<Check> {
         }
     }
     if off.is_empty() || !ask.request.writes() {
-        // synchronous_commit is pinned in every session that writes.
+        // `synchronous_commit` is not checked, because every writing session sets it explicitly.
         return Ok(ask.passed(name, "committed data survives a crash"));
     }
     let fixes = off
@@ -306,7 +310,8 @@ async fn durability(ask: &mut Asker<'_>) -> Result<Check> {
     Ok(with_fixes(check, fixes))
 }
 
-/// The server says what is used, never what is free.
+/// Reports the current database size and the estimated growth. PostgreSQL does not expose free disk
+/// space.
 async fn space(ask: &mut Asker<'_>) -> Result<Check> {
     let wanted: u64 = ask
         .request

@@ -1,5 +1,6 @@
-//! Triggers that would act on what the job writes or makes. Where the role may, they are off for its
-//! sessions (`session_replication_role`); what acts all the same is looked for here.
+//! Checks for target triggers that would fire on the job's writes or DDL. Sessions disable ordinary
+//! triggers with `session_replication_role` if the role is allowed to; these checks find the
+//! triggers that would still fire.
 
 use common::check::Check;
 use common::code::Code;
@@ -13,7 +14,7 @@ use crate::connector::guard::GUARDS;
 const MEANS: &str = "copied rows already include the effects of the source's triggers, so target triggers \
      would apply those effects twice";
 
-/// Triggers of the job's tables, and the statements after which they no longer act.
+/// Triggers that would fire, each as a description and the statement that prevents it from firing.
 struct Acting(Vec<Vec<String>>);
 
 impl Acting {
@@ -29,7 +30,8 @@ impl Acting {
     }
 }
 
-/// Whether triggers can be switched off for a session, and what acts on rows if they can't.
+/// Checks whether the user can set `session_replication_role`, and if not, which triggers would
+/// fire on written rows.
 pub async fn replication_role(ask: &mut Asker<'_>) -> Result<Check> {
     let name = "replication-role";
     if !ask.request.writes() {
@@ -81,16 +83,18 @@ pub async fn replication_role(ask: &mut Asker<'_>) -> Result<Check> {
         .fix(fix))
 }
 
-/// Event triggers act on the job's DDL; a table's own on rows, where they can't be turned off.
+/// Checks for table triggers that sessions cannot disable, and for event triggers that would fire
+/// on the job's DDL.
 pub async fn run(ask: &mut Asker<'_>) -> Result<Check> {
     let name = "triggers";
     if !ask.request.writes() {
         return Ok(ask.passed(name, "no triggers fire on the job's statements"));
     }
-    // ALWAYS and REPLICA act where session_replication_role keeps the others off.
+    // ENABLE ALWAYS and ENABLE REPLICA triggers fire even under
+    // `session_replication_role = replica`.
     let always = "g.tgenabled IN ('A', 'R') AND NOT g.tgisinternal";
-    // A key that can be deferred is checked by a trigger too: there they all stay on while rows
-    // are copied.
+    // Deferrable constraints are enforced by triggers, so all triggers of such a table stay enabled
+    // during the copy.
     let beside = "g.tgenabled = 'O' AND NOT g.tgisinternal AND EXISTS (SELECT FROM pg_constraint k \
                   WHERE k.conrelid = g.tgrelid AND k.condeferrable AND k.contype IN ('p', 'u', 'x'))";
     let copies = ask.request.spec.purpose.is_migration() && !ask.request.spec.has_rows();
@@ -123,8 +127,8 @@ pub async fn run(ask: &mut Asker<'_>) -> Result<Check> {
     Ok(with_fixes(check, events.cells(1)))
 }
 
-/// Triggers of the job's tables that are there, partitions included, for which `condition` holds.
-/// One that comes from a partitioned table is its.
+/// Returns the triggers that meet `condition` on the job's existing tables and their partitions. A
+/// trigger inherited from a partitioned table is listed only for that table.
 async fn of_tables(ask: &mut Asker<'_>, condition: &str) -> Result<Option<Acting>> {
     let Some(list) = ask.names() else {
         return Ok(None);

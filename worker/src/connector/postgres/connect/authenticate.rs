@@ -27,7 +27,7 @@ const SASL: u32 = 10;
 const SASL_CONTINUE: u32 = 11;
 const SASL_FINAL: u32 = 12;
 
-/// Completes the exchange that begins with the server's `request`.
+/// Completes the authentication exchange that begins with the server's `request`.
 pub async fn run(wire: &mut Wire, link: &Link, request: &[u8]) -> Result<(), ConnectError> {
     let (method, data) = parse(request)?;
     let offers = |mechanism: &str| {
@@ -76,7 +76,8 @@ pub async fn run(wire: &mut Wire, link: &Link, request: &[u8]) -> Result<(), Con
     expect(wire, OK).await.map(drop)
 }
 
-/// The data that binds SCRAM to this TLS connection, or None to authenticate without channel binding.
+/// Returns the data that binds SCRAM to this TLS connection, or `None` to authenticate without
+/// channel binding.
 fn binding_data(wire: &Wire, policy: Policy, is_offered: bool) -> io::Result<Option<Vec<u8>>> {
     let data = match wire.server_certificate() {
         _ if policy == Policy::Disable => return Ok(None),
@@ -132,7 +133,8 @@ async fn send_password(wire: &mut Wire, password: &[u8]) -> io::Result<()> {
     wire.send(&message).await
 }
 
-/// The data of the next message, which must be an authentication message of the `expected` type.
+/// Returns the data of the next message, which must be an authentication message of the `expected`
+/// type.
 async fn expect(wire: &mut Wire, expected: u32) -> Result<Vec<u8>, ConnectError> {
     match parse(&receive(wire).await?)? {
         (kind, data) if kind == expected => Ok(data.to_vec()),

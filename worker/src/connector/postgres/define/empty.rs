@@ -1,5 +1,6 @@
-//! Empties the job's tables, all at once for the keys between them. Tables that aren't the job's may refer to them:
-//! the server wants these emptied too, which is done only where they hold nothing.
+//! Truncates the job's tables in one statement, as the foreign keys between them require.
+//! PostgreSQL also requires referencing tables outside the job to be truncated, which is done only
+//! if they are empty.
 
 use common::code::Code;
 
@@ -8,7 +9,7 @@ use super::super::session::Session;
 use super::Target;
 use crate::connector::{Error, Result};
 
-/// A table's name as SQL, and how it is emptied: `ONLY x`.
+/// A table to truncate: its quoted name and its entry in the TRUNCATE list, such as `ONLY x`.
 pub struct Emptied {
     pub name: String,
     pub how: String,
@@ -25,7 +26,8 @@ pub async fn run(at: &mut Target, tables: &[Emptied]) -> Result<()> {
     let own = tables.iter().map(|table| table.how.as_str());
     let how: Vec<&str> = own.chain(others.iter().map(|other| &*other.name)).collect();
     let truncate = format!("TRUNCATE TABLE {}", how.join(", "));
-    // So that triggers on TRUNCATE don't act; without the right to say so there are none.
+    // Disable TRUNCATE triggers. If the role lacks that privilege, preflight has confirmed that
+    // there are none.
     let quiet = at
         .session
         .run("SET session_replication_role = replica")
@@ -38,19 +40,20 @@ pub async fn run(at: &mut Target, tables: &[Emptied]) -> Result<()> {
     Ok(())
 }
 
-/// An error if a table that holds rows refers to `all`, an array of tables' numbers as SQL, and isn't among them.
+/// Fails if a non-empty table outside `all` references a table in it. `all` is an SQL array of
+/// table OIDs.
 pub async fn refuse_filled(session: &mut Session, all: &str) -> Result<()> {
     referring(session, all).await.map(drop)
 }
 
 struct Other {
     name: String,
-    /// Its rows are in its partitions, which refer as well.
+    /// True for a partitioned table. Its partitions hold the rows and are listed separately.
     is_root: bool,
 }
 
-/// The tables that refer to `all`, and to those again; partitions of one that is emptied go with it. An error if one
-/// of them holds rows.
+/// Returns the other tables that reference the tables in `all`, directly or indirectly, excluding
+/// partitions of those tables. Fails if any of them contains rows.
 async fn referring(session: &mut Session, all: &str) -> Result<Vec<Other>> {
     let sql = format!(
         "WITH RECURSIVE r(oid) AS (SELECT unnest({all}) UNION SELECT c.conrelid FROM r JOIN pg_catalog.pg_constraint \
@@ -90,7 +93,8 @@ async fn referring(session: &mut Session, all: &str) -> Result<Vec<Other>> {
     Err(error)
 }
 
-/// Nobody may have filled the others since.
+/// Wraps TRUNCATE in a block that locks the referencing tables and confirms that they are still
+/// empty.
 fn guarded(truncate: &str, others: &[Other]) -> String {
     if others.is_empty() {
         return truncate.to_owned();

@@ -1,4 +1,4 @@
-//! Registers a definition task's session in the fence, and ends the sessions of older epochs.
+//! Registers a DDL task's session in the fence, and terminates the sessions of older epochs.
 
 use common::fault::Fault;
 use common::task::TaskKind;
@@ -10,8 +10,9 @@ use crate::connector::recovery::{self, turn};
 use crate::connector::{DefineWork, Result};
 use crate::faults;
 
-/// A create task makes fence and ledger if need be; any other finds them, and a row of its job, or
-/// its job is over.
+/// Registers a DDL task's session in the fence, and terminates the sessions of older epochs. A
+/// create task first creates the fence and ledger tables if necessary. Any other task fails if
+/// those tables or the job's fence rows are missing, which means that the job has ended.
 pub async fn register(session: &mut Session, host: &Host, work: &DefineWork) -> Result<()> {
     if !matches!(work.kind, TaskKind::Create) {
         let books = fence::find(session, host).await?.ok_or_else(gone)?;

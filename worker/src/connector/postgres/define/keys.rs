@@ -1,4 +1,5 @@
-//! Foreign keys of a table, after every table has its rows.
+//! Creates and validates foreign keys after all tables are loaded, and reports the keys that the
+//! copied rows violate.
 
 use common::fault::Fault;
 use common::plan::TablePlan;
@@ -12,17 +13,17 @@ use super::{Target, first_cells};
 use crate::connector::{Result, Role};
 use crate::faults;
 
-/// The end of a foreign key's definition whose rows weren't checked: adding a checked one locks both
-/// tables for as long as that takes, and several are checked side by side.
+/// Suffix of a foreign key definition that skips the validation of existing rows. Validating
+/// separately avoids long locks on both tables, so several keys can be validated in parallel.
 const NOT_VALID: &str = " NOT VALID";
 
-/// Adds what is missing of a table's foreign keys. Checking the rows is a statement of its own: it
-/// lets others work on the same parent table, where adding a key that is checked at once holds a
-/// lock on both tables until it has read them.
+/// Adds a table's missing foreign keys. Each is added as NOT VALID and then validated, so that
+/// other tasks can use the referenced table meanwhile; a single step would lock both tables for the
+/// whole scan.
 pub async fn foreign_keys(at: &mut Target, plan: &TablePlan) -> Result<()> {
     let name = ddl::name(&plan.target, &at.schema);
     let (there, unchecked) = keys(&mut at.session, &name).await?;
-    // A partitioned table can't have a key that is checked later (before PostgreSQL 18).
+    // Partitioned tables do not support NOT VALID foreign keys before PostgreSQL 18.
     let apart = plan.target.member != Some(Member::Root);
     let statements = ddl::foreign_keys(plan, at.same_engine, &at.schema);
     for ((key, sql), planned) in statements.into_iter().zip(&plan.target.foreign_keys) {
@@ -44,7 +45,7 @@ pub async fn foreign_keys(at: &mut Target, plan: &TablePlan) -> Result<()> {
         }
         if apart && !stays_unchecked && (missing || unchecked.contains(&key)) {
             match at.change(&validate(&name, &key)).await {
-                // The source has these rows too, and its key: it stays as it can be here.
+                // The source has the same violating rows, so the key is kept as NOT VALID.
                 Err(failed) if failed.sqlstate == FOREIGN_KEY_VIOLATION => {}
                 checked => checked?,
             }
@@ -53,8 +54,8 @@ pub async fn foreign_keys(at: &mut Target, plan: &TablePlan) -> Result<()> {
     Ok(())
 }
 
-/// Whether the target lacks the table that a key refers to: one that came to the source while it was followed, and
-/// that nobody has had copied.
+/// Returns whether the target lacks the table that a foreign key references. This happens if that
+/// table was created on the source during CDC and was never copied.
 async fn is_dangling(session: &mut Session, key: &ForeignKey, home: &str) -> Result<bool> {
     let schema = key.references_schema.as_deref().unwrap_or(home);
     let table = text(&qualified(schema, &key.references_table));
@@ -72,7 +73,7 @@ fn validate(table: &str, key: &str) -> String {
     format!("ALTER TABLE {table} VALIDATE CONSTRAINT {}", ident(key))
 }
 
-/// The names of a table's foreign keys, and of those whose rows weren't all checked.
+/// Returns the names of all foreign keys of a table, and the names of those that are not validated.
 async fn keys(session: &mut Session, table: &str) -> Result<(Vec<String>, Vec<String>)> {
     let sql = format!(
         "SELECT conname::text FROM pg_catalog.pg_constraint WHERE contype = 'f' AND conrelid = \
@@ -84,7 +85,8 @@ async fn keys(session: &mut Session, table: &str) -> Result<(Vec<String>, Vec<St
     Ok((there, unchecked))
 }
 
-/// See [`crate::connector::Writable::broken_keys`].
+/// Describes each planned foreign key that could not be created or validated. Implements
+/// `Writable::broken_keys`.
 pub async fn broken(host: &Host, plan: &TablePlan) -> Result<Vec<String>> {
     if plan.target.foreign_keys.is_empty() {
         return Ok(Vec::new());

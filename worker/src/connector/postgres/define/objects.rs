@@ -1,6 +1,6 @@
-//! Makes what isn't a table, in the order that works: what fails for want of something else is
-//! tried again after the rest, as long as anything gets made. An object that is there already must
-//! be the one of the plan.
+//! Creates schema objects such as types, functions and views, together with the tables, in
+//! dependency order. An object that fails on a missing dependency is retried after the others,
+//! until a pass makes no progress. An existing object must match the plan.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,16 +21,16 @@ use crate::connector::replaced::{self, Namesake, refuse_namesakes};
 use crate::connector::{DefineWork, Error, Result, at_target};
 use crate::faults;
 
-/// What is made: an object or a table.
+/// A table or other schema object to create.
 enum Item<'a> {
     Object(&'a SchemaObject),
     Table(&'a TablePlan),
 }
 
-/// The objects at the target, by kind and name, with their statements.
+/// The DDL of the objects that exist on the target, keyed by kind and name.
 pub type There = BTreeMap<(String, String), Vec<String>>;
 
-/// Objects that tables need, and the tables.
+/// Creates the tables and the objects on which they depend.
 pub async fn with_tables(at: &mut Target, work: &DefineWork) -> Result<()> {
     let mut there = there_for(&mut at.session, &work.spec, &work.objects).await?;
     if work.spec.reload.is_some() {
@@ -41,12 +41,13 @@ pub async fn with_tables(at: &mut Target, work: &DefineWork) -> Result<()> {
     let items = before.chain(work.tables.iter().map(Item::Table)).collect();
     let mode = Some(work.spec.target_mode);
     let left = until_no_progress(at, mode, items, &there).await?;
-    // Only then a task comes that tries again. What a reload doesn't make is its job's business.
+    // Failed objects are retried only if an objects task follows. For a reload, the parent job
+    // creates them.
     let has_later =
         of_stage(work, ObjectStage::AfterData).next().is_some() || work.spec.reload.is_some();
     for (item, error) in left {
         match item {
-            // It may be about a view.
+            // A routine may depend on a view, which is created after the copy.
             Item::Object(object) if object.optional || (has_later && may_come_later(object)) => {}
             _ => return Err(error),
         }
@@ -59,8 +60,9 @@ pub async fn with_tables(at: &mut Target, work: &DefineWork) -> Result<()> {
     Ok(())
 }
 
-/// No object that the source has changed since the first copy keeps a table from being copied again: a type makes way
-/// for the new one, and any other is changed, or named, when the job ends.
+/// Accepts existing objects during a reload even if the source has changed them since the initial
+/// copy. An outdated type is renamed so that the new one can be created; other objects are updated
+/// or reported when the job ends.
 async fn take_as_they_are(at: &mut Target, work: &DefineWork, there: &mut There) -> Result<()> {
     for object in of_stage(work, ObjectStage::BeforeTables) {
         let Some(found) = there.get_mut(&key(object)) else {
@@ -75,7 +77,8 @@ async fn take_as_they_are(at: &mut Target, work: &DefineWork, there: &mut There)
     Ok(())
 }
 
-/// Types that the first copy made get the labels that the source's got since.
+/// Updates existing enum types with the values that were added or renamed on the source since the
+/// initial copy.
 async fn follow_labels(at: &mut Target, work: &DefineWork, there: &mut There) -> Result<()> {
     for object in work.objects.iter().filter(|object| object.kind == "type") {
         let Some(found) = there.get_mut(&key(object)) else {
@@ -97,14 +100,14 @@ async fn follow_labels(at: &mut Target, work: &DefineWork, there: &mut There) ->
     Ok(())
 }
 
-/// What can't be made after the copy, because another one is there or a role isn't, is found out before anything is
-/// changed. Returns what is there.
+/// Fails if a planned object conflicts with an existing one or needs a missing role, so that the
+/// problem is found before the target is modified. Returns the existing objects.
 pub async fn refuse_others(
     session: &mut Session,
     spec: &JobSpec,
     objects: &[SchemaObject],
 ) -> Result<There> {
-    // With --grants they come too.
+    // With --grants, the job creates the roles itself.
     if !spec.grants {
         refuse_roles(session, objects).await?;
     }
@@ -112,7 +115,7 @@ pub async fn refuse_others(
         refuse_namesakes(&namesakes(session, objects).await?)?;
     }
     let there = there_for(session, spec, objects).await?;
-    // Types may have got labels since a reload's job has made them.
+    // During a reload, enum types may have gained values since the parent job created them.
     let is_asked =
         |object: &&SchemaObject| spec.reload.is_none() || object.stage == ObjectStage::AfterData;
     for object in objects.iter().filter(is_asked) {
@@ -121,7 +124,8 @@ pub async fn refuse_others(
     Ok(there)
 }
 
-/// Tables, views and sequences share their names.
+/// Returns the target relations that have the name of a planned object of a different kind. Tables,
+/// views and sequences share one namespace.
 async fn namesakes<'a>(
     session: &mut Session,
     objects: &'a [SchemaObject],
@@ -137,7 +141,8 @@ async fn namesakes<'a>(
     Ok(replaced::namesakes(&relations, &rows, removal))
 }
 
-/// A policy can only be about roles that the target has; they aren't a database's own.
+/// Fails if a policy names a role that the target lacks. Roles belong to the cluster, so they are
+/// not copied with the database.
 async fn refuse_roles(session: &mut Session, objects: &[SchemaObject]) -> Result<()> {
     let policies = objects.iter().filter(|object| object.kind == "policy");
     let named: BTreeSet<&str> = policies.flat_map(roles).collect();
@@ -161,7 +166,8 @@ async fn refuse_roles(session: &mut Session, objects: &[SchemaObject]) -> Result
     Err(error)
 }
 
-/// Of `CREATE POLICY … AS … FOR … TO a, "b" USING (…)`, as `objects_after` writes it.
+/// Extracts the role names from `CREATE POLICY … AS … FOR … TO a, "b" USING (…)`, the format that
+/// catalog inspection generates.
 fn roles(policy: &SchemaObject) -> Vec<&str> {
     let create = policy.statements.first().map_or("", String::as_str);
     let kinds = [" AS PERMISSIVE FOR ", " AS RESTRICTIVE FOR "];
@@ -175,7 +181,8 @@ fn roles(policy: &SchemaObject) -> Vec<&str> {
     list.split(", ").filter(|role| *role != "PUBLIC").collect()
 }
 
-/// Objects that need the data, and what of the others waited for them.
+/// Creates the post-data objects, and any earlier objects that were postponed because they depend
+/// on them.
 pub async fn after_data(at: &mut Target, work: &DefineWork) -> Result<()> {
     let mut there = there(&mut at.session, &work.objects).await?;
     follow_labels(at, work, &mut there).await?;
@@ -196,8 +203,8 @@ pub async fn after_data(at: &mut Target, work: &DefineWork) -> Result<()> {
     }
 }
 
-/// Makes what an index may name and came to the source after the tables were made, like an extension. False if
-/// nothing did.
+/// Creates objects that an index may depend on, such as extensions, and that were added to the
+/// source after the tables were created. Returns `false` if there are none.
 pub async fn for_indexes(at: &mut Target, work: &DefineWork) -> Result<bool> {
     const NAMED: [&str; 10] = [
         "schema",
@@ -246,7 +253,8 @@ pub async fn there(session: &mut Session, wanted: &[SchemaObject]) -> Result<The
     Ok(found.map(|o| (key(&o), o.statements)).collect())
 }
 
-/// The same, where what the job [leaves alone](JobSpec::leaves_alone) counts as planned.
+/// Reads the existing objects, treating those that the job does not manage
+/// ([`JobSpec::leaves_alone`]) as matching the plan.
 async fn there_for(
     session: &mut Session,
     spec: &JobSpec,
@@ -261,19 +269,20 @@ async fn there_for(
     Ok(there)
 }
 
-/// How an object of the plan stands at the target.
+/// The state of a planned object on the target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stands {
     Absent,
     AsPlanned,
-    /// Another one, which is to be replaced.
+    /// The object exists with a different definition and must be replaced.
     Otherwise,
 }
 
-/// `mode` None: whatever is there was looked at by the create task or made since, by an earlier run
-/// of this one; another version of the server may print it in other words.
+/// Compares a planned object with the target. If `mode` is `None`, any existing object counts as
+/// matching: the create task checked it or an earlier attempt created it, and another server
+/// version may format its DDL differently.
 fn state_of(object: &SchemaObject, there: &There, mode: Option<TargetMode>) -> Result<Stands> {
-    // What nothing can undo is a setting: it is set again.
+    // An object without undo statements is a setting, and is always applied again.
     let found = there.get(&key(object)).filter(|_| !object.undo.is_empty());
     match (found, mode) {
         (None, _) => Ok(Stands::Absent),
@@ -293,7 +302,8 @@ fn state_of(object: &SchemaObject, there: &There, mode: Option<TargetMode>) -> R
     }
 }
 
-/// Whether these statements make the same object, in whatever words.
+/// Returns whether two statement lists define the same object, ignoring formatting differences
+/// between server versions.
 pub fn is_same(one: &[String], two: &[String]) -> bool {
     let dialect = Engine::Postgres.dialect();
     one == two || dialect.is_respelled(&one.join(";"), &two.join(";"))
@@ -305,7 +315,8 @@ async fn until_no_progress<'a>(
     items: Vec<Item<'a>>,
     there: &There,
 ) -> Result<Vec<(Item<'a>, Error)>> {
-    // Functions are made in both stages.
+    // Select the fault point by task rather than by object, because functions are created in both
+    // stages.
     let midway = match mode {
         Some(_) => Fault::CreateMidway,
         None => Fault::ObjectsMidway,
@@ -363,7 +374,7 @@ async fn undo(at: &mut Target, object: &SchemaObject) -> Result<()> {
     Ok(())
 }
 
-/// Runs statements that may be too early.
+/// Runs DDL, reporting a missing dependency as a retryable outcome instead of an error.
 pub async fn attempt(at: &mut Target, sql: &str) -> Result<Made> {
     match at.change(sql).await {
         Ok(()) => Ok(Made::Done),
@@ -372,21 +383,22 @@ pub async fn attempt(at: &mut Target, sql: &str) -> Result<Made> {
     }
 }
 
-/// Something it needs is missing, or not in the state it needs.
+/// Returns whether a SQLSTATE indicates that a dependency is missing or not ready yet.
 pub fn is_early(sqlstate: &str) -> bool {
     matches!(
         sqlstate,
-        // No such schema, table, object, function, column; a view without rows, a shell type.
+        // Undefined schema, table, object, function or column; an unpopulated materialized view; a
+        // shell type.
         "3F000" | "42P01" | "42704" | "42883" | "42703" | "55000" | "42P16" | "42809" | "42P17"
     )
 }
 
-/// Has the copy of a partition check its bounds from the first row on, while nobody waits: the server takes
-/// a check's word when a table is attached, and would read all of its rows otherwise. Without it that is
-/// what happens.
+/// Adds the partition bounds as a CHECK constraint to an empty staging table, so that ATTACH
+/// PARTITION can skip its table scan during the swap. A failure is ignored, because it only brings
+/// back that scan.
 async fn keep_bounds(at: &mut Target, copy: &TablePlan) {
     let place = bounds(copy);
-    // A default partition's depend on all others.
+    // The bounds of a default partition depend on all other partitions.
     let Some((partition, bounds)) = place.filter(|(_, bounds)| *bounds != "DEFAULT") else {
         return;
     };

@@ -1,5 +1,6 @@
-//! Types that the source has replaced since the first copy, as applications do to take a label out of an enum. The old
-//! table stays readable with the old type under another name, and its new copy is made with the new one.
+//! Handles types that were replaced on the source since the initial copy, for example to remove an
+//! enum value. The target's old type is renamed, which keeps the old table readable while its
+//! staging table is created with the new type.
 
 use common::plan::TablePlan;
 use common::schema::SchemaObject;
@@ -9,11 +10,12 @@ use super::super::session::Session;
 use super::{Target, first_cells};
 use crate::connector::Result;
 
-/// What the names of such types begin with.
+/// Name prefix of renamed outdated types.
 const OLD: &str = "sterna_old_";
 
-/// Renames the target's type of that name if it is that of one of the tables that these are `copies` of: any other may
-/// be a stranger's. Whether it did.
+/// Renames the target type that has the name of `new`, and returns whether it did so. The type is
+/// renamed only if one of the reloaded tables (`copies`) uses it, because otherwise it may belong
+/// to another application.
 pub async fn make_way(at: &mut Target, new: &SchemaObject, copies: &[TablePlan]) -> Result<bool> {
     let names: Vec<String> = copies.iter().map(|copy| text(&copy.target.name)).collect();
     let sql = format!(
@@ -31,7 +33,7 @@ pub async fn make_way(at: &mut Target, new: &SchemaObject, copies: &[TablePlan])
     Ok(true)
 }
 
-/// Drops those on which nothing hangs any more.
+/// Drops the renamed outdated types that have no remaining dependents.
 pub async fn drop_types(session: &mut Session) -> Result<()> {
     let sql = format!(
         "SELECT 'DROP TYPE ' || oid::regtype FROM pg_catalog.pg_type WHERE typname = '{OLD}' || oid"

@@ -1,4 +1,5 @@
-//! Makes a plan's tables, keys and objects without rows, in one transaction that is rolled back.
+//! Tests a plan's DDL on the target by creating its tables, keys and objects, without rows, in one
+//! transaction that is rolled back.
 
 use common::family::Family;
 use common::plan::{Plan, TablePlan};
@@ -12,26 +13,28 @@ use super::objects::{There, is_early, key, there};
 use super::{SETTINGS, Target, occupied, unqualified};
 use crate::connector::{Current, Occupied, Refused, Rehearsed, Result, Role};
 
-/// The transaction keeps a lock on all that it makes, in memory that every session of the server needs.
+/// Query that tests whether the server's lock table is half full. The dry run holds a lock on every
+/// object that it creates, and all sessions share that table.
 const HAS_HALF_OF_ALL_LOCKS: &str = "SELECT (2 * count(*) > current_setting('max_locks_per_transaction')::int * \
      current_setting('max_connections')::int)::text FROM pg_catalog.pg_locks";
-/// Statements between two such questions.
+/// Number of statements between checks of the lock table.
 const ASKED_EVERY: usize = 40;
 
-/// A statement to be tried.
+/// One DDL statement of the dry run.
 struct Step {
-    /// See [`Refused::name`].
+    /// The table or object that the user can exclude if the statement is rejected.
     name: String,
     about: String,
     sql: String,
-    /// The job goes on without it.
+    /// True if the job can continue when this statement fails.
     optional: bool,
 }
 
-/// See [`crate::connector::Writable::rehearse`].
+/// Runs the plan's DDL in a transaction that is rolled back, and returns the rejected definitions.
+/// Returns `None` if the dry run would involve existing tables. Implements `Writable::rehearse`.
 pub async fn run(host: &Host, plan: &Plan) -> Result<Option<Rehearsed>> {
     let mut session = host.open_new(Role::Target, Duty::Define).await?;
-    // Tables that are there would be locked, and read for every index.
+    // The dry run would lock existing tables and scan them for every index.
     for table in &plan.tables {
         if occupied(&mut session, host, &table.target.place()).await? != Occupied::Absent {
             return Ok(None);
@@ -55,7 +58,7 @@ pub async fn run(host: &Host, plan: &Plan) -> Result<Option<Rehearsed>> {
     let made = plan.objects.iter().filter(is_made);
     let made = Vec::from_iter(made.map(|function| function.name.as_str()));
     let mut rehearsed = judged(left, untried);
-    // A function may fail for what wasn't made.
+    // After an incomplete dry run, a function could fail only because an object is missing.
     if rehearsed.untried.is_none() && !made.is_empty() {
         rehearsed
             .refused
@@ -76,7 +79,8 @@ fn has_parents_there(plan: &Plan) -> bool {
 
 fn steps(plan: &Plan, there: &There, home: &str) -> Vec<Step> {
     let same_engine = plan.source.engine == Engine::Postgres;
-    // The value of a sequence isn't rolled back, and the query of a materialized view may do anything.
+    // Skip data-changing statements: sequence values are not rolled back, and refreshing a
+    // materialized view can have side effects.
     let is_tried = |object: &&SchemaObject| !object.is_state() && !there.contains_key(&key(object));
     let objects = |stage: ObjectStage| {
         let objects = plan.objects.iter().filter(is_tried);
@@ -93,12 +97,13 @@ fn steps(plan: &Plan, there: &There, home: &str) -> Vec<Step> {
         name: format!("schema {schema}"),
         about: String::new(),
         sql: format!("CREATE SCHEMA IF NOT EXISTS {}", ident(&schema)),
-        // Who may not make it may use it all the same.
+        // A user who cannot create the schema may still be able to use it.
         optional: true,
     }));
     steps.extend(objects(ObjectStage::BeforeTables));
     let create = |table| of_table(table, "table", ddl::create(table, home));
-    // A partition that came after an index of its table would get one by itself.
+    // Create table partitions first: one attached after its parent is indexed would get an index
+    // automatically.
     let members = plan.tables.iter().filter(|one| one.target.member.is_some());
     steps.extend(members.map(create));
     for table in &plan.tables {
@@ -135,7 +140,8 @@ fn of_table(table: &TablePlan, part: &str, sql: String) -> Step {
     }
 }
 
-/// What fails in the end, and why not all was tried.
+/// Runs the steps, retrying failures until a pass makes no progress. Returns the remaining failures
+/// and, if the run stopped early, the reason.
 async fn until_no_progress(
     at: &mut Target,
     mut pending: Vec<Step>,
@@ -167,7 +173,8 @@ async fn until_no_progress(
     }
 }
 
-/// A job that would go well must not be refused: only what is certain counts.
+/// Keeps only the failures that would certainly recur in the real job, so that a valid job is never
+/// rejected.
 fn judged(mut left: Vec<(Step, Failed)>, mut untried: Option<&'static str>) -> Rehearsed {
     left.retain(|(step, _)| !step.optional);
     let all = left.len();
@@ -176,12 +183,12 @@ fn judged(mut left: Vec<(Step, Failed)>, mut untried: Option<&'static str>) -> R
         untried = untried.or(Some("some statements failed for reasons unrelated to their definition"));
     }
     if untried.is_some() {
-        // What they lack may be among the rest.
+        // The missing dependency may be one of the untested objects.
         left.retain(|(_, failed)| !is_early(&failed.sqlstate));
     }
     let lacks_table = |failed: &Failed| failed.sqlstate == UNDEFINED_TABLE;
     if !left.iter().all(|(_, failed)| lacks_table(failed)) {
-        // These only follow from the others.
+        // Missing-table errors are only a consequence of the other failures.
         left.retain(|(_, failed)| !lacks_table(failed));
     }
     let refused =
@@ -192,7 +199,8 @@ fn judged(mut left: Vec<(Step, Failed)>, mut untried: Option<&'static str>) -> R
     }
 }
 
-/// Not about rights, or names that are taken: other checks tell of these.
+/// Returns whether a SQLSTATE indicates an invalid or unsupported definition. Missing privileges
+/// and duplicate names are left to other checks.
 fn is_about_words(sqlstate: &str) -> bool {
     const OTHERS: [&str; 5] = ["42501", "42710", "42723", "42P06", "42P07"];
     let classes = ["0A", "22", "42", "54", "55000"];

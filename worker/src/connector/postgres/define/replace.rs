@@ -1,5 +1,6 @@
-//! Drops what `recreate` makes anew: the job's tables and objects, with those of its objects that depend on them, like a
-//! function that returns a table's rows. What depends on them and isn't the job's is named before anything is dropped.
+//! Drops the job's existing tables and objects for `--target-mode recreate`, including job objects
+//! that depend on them, such as a function that returns a table's row type. If an object outside
+//! the job depends on them, the task fails before anything is dropped.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,23 +19,27 @@ use super::objects::{is_same, key};
 use super::{Target, first_cells};
 use crate::connector::{DefineWork, Error, Result, listed};
 
-/// From a part to what it can't go without: from a view's rule to the view.
+/// `pg_depend` condition that leads from an internal component to its owner, such as from a view's
+/// rule to the view.
 const WHOLE: &str = "d.deptype = 'i'";
-/// From anything to the tables that it comes with: from a key to its table, from a view to what it reads.
+/// `pg_depend` condition that leads from an object to its tables, such as from a constraint to its
+/// table or from a view to the tables that it reads.
 const TABLES: &str = "(d.deptype IN ('i', 'a') OR d.classid = 'pg_rewrite'::regclass AND d.refclassid = \
                       'pg_class'::regclass)";
 
-/// Something that `DROP … CASCADE` takes along, and that is no part of anything else that goes.
+/// An object that `DROP … CASCADE` would remove and that is not a component of another dropped
+/// object.
 #[derive(Debug, Deserialize)]
 struct Taken {
     id: u32,
-    /// As the server calls it: `view totals`.
+    /// The server's description of the object, such as `view totals`.
     title: String,
-    /// The statement that removes it; None for kinds that may hold values, or take columns along.
+    /// The statement that drops the object, or `None` for kinds whose removal could destroy data or
+    /// columns.
     removal: Option<String>,
 }
 
-/// Drops them, or nothing.
+/// Drops the job's tables and objects. Drops nothing if an object outside the job depends on them.
 pub async fn run(at: &mut Target, work: &DefineWork) -> Result<()> {
     let tables = work.tables.iter().map(|plan| &plan.target);
     let numbers = ddl::numbers(tables.clone(), &at.schema);
@@ -43,29 +48,31 @@ pub async fn run(at: &mut Target, work: &DefineWork) -> Result<()> {
         let objects = doomed.iter().rev().filter(move |one| one.stage == stage);
         objects.flat_map(|one| one.undo.clone())
     };
-    // What is a table at the source now may have been a view.
+    // A relation that is now a table on the source may still be a view on the target.
     let views = format!(
         "SELECT format('DROP %sVIEW IF EXISTS %s', CASE relkind WHEN 'm' THEN 'MATERIALIZED ' END, oid::regclass) FROM \
          pg_catalog.pg_class WHERE oid = ANY ({numbers}) AND relkind IN ('v', 'm')"
     );
     let views = first_cells(&mut at.session, &views).await?;
-    // All at once: they may refer to each other.
+    // Drop all tables in one statement, because they may reference each other.
     let names: Vec<String> = tables.map(|table| ddl::name(table, &at.schema)).collect();
     let tables = (!names.is_empty()).then(|| format!("DROP TABLE IF EXISTS {}", names.join(", ")));
     let all = undo(ObjectStage::AfterData).chain(views).chain(tables);
     let all: Vec<String> = all.chain(undo(ObjectStage::BeforeTables)).collect();
-    // No order is right for all: a table's default may call a function that takes another table's rows.
+    // CASCADE is required because no order always works: a column default may call a function that
+    // takes another table's row type.
     for statement in all {
         at.change(&format!("{statement} CASCADE")).await?;
     }
     Ok(())
 }
 
-/// Those of the `planned` objects that go with the `tables`, an array of their numbers as SQL, as they are at the target.
+/// Returns the target's versions of the `planned` objects that must be dropped together with
+/// `tables`, an SQL array of OIDs.
 ///
 /// # Errors
 ///
-/// [`Code::TargetNotEmpty`] if anything else would go.
+/// Fails with [`Code::TargetNotEmpty`] if an object outside the job would also be dropped.
 pub async fn doomed(
     session: &mut Session,
     spec: &JobSpec,
@@ -98,8 +105,9 @@ pub async fn doomed(
     Ok(own.into_iter().map(|one| one.object).collect())
 }
 
-/// `goes`: the `roots`, what depends on them, and what that leads `up` to. A table loses a single column (`sub`); a
-/// view or a composite type goes whole.
+/// Returns the recursive CTE `goes`: the `roots`, their dependents, and the objects reached from
+/// those through the condition `up`. A table loses only the dependent column (`sub`), whereas a
+/// view or composite type is dropped entirely.
 fn reached(roots: &str, up: &str) -> String {
     format!(
         "WITH RECURSIVE goes(class, id, sub) AS (SELECT refclassid, refobjid, 0 FROM pg_depend WHERE refobjid = ANY \
@@ -111,7 +119,7 @@ fn reached(roots: &str, up: &str) -> String {
     )
 }
 
-/// A query for each [`Taken`] of the `roots`.
+/// Returns the query that lists each [`Taken`] for the OID array `roots`.
 fn taken_along(roots: &str) -> String {
     let removal = "CASE g.class WHEN 'pg_constraint'::regclass THEN (SELECT format('ALTER TABLE %s DROP CONSTRAINT %I', \
          conrelid::regclass, conname) FROM pg_constraint WHERE oid = g.id AND conrelid <> 0) ELSE (SELECT format('DROP \

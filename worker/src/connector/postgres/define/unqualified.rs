@@ -1,5 +1,8 @@
-//! From version 17 on, `search_path` is `pg_catalog` alone while an index or a materialized view is filled. A function
-//! that names others without their schema then fails at the first row, and a rehearsal has none: so it is called.
+//! Detects functions that fail under a restricted `search_path`.
+//!
+//! Since PostgreSQL 17, `search_path` is limited to `pg_catalog` while an index or materialized
+//! view is built, so a function that uses unqualified names fails on the first row. The DDL dry run
+//! has no rows, so this module calls such functions directly.
 
 use common::plan::{Plan, TablePlan};
 use serde::Deserialize;
@@ -9,25 +12,27 @@ use super::super::quote::text;
 use super::Target;
 use crate::connector::{Refused, Result};
 
-/// For a function that doesn't expect NULL, and goes round for ever.
+/// Timeout of a test call, in case the function loops forever on NULL arguments.
 const CALL_MS_MAX: u32 = 1_000;
 
-/// Of a function, by an index or a materialized view.
+/// A use of a function by an index or materialized view.
 #[derive(Debug, Deserialize)]
 struct Call {
-    /// As a plan has it.
+    /// The function signature, as named in the plan.
     function: String,
-    /// With NULL for each argument, and every name with its schema.
+    /// A fully qualified call of the function, with NULL for each argument.
     sql: String,
-    /// The title of the materialized view; None = the index of a table calls it.
+    /// The kind and name of the calling materialized view, or `None` if an index calls the
+    /// function.
     view: Option<String>,
-    /// Where that view is, or the table of the index.
+    /// The schema of the materialized view or indexed table.
     schema: String,
     table: String,
 }
 
 impl Call {
-    /// See [`Refused::name`]: without the function alone, what calls it would be refused next.
+    /// Returns the name of the table or materialized view that uses the function. The user must
+    /// exclude that object, because it would fail if only the function were excluded.
     fn caller(&self, plan: &Plan, home: &str) -> String {
         let is_it = |one: &&TablePlan| {
             let schema = one.target.schema.as_deref().unwrap_or(home);
@@ -40,11 +45,11 @@ impl Call {
     }
 }
 
-/// What of the plan calls one of the functions that were just `made`, if that can't run so. In a transaction that is to
-/// be rolled back.
+/// Calls the newly created functions (`made`) under the restricted `search_path`, and returns the
+/// planned objects whose function fails. Must run in a transaction that will be rolled back.
 pub async fn refused(at: &mut Target, plan: &Plan, made: &[&str]) -> Result<Vec<Refused>> {
     let made = Vec::from_iter(made.iter().map(|name| text(name))).join(", ");
-    // A volatile one may do what no rollback takes back.
+    // Skip volatile functions, whose side effects may survive a rollback.
     let sql = format!(
         "SELECT DISTINCT p.oid::regprocedure::text AS function, format('%s.%I(%s)', p.pronamespace::regnamespace, \
          p.proname, (SELECT string_agg(format('NULL::%s.%I', t.typnamespace::regnamespace, t.typname), ', ' ORDER BY \
@@ -73,7 +78,7 @@ pub async fn refused(at: &mut Target, plan: &Plan, made: &[&str]) -> Result<Vec<
                 let about = format!("function {function}, used by {caller}");
                 refused.push(Refused::new(caller, &about, failed.error));
             }
-            // What it makes of NULL is its own business.
+            // Ignore other errors, which the NULL arguments may have caused.
             _ => {}
         }
         at.session.run("ROLLBACK TO called; RELEASE called").await?;

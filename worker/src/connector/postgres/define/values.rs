@@ -1,5 +1,6 @@
-//! The values of sequences, at a target where others count too. A sequence that is set back gives out keys that rows
-//! have already, so only the job's own are set to just what the source's were.
+//! Sets sequence values on the target after a copy. Rewinding a sequence that other applications
+//! use would generate duplicate keys, so only sequences exclusive to the job are set to the exact
+//! source value; shared sequences only move forward.
 
 use std::collections::BTreeMap;
 
@@ -17,20 +18,21 @@ use super::super::sequence_advance::{continue_at, sequence_columns};
 use super::Target;
 use crate::connector::{DefineWork, Error, Result};
 
-/// A sequence of the target.
+/// A target sequence and its relationship to the job's tables.
 #[derive(Debug, Deserialize)]
 struct Sequence {
-    /// As SQL.
+    /// The sequence name, quoted for SQL.
     name: String,
-    /// Whether the table that it belongs to is the job's; None = it belongs to none.
+    /// True if a job table owns the sequence, or `None` if no table owns it.
     is_own: Option<bool>,
-    /// By a default of one of the job's tables.
+    /// True if a column default of a job table uses the sequence.
     is_asked: bool,
     step: i64,
 }
 
-/// The job's objects with values that suit the target: none for the sequence of another table, and only onwards for
-/// one that others may have used.
+/// Returns the job's objects with their sequence values made safe for the target. Values of
+/// sequences that serve only other tables are omitted, and possibly shared sequences only move
+/// forward.
 pub async fn suited(at: &mut Target, work: &DefineWork) -> Result<Vec<SchemaObject>> {
     let mut objects = work.objects.clone();
     if !objects.iter().any(SchemaObject::is_value) {
@@ -65,7 +67,8 @@ pub async fn suited(at: &mut Target, work: &DefineWork) -> Result<Vec<SchemaObje
     Ok(objects)
 }
 
-/// `tables` are the job's, as an array of their numbers in SQL.
+/// Reads all target sequences, keyed by name. `tables` is an SQL array of the OIDs of the job's
+/// tables.
 async fn sequences(at: &mut Target, tables: &str) -> Result<BTreeMap<String, Sequence>> {
     let sql = format!(
         "WITH own AS MATERIALIZED (SELECT oid FROM pg_class WHERE oid = ANY ({tables})) SELECT \
@@ -83,8 +86,9 @@ async fn sequences(at: &mut Target, tables: &str) -> Result<BTreeMap<String, Seq
         .collect())
 }
 
-/// What does the same as a plan's `setval(…, 5, true)`, unless the sequence is further on. The value is read from the
-/// statement, which is all that plans and archives keep of it.
+/// Rewrites a planned `setval(…, 5, true)` so that it does nothing if the sequence is already
+/// further ahead. The value is parsed from the statement, because plans and archives store nothing
+/// else.
 fn onwards(sequence: &Sequence, setval: &str) -> Option<String> {
     let (end, is_called) = [true, false]
         .into_iter()
@@ -101,7 +105,8 @@ fn onwards(sequence: &Sequence, setval: &str) -> Option<String> {
     ))
 }
 
-/// Advances the sequences behind a table's columns, except those whose value the plan's objects carry.
+/// Advances the sequences used by a table's columns, except those whose values are set by the
+/// plan's schema objects.
 pub async fn advance_sequences(at: &mut Target, work: &DefineWork, plan: &TablePlan) -> Result<()> {
     let table = &plan.target;
     let first_counter = |table: &TableSchema| {

@@ -1,4 +1,5 @@
-//! Finds partitions and inheritance children that a job does not replicate.
+//! Finds schema changes that CDC may not have reported before a cutover: table partitions and child
+//! tables that the job does not replicate, and the current table and column names.
 
 use common::schema::TableRef;
 use serde::Deserialize;
@@ -16,7 +17,8 @@ struct ChildRow {
     detach_sql: String,
 }
 
-/// See [`crate::connector::Guardable::unlisted_children`].
+/// Returns the partitions and child tables of the job's tables that are not part of the job.
+/// Implements `Guardable::unlisted_children`.
 pub async fn unlisted(host: &Host, work: &GuardWork) -> Result<Vec<ChildTable>> {
     let sql = format!(
         "WITH listed AS MATERIALIZED (SELECT to_regclass(name)::oid AS oid FROM unnest({}) name) \

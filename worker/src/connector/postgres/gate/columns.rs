@@ -1,4 +1,4 @@
-//! The tables that there are, and their columns, by name alone.
+//! Lists the current table and column names, so that a cutover can detect late schema changes.
 
 use common::schema::TableRef;
 
@@ -6,7 +6,8 @@ use super::super::inspect_sql::{SCHEMAS, own};
 use super::super::session::{Host, Session};
 use crate::connector::Result;
 
-/// See [`crate::connector::Guardable::columns`]. A partition has its table's, and its rows are in the log.
+/// Returns the column names of all user tables. Table partitions are omitted, because they have
+/// their parent's columns and their rows appear in the WAL. Implements `Guardable::columns`.
 pub async fn read(session: &mut Session, host: &Host) -> Result<Vec<(TableRef, String)>> {
     let sql = format!(
         "SELECT n.nspname::text, c.relname::text, a.attname::text FROM pg_catalog.pg_class c JOIN \

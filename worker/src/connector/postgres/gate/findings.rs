@@ -1,4 +1,5 @@
-//! What would be in the way of stopping this database's writers, or of what comes after it.
+//! Cutover readiness checks: conditions that would prevent blocking writes to this database, or
+//! replicating back into it afterwards.
 
 use std::collections::BTreeSet;
 
@@ -15,10 +16,11 @@ use crate::connector::answers::{listed, unasked, with_fixes};
 use crate::connector::guard::GUARDS;
 use crate::connector::{Error, GuardWork, Place, Probed, Result};
 
-/// A transaction that has been open for longer would keep writers standing: nobody knows until when.
+/// Age after which an open transaction fails the check, because it could extend write downtime
+/// indefinitely.
 const LONG_SECONDS: u32 = 10;
 
-/// See [`crate::connector::Guardable::findings`].
+/// Runs the cutover readiness checks for one side. Implements `Guardable::findings`.
 pub async fn run(host: &Host, work: &GuardWork, place: Place) -> Vec<Check> {
     let opened = async {
         let mut session = super::open(host, work).await?;
@@ -41,7 +43,7 @@ pub async fn run(host: &Host, work: &GuardWork, place: Place) -> Vec<Check> {
         Stop::ReadOnly if place == Place::Old => {
             read_only::rights(&mut ask.session, host, work).await
         }
-        // Others do it, or have done it when the authority went.
+        // A hook or the operator blocks writes, or an earlier cutover already did.
         _ => Ok(ask.passed(
             "write-stop-rights",
             "writes to this database are blocked without triggers",
@@ -74,18 +76,18 @@ pub async fn run(host: &Host, work: &GuardWork, place: Place) -> Vec<Check> {
     checks
 }
 
-/// The tables as an array of their numbers.
+/// Returns the tables' OIDs as an SQL array literal.
 pub(super) fn oids(tables: &[Guarded]) -> String {
     let oids: Vec<String> = tables.iter().map(|table| table.oid.to_string()).collect();
     format!("'{{{}}}'::oid[]", oids.join(","))
 }
 
-/// What the questions are asked with.
+/// The session and context with which cutover checks run.
 struct Ask<'a> {
     host: &'a Host,
     work: &'a GuardWork,
     session: Session,
-    /// The guarded tables, as an array.
+    /// SQL array of the OIDs of the tables to block.
     oids: String,
 }
 
@@ -114,7 +116,8 @@ impl Ask<'_> {
         Ok(rows.into_iter().map(pair).unzip())
     }
 
-    /// Only an owner may drop a trigger again.
+    /// Checks that the user can create a function and owns the tables, because only an owner can
+    /// drop a trigger.
     async fn rights(&mut self) -> Result<Check> {
         let name = "write-stop-rights";
         let user = ident(&self.host.link.user);
@@ -152,7 +155,8 @@ impl Ask<'_> {
             .fix(format!("GRANT CREATE ON DATABASE {database} TO {user}")))
     }
 
-    /// Those that have written to the tables: all others end when they like.
+    /// Checks for long-running transactions that hold a write lock on the tables. Other
+    /// transactions do not delay the cutover.
     async fn transactions(&mut self) -> Result<Check> {
         let name = "write-stop-transactions";
         let sql = format!(
@@ -189,7 +193,7 @@ impl Ask<'_> {
         Ok(with_fixes(check, fixes))
     }
 
-    /// A prepared transaction keeps its locks, whatever is restarted.
+    /// Checks for old prepared transactions, which hold their locks even across restarts.
     async fn prepared(&mut self) -> Result<Check> {
         let name = "write-stop-prepared";
         let sql = format!(
@@ -208,7 +212,8 @@ impl Ask<'_> {
         Ok(with_fixes(check, fixes))
     }
 
-    /// What another server sends is applied as ours is, and passes every guard.
+    /// Checks for writers that bypass the write-blocking triggers: logical replication
+    /// subscriptions, and sessions that default to `session_replication_role = replica`.
     async fn subscriptions(&mut self) -> Result<Check> {
         let name = "write-stop-gaps";
         let inherited = "SELECT CASE source WHEN 'database' THEN format('DATABASE %I', current_database()) \
@@ -241,7 +246,8 @@ impl Ask<'_> {
         Ok(with_fixes(check, fixes))
     }
 
-    /// What would act on the changes of the other side that are applied here afterwards.
+    /// Checks for triggers and foreign keys that would fire on the changes applied by reverse
+    /// replication.
     async fn triggers(&mut self) -> Result<Check> {
         let name = "way-back-triggers";
         let tried = self.session.run("SET session_replication_role = replica");
@@ -255,7 +261,8 @@ impl Ask<'_> {
             Err(failed) if failed.error.failure.code == Code::Privileges => false,
             Err(failed) => return Err(failed.into()),
         };
-        // Some act where the others are off.
+        // ENABLE ALWAYS and ENABLE REPLICA triggers fire even under
+        // `session_replication_role = replica`.
         let acting = if quiet {
             "g.tgenabled IN ('A', 'R') AND NOT g.tgisinternal"
         } else {
@@ -288,8 +295,9 @@ impl Ask<'_> {
         Ok(with_fixes(check, fixes))
     }
 
-    /// Who writes to a side that hasn't the authority. Whoever a closed gate is about to refuse has the lock
-    /// too, but has changed nothing and so has no number. The type of another role's session may be hidden.
+    /// Checks for other sessions that are writing to the inactive side. Only sessions with a
+    /// transaction ID count, because a statement that the write block is about to reject also holds
+    /// the lock. `backend_type` may be hidden for sessions of other roles.
     async fn writers(&mut self) -> Result<Check> {
         let name = "other-writers";
         let sql = format!(
@@ -312,7 +320,7 @@ impl Ask<'_> {
     }
 }
 
-/// Whose these transactions are, by the numbers that locks have.
+/// Describes the sessions and prepared transactions that have the given virtual transaction IDs.
 pub async fn named(session: &mut Session, writers: &BTreeSet<String>) -> Result<Vec<String>> {
     let list: Vec<String> = writers.iter().map(|writer| text(writer)).collect();
     let list = list.join(", ");

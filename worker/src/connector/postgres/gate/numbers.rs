@@ -1,4 +1,5 @@
-//! Sequences: what each would give next, and moving them on. They are in no log of rows.
+//! Reads and advances sequences during a cutover, because logical decoding does not replicate their
+//! values.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,15 +16,15 @@ use super::super::session::{Host, Session};
 use super::names;
 use crate::connector::{GuardWork, Result};
 
-/// Sequences that one statement asks, or one message moves.
+/// Number of sequences read or advanced per round trip.
 const AT_ONCE: usize = 100;
 
-/// A sequence, and the column that it belongs to.
+/// A sequence and the column that owns it, if any.
 #[derive(Debug, Deserialize)]
 struct Sequence {
-    /// As SQL.
+    /// The sequence name, quoted for SQL.
     name: String,
-    /// The table's place among the job's, from 1 on; None = it belongs to none.
+    /// One-based position of the owning table in the job, or `None` if no table owns the sequence.
     table: Option<u32>,
     column: Option<String>,
     step: i64,
@@ -35,9 +36,10 @@ struct Next {
     next: Option<i64>,
 }
 
-/// Those of the job's tables, and those of no table. One of these that may not be read is another application's.
+/// Returns the sequences owned by the job's tables, and unowned sequences. An unowned sequence that
+/// is not readable is assumed to belong to another application and is skipped.
 async fn sequences(session: &mut Session, host: &Host, work: &GuardWork) -> Result<Vec<Sequence>> {
-    // Each name is looked up once: in a join's condition it would be for each sequence again.
+    // Materialize the name lookups, which a join condition would repeat for every sequence.
     let sql = format!(
         "WITH v AS MATERIALIZED (SELECT to_regclass(name)::oid AS oid, no FROM unnest({}) WITH ORDINALITY \
          t(name, no)) SELECT c.oid::regclass::text AS name, v.no::int8 AS table, quote_ident(a.attname) AS column, \
@@ -53,7 +55,7 @@ async fn sequences(session: &mut Session, host: &Host, work: &GuardWork) -> Resu
     ask(session, &sql).await
 }
 
-/// See [`crate::connector::Guardable::numbers`].
+/// Returns the next value of each of the job's sequences. Implements `Guardable::numbers`.
 pub async fn read(host: &Host, work: &GuardWork) -> Result<Vec<Number>> {
     let mut session = super::open(host, work).await?;
     let sequences = sequences(&mut session, host, work).await?;
@@ -79,8 +81,9 @@ pub async fn read(host: &Host, work: &GuardWork) -> Result<Vec<Number>> {
     Ok(numbers)
 }
 
-/// Another engine's columns count upwards from 1 only. What doesn't is told by the sequence's own name,
-/// which only a server knows that has it too; below 0 by the same 64 bits.
+/// Converts a sequence's next value to the engine-independent form. Other engines support only
+/// ascending, positive column counters. Any other sequence is identified by its name, which only a
+/// server with the same sequence can use; a negative value is stored as its 64-bit pattern.
 fn number(sequence: &Sequence, next: i64) -> Number {
     let of_column = (sequence.table, &sequence.column);
     match (u64::try_from(next), of_column) {
@@ -97,16 +100,18 @@ fn number(sequence: &Sequence, next: i64) -> Number {
     }
 }
 
-/// Where the numbers given to [`raise`] come from.
+/// The origin of the values passed to [`raise`].
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Origin {
-    /// The same sequences on another server: their state decides, whatever the rows hold.
+    /// The same sequences on another PostgreSQL server. Their values are used regardless of the
+    /// table contents.
     Sequences,
     /// Counters of any engine, which are only lower bounds.
     Counters,
 }
 
-/// See [`crate::connector::Guardable::raise`] and [`crate::connector::Guardable::continue_counters`].
+/// Advances the job's sequences to the given values. Implements `Guardable::raise` and
+/// `Guardable::continue_counters`.
 pub async fn raise(
     host: &Host,
     work: &GuardWork,
@@ -151,7 +156,7 @@ pub async fn raise(
     }
     for (column, counter) in counters {
         if !by_name.contains_key(column.sequence.as_str()) {
-            // Writes are stopped: there is no time for a table scan.
+            // Writes are blocked, so the maximum is read only if an index avoids a table scan.
             moves.extend(column.advance(counter, column.is_indexed));
         }
     }

@@ -1,11 +1,12 @@
-//! Who has written to a target besides the job that follows into it. The log says so only to whoever has kept it
-//! with a slot, and a target whose disk a slot fills is no help. But the server counts the rows that are written to
-//! each table, and a transaction can ask for its own: the job adds these up in its fence's count, so that what the
-//! server has counted beyond that is somebody else's.
+//! Detects writes to a CDC target by sessions other than the job.
 //!
-//! Transactions that are rolled back count too. Of the job's own that may be a few rows, in tables that it writes
-//! to; in all others a single row is a stranger's, or a repair's, whose fence is gone when it has ended. Nobody
-//! counts TRUNCATE.
+//! Reading the target's WAL would need a replication slot, which could fill its disk. Instead, each
+//! job transaction adds its own written-row count to a counter in the fence table. Rows that the
+//! server's table statistics count beyond that total were written by other sessions.
+//!
+//! Rolled-back transactions are counted too, so a small excess in tables that the job writes is
+//! inconclusive. In any other table, a single row proves a write by another session or by a repair
+//! job, whose fence row is deleted when it ends. TRUNCATE is not counted.
 
 use std::collections::BTreeMap;
 
@@ -24,51 +25,56 @@ use crate::connector::others::ago;
 use crate::connector::recovery::books::Books;
 use crate::connector::{Error, GuardWork, Others, Result, Role, WatchWork, listed};
 
-/// Before it a server says to nobody what it has counted of a single transaction.
+/// First server version that can report the row counts of a single transaction.
 const SINCE_VERSION: u32 = 150_000;
-/// A job that writes on is counted a moment before its fence is read, so that its own rows are never a
-/// stranger's: the most of some looks is nearest to what is so.
+/// Number of samples taken. Statistics are read before the fence counter, so that the job's
+/// concurrent writes are never attributed to other sessions. Each sample can only underestimate, so
+/// the largest is used.
 const LOOKS: usize = 3;
 
-/// Begun anew by a crash, or by whoever resets them.
+/// Query for the statistics reset times, which change after a crash or a manual reset.
 const RUN: &str = "SELECT coalesce((SELECT extract(epoch FROM stats_reset)::text FROM \
      pg_catalog.pg_stat_bgwriter), '') || ' ' || coalesce((SELECT extract(epoch FROM stats_reset)::text FROM \
      pg_catalog.pg_stat_database WHERE datname = current_database()), '')";
 
-/// What is kept of it beside the job's mark.
+/// The write counts at the start of monitoring, stored next to the job's checkpoint.
 #[derive(Debug, Serialize, Deserialize)]
 struct Noted {
-    /// By the server's clock.
+    /// The time at which monitoring started, by the server's clock.
     since: Millis,
-    /// Counts of an earlier run, or of other tables, were noted before.
+    /// True if this baseline replaced an earlier one, because the statistics were reset or the
+    /// tables changed.
     #[serde(default)]
     forgot: bool,
     run: String,
-    /// The fence's unit, and its count then.
+    /// The work unit whose fence row counts the job's writes. The next field is that count at the
+    /// baseline.
     unit: String,
     ours: i64,
-    /// Rows written to each table then, by the number that the server has for it.
+    /// Rows written to each table up to the baseline, keyed by table OID.
     tables: BTreeMap<u32, i64>,
 }
 
-/// A table of the job now.
+/// The current written-row count of a job table.
 #[derive(Debug, Deserialize)]
 struct Counted {
-    /// Its place among the job's, from 1 on.
+    /// One-based position of the table in the job.
     no: u32,
     oid: u32,
     rows: i64,
 }
 
-/// Rows written to a table; `of` = all that are counted, or those of the open transaction.
+/// Returns an SQL expression for the rows inserted, updated and deleted in a table. `of` is empty
+/// for the cumulative count, or `_xact` for the open transaction.
 fn rows(of: &str, table: &str) -> String {
     let each = ["inserted", "updated", "deleted"];
     let each = each.map(|what| format!("pg_catalog.pg_stat_get{of}_tuples_{what}({table})"));
     each.join(" + ")
 }
 
-/// What the open transaction has written to these (a name, and whether it is partitioned), as SQL. The server is
-/// told to add it to its own count as soon as it has ended: else the next one would have it too.
+/// Returns an SQL expression for the rows that the open transaction has written to `tables` (each a
+/// name and whether it is partitioned). The expression also forces a statistics flush when the
+/// transaction ends, so that the next transaction does not count the same rows.
 pub fn counted<'a>(session: &Session, tables: impl Iterator<Item = (&'a str, bool)>) -> String {
     if session.facts.version_num < SINCE_VERSION {
         return "1".to_owned();
@@ -89,7 +95,8 @@ pub fn counted<'a>(session: &Session, tables: impl Iterator<Item = (&'a str, boo
     sql
 }
 
-/// Partitions that are tables of the job are counted as such, and not once more with those above them.
+/// Reads the written-row count of each job table. A table partition that is itself a job table is
+/// not counted again under its parent.
 async fn count(session: &mut Session, host: &Host, tables: &[TableSchema]) -> Result<Vec<Counted>> {
     let sql = format!(
         "WITH named AS MATERIALIZED (SELECT t.no, to_regclass(t.name)::oid AS oid FROM unnest({}) WITH ORDINALITY \
@@ -112,7 +119,7 @@ async fn run(session: &mut Session) -> Result<String> {
     Ok(session.cell(RUN).await?.unwrap_or_default())
 }
 
-/// The fence's count.
+/// Returns the number of rows that the job has written, from its fence row.
 async fn ours(session: &mut Session, books: &Books, job: &str, unit: &str) -> Result<i64> {
     let sql = format!(
         "SELECT n::text FROM {} WHERE job = {} AND unit = {}",
@@ -124,7 +131,9 @@ async fn ours(session: &mut Session, books: &Books, job: &str, unit: &str) -> Re
     Ok(count.and_then(|count| count.parse().ok()).unwrap_or(0))
 }
 
-/// See [`crate::connector::Guardable::watch`]. Tables that were copied again have new numbers.
+/// Returns a new serialized baseline, or `None` if the stored one is still valid or monitoring is
+/// unavailable. A reload changes table OIDs and therefore needs a new baseline. Implements
+/// `Guardable::watch`.
 pub async fn watch(host: &Host, work: &WatchWork, noted: Option<&str>) -> Result<Option<String>> {
     let mut session = host.open(Role::Target, Duty::Read).await?;
     if session.facts.version_num < SINCE_VERSION {
@@ -153,7 +162,8 @@ pub async fn watch(host: &Host, work: &WatchWork, noted: Option<&str>) -> Result
     Ok(serde_json::to_string(&noted).ok())
 }
 
-/// See [`crate::connector::Guardable::others`].
+/// Reports whether other sessions have written to the job's tables since the baseline. Implements
+/// `Guardable::others`.
 pub async fn look(host: &Host, work: &GuardWork) -> Result<Others> {
     let mut session = super::open(host, work).await?;
     let began = now(&mut session).await?;
@@ -201,11 +211,11 @@ pub async fn look(host: &Host, work: &GuardWork) -> Result<Others> {
     Ok(most.said(&noted, began, &work.tables))
 }
 
-/// What the server has counted beyond the job's own rows.
+/// The rows that the server has counted beyond the job's own writes.
 #[derive(Debug, Default)]
 struct Told {
     rows: i64,
-    /// Tables that the job hasn't written to.
+    /// Tables that received writes although the job has not written to them.
     named: Vec<TableNo>,
 }
 
@@ -284,12 +294,12 @@ mod tests {
         let table = |no, oid, rows| Counted { no, oid, rows };
         for (rows, ours, wanted) in [
             ([107, 5], 7, (0, 0)),
-            // Counted by the job, and by the server in a moment.
+            // The job has counted a row that the server's statistics do not include yet.
             ([106, 5], 7, (-1, 0)),
             ([109, 5], 7, (2, 0)),
             ([107, 6], 7, (1, 1)),
         ] {
-            // One that came since isn't known.
+            // The third table was added after the baseline and is ignored.
             let now = [
                 table(1, 10, rows[0]),
                 table(2, 11, rows[1]),

@@ -1,10 +1,10 @@
-//! Stopping this database's writers without a trigger on any table: the database is read-only by default. That
-//! holds for sessions that begin after it, so those that are there are ended; and for these again when it is
-//! lifted, or they would stay read-only for as long as they live.
+//! Blocks writes without triggers, by setting `default_transaction_read_only` on the database. The
+//! setting affects only new sessions, so existing sessions are terminated both when it is set and
+//! when it is reset.
 //!
-//! The gate's function stands here too, for its turn, and says in its first line how far this is: whoever goes
-//! on after a crash knows whether sessions are left, and sessions of ours know that they may write
-//! ([`super::super::settings`]).
+//! The write block function is still created. Its first line records the fencing token and the
+//! current step. From that line, a worker that resumes after a crash knows whether old sessions may
+//! remain, and Sterna's own sessions know that they may override the setting.
 
 use std::time::Duration;
 
@@ -22,21 +22,22 @@ use crate::connector::answers::{listed, with_fixes};
 use crate::connector::{Error, GuardWork, Result};
 use crate::faults;
 
-/// If no other job has it. Nothing was set.
+/// State: the job has announced that it will make the database read-only unless another job does.
+/// No setting has changed yet.
 const CLAIMED: &str = "about to be read-only,";
-/// Its sessions are being ended.
+/// State: the database is read-only by default, and older sessions are being terminated.
 const CLOSING: &str = "read-only, with sessions from before,";
 const CLOSED: &str = "read-only";
 const OPENING: &str = "writable, with sessions from before,";
 const OPEN: &str = "open";
 
-/// How long open transactions have to end by themselves.
+/// Time that open transactions have to finish before their sessions are terminated.
 const GRACE: Duration = Duration::from_secs(1);
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
 
 const MAY_END_ALL: &str = "(SELECT rolsuper FROM pg_catalog.pg_roles WHERE rolname = current_user)";
 
-/// Whether the function says that it stands so.
+/// Returns whether the write block function records one of `states`.
 async fn is(session: &mut Session, work: &GuardWork, states: &[&str]) -> Result<bool> {
     let states = states
         .iter()
@@ -50,7 +51,8 @@ async fn is(session: &mut Session, work: &GuardWork, states: &[&str]) -> Result<
     Ok(session.cell(&sql).await?.is_some())
 }
 
-/// Returns when only those can write who say that they will all the same.
+/// Makes the database read-only and terminates older sessions. Afterwards, a session can write only
+/// by overriding the setting.
 pub async fn begin(session: &mut Session, host: &Host, work: &GuardWork) -> Result<()> {
     let function = place(session, host, work).await?;
     if !is(session, work, &[CLOSED]).await? {
@@ -65,8 +67,9 @@ pub async fn begin(session: &mut Session, host: &Host, work: &GuardWork) -> Resu
     turned(session, &function, work, (CLOSED, ""), "").await
 }
 
-/// It is one setting for the whole database, so one job at a time has it. Each says that it wants it before it looks
-/// who else does: of two at least one sees the other.
+/// Claims the database-wide read-only setting, which only one job can control at a time. Each job
+/// records its claim before it checks for others, so at least one of two concurrent jobs detects
+/// the conflict.
 async fn claim(session: &mut Session, function: &str, work: &GuardWork) -> Result<()> {
     turned(session, function, work, (CLAIMED, ""), "").await?;
     let sql = format!(
@@ -87,7 +90,7 @@ async fn claim(session: &mut Session, function: &str, work: &GuardWork) -> Resul
     Err(error)
 }
 
-/// Lets the database be written to; false = it isn't read-only by us.
+/// Makes the database writable again. Returns `false` if this job did not make it read-only.
 pub async fn end(
     session: &mut Session,
     host: &Host,
@@ -108,14 +111,16 @@ fn alter(host: &Host, what: &str) -> String {
     format!("ALTER DATABASE {} {what}", ident(&host.database))
 }
 
-/// Ends all sessions that began before now, but for ours, and for those of superusers where we are none: idle
-/// ones at once.
+/// Terminates all existing client sessions: idle ones immediately, and the rest after a grace
+/// period. Sterna's sessions are exempt, as are superuser sessions if the current role is not a
+/// superuser.
 async fn end_sessions(session: &mut Session, work: &GuardWork) -> Result<()> {
     let now = "SELECT extract(epoch FROM clock_timestamp())::text";
     let now = session.cell(now).await?.unwrap_or_default();
     let began = Instant::now();
     let mut free = 0;
-    // One that is beginning is listed a moment later.
+    // Require two consecutive empty results, because a starting session is listed with a short
+    // delay.
     while free < 2 {
         let idle = if began.elapsed() < GRACE {
             "state = 'idle'"
@@ -140,7 +145,8 @@ async fn end_sessions(session: &mut Session, work: &GuardWork) -> Result<()> {
     Ok(())
 }
 
-/// The right to do it, and settings of others that would hold instead.
+/// Checks the privileges that read-only mode needs, and that no role or database already sets
+/// `default_transaction_read_only`.
 pub async fn rights(session: &mut Session, host: &Host, work: &GuardWork) -> Result<Check> {
     let name = "write-stop-rights";
     let (database, user) = (ident(&host.database), ident(&host.link.user));
@@ -157,7 +163,7 @@ pub async fn rights(session: &mut Session, host: &Host, work: &GuardWork) -> Res
     if cell(1) != "true" {
         fixes.push(format!("GRANT pg_signal_backend TO {user}"));
     }
-    // Sessions of others are hidden without it, and would write on.
+    // Without `pg_read_all_stats`, sessions of other roles are hidden and would continue to write.
     if cell(3) != "true" {
         fixes.push(format!("GRANT pg_read_all_stats TO {user}"));
     }

@@ -1,4 +1,5 @@
-//! `COUNT(*)` over the key ranges that a reader reads.
+//! Counts the rows of key ranges on the server with `COUNT(*)`, as an independent check of the
+//! reader.
 
 use common::schema::{CellForm, KeyRange, Member};
 
@@ -9,7 +10,8 @@ use super::condition;
 use crate::connector::row_count::{self, Coverage, deadline_ms};
 use crate::connector::{ReadRequest, Result, Role};
 
-/// See [`crate::connector::Connector::count_rows`]. Runs in the session's transaction, if one is open.
+/// Counts the rows of the requested ranges, in the session's transaction if one is open. Implements
+/// `Connector::count_rows`.
 pub async fn on_session(session: &mut Session, host: &Host, request: &ReadRequest) -> Result<u64> {
     let mut count = 0;
     for sql in statements(host, request) {
@@ -19,7 +21,7 @@ pub async fn on_session(session: &mut Session, host: &Host, request: &ReadReques
     Ok(count)
 }
 
-/// The same on the bulk reader's connection.
+/// Counts the rows of the requested ranges on the bulk reader's connection.
 pub async fn on_bulk(rows: &mut Rows, host: &Host, request: &ReadRequest) -> Result<u64> {
     let mut count = 0;
     for sql in statements(host, request) {
@@ -28,7 +30,8 @@ pub async fn on_bulk(rows: &mut Rows, host: &Host, request: &ReadRequest) -> Res
     Ok(count)
 }
 
-/// See [`crate::connector::Connector::count_coverage`].
+/// Counts the whole table and the requested ranges in one statement, to verify that the ranges
+/// cover all rows. Implements `Connector::count_coverage`.
 pub async fn coverage(host: &Host, request: &ReadRequest) -> Result<Coverage> {
     let sql = row_count::coverage_sql(&select(host, request), &statements(host, request));
     let mut session = host.open(Role::Source, Duty::Read).await?;

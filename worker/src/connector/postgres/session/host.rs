@@ -1,4 +1,5 @@
-//! Where a PostgreSQL database is, and how a session there is come by.
+//! Parses a PostgreSQL endpoint URL and opens sessions to it, reusing pooled connections where
+//! possible.
 
 use std::time::Duration;
 
@@ -21,23 +22,25 @@ use crate::secret::Password;
 
 const TRY_AGAIN: Duration = Duration::from_millis(50);
 
-/// Where to connect. Holds the password, so it has no Debug.
+/// A PostgreSQL database and the settings for connecting to it. It does not implement `Debug`,
+/// because it holds the password.
 #[derive(Clone)]
 pub struct Host {
     pub link: Link,
     pub database: String,
-    /// The default schema: `?schema=` of the URL, else `public`.
+    /// The default schema: the URL's `?schema=` parameter, or `public`.
     pub schema: String,
-    /// `user@host:port/database`, for messages.
+    /// The endpoint as `user@host:port/database`, for messages.
     pub name: String,
-    /// See [`resting::whose`].
+    /// The connection pool key, a hash of the URL and password.
     pub whose: u128,
-    /// The server that every connection must reach. None outside a job.
+    /// The server instance that every connection must reach, or `None` outside a job.
     pub instance: Option<crate::connector::InstancePin>,
 }
 
 impl Host {
-    /// Reads `postgres://user@host:port/database?schema=…&sslmode=…&sslrootcert=…&host=/socket/dir`.
+    /// Parses
+    /// `postgres://user@host:port/database?schema=…&sslmode=…&sslrootcert=…&host=/socket/dir`.
     pub fn new(endpoint: &Endpoint, password: Password) -> Result<Host, Error> {
         let usage = |what: &str| {
             let what = format!("invalid PostgreSQL URL: {what}");
@@ -102,20 +105,20 @@ impl Host {
         })
     }
 
-    /// The schema a table is in; None = the default one.
+    /// Returns `schema`, or the endpoint's default schema for `None`.
     pub fn schema_of<'a>(&'a self, schema: Option<&'a str>) -> &'a str {
         schema.unwrap_or(&self.schema)
     }
 
-    /// A session on which nothing was set.
+    /// Opens a driver connection without applying any session settings.
     async fn connect(&self, role: Role) -> Result<Connection, Failed> {
-        // The server begins each session with a transaction.
+        // The server counts session startup as a transaction.
         own::count(&self.name);
         let connected = Box::pin(self.link.connect_driver()).await;
         connected.map_err(|error| error.classify(&self.name, role))
     }
 
-    /// A pinned session: one that [rests](resting), or a new one.
+    /// Returns a session configured for `purpose`, from the pool or newly connected.
     pub async fn open(&self, role: Role, purpose: Duty) -> Result<Session, Failed> {
         match self.wake(role, purpose, None).await {
             Some(session) => Ok(session),
@@ -123,7 +126,8 @@ impl Host {
         }
     }
 
-    /// The same at a target, for work whose session the job's fence will name.
+    /// Returns a target session that will be recorded in the job's fence. Only the same job can
+    /// reuse it, and only for the same purpose.
     pub async fn open_for(&self, job: &JobUid, purpose: Duty) -> Result<Session, Failed> {
         let job = (job.clone(), purpose);
         let mut session = match self.wake(Role::Target, purpose, Some(&job)).await {
@@ -147,18 +151,20 @@ impl Host {
         let session = timeout(resting::ANSWER_WAIT, pinned).await;
         let session = session.ok().and_then(Result::ok);
         if session.is_none() {
-            // What has ended one has likely ended all.
+            // If one pooled connection is dead, the others probably are too.
             resting::close(self.whose);
         }
         session
     }
 
-    /// A session that has what the role and the database are given as of now, with none resting beside it.
+    /// Closes the pooled connections and opens a new session, so that the current role and database
+    /// settings apply.
     pub async fn open_new(&self, role: Role, purpose: Duty) -> Result<Session, Failed> {
         self.begin(role, purpose, resting::close(self.whose)).await
     }
 
-    /// Connects and pins the session. `made_room`: the server may still count some that were closed just now.
+    /// Connects and configures a session. `made_room` means that pooled connections were just
+    /// closed; the server may still count them, so a connection limit error is retried briefly.
     async fn begin(
         &self,
         role: Role,

@@ -1,4 +1,4 @@
-//! URLs of PostgreSQL endpoints.
+//! Tests of PostgreSQL URL parsing.
 
 use super::*;
 

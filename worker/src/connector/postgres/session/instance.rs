@@ -1,11 +1,11 @@
-//! Identifies the PostgreSQL server behind a connection. Standbys share the system identifier of their primary, so
-//! running servers are told apart by the postmaster's start time.
+//! Identifies the PostgreSQL server behind a connection. Standbys share the system identifier of
+//! their primary, so running servers are distinguished by the postmaster's start time.
 
 use super::super::error::Failed;
 use super::{Host, Session};
 use crate::connector::instance::{Sighting, number, text};
 
-/// The runtime id and the server's clock.
+/// Query for the server's runtime identifier (port and start time) and its current time.
 pub const SIGHTING: &str = "SELECT 'port ' || pg_catalog.current_setting('port') || ', started ' || \
     pg_catalog.to_char(pg_catalog.pg_postmaster_start_time() AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI:SS.US'), \
     (extract(epoch FROM pg_catalog.now()) * 1000)::int8";
@@ -15,7 +15,7 @@ const DETAILS: &str = "SELECT (extract(epoch FROM pg_catalog.pg_postmaster_start
 const SYSTEM_ID: &str = "SELECT system_identifier FROM pg_catalog.pg_control_system()";
 const INSUFFICIENT_PRIVILEGE: &str = "42501";
 
-/// Fails if the session reached another server than the pinned one.
+/// Fails if the session is connected to a different server than the one that the job is pinned to.
 pub async fn confirm(host: &Host, session: &mut Session) -> Result<(), Failed> {
     let Some(pin) = &host.instance else {
         return Ok(());

@@ -1,6 +1,8 @@
-//! Poolers, as PgBouncer, that hand one session of the server to many clients in turn: what a job sets
-//! there would stay for them, and its locks would be anybody's. They are told by the sessions' numbers,
-//! before anything is set. One that gives each client a session of its own is no hindrance.
+//! Detects transaction poolers, such as PgBouncer, that share one server session among clients. The
+//! job's settings and locks would leak to those clients.
+//!
+//! Detection compares backend process IDs before any setting is changed. Poolers in session mode
+//! are supported.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
@@ -15,20 +17,21 @@ use super::super::connect::Connection;
 use super::super::error::Failed;
 use crate::connector::Error;
 
-/// Others that use the pool too may make two looks alike by chance.
+/// Number of process ID comparisons. On a busy pool, a single comparison can miss the sharing by
+/// chance.
 const LOOKS: usize = 3;
 
-/// Endpoints that were found to give sessions of their own.
+/// Endpoints that are known to give each connection a dedicated server session.
 static OWN: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
-/// Whether that was looked at, of the endpoint `name`.
+/// Returns whether the endpoint `name` has been verified to provide dedicated server sessions.
 pub fn is_known(name: &str) -> bool {
     let own = OWN.lock().unwrap_or_else(PoisonError::into_inner);
     own.contains(name)
 }
 
-/// An error if `conn`, on which nothing was set yet, has a session that others get as well. `other` makes a
-/// second connection.
+/// Fails if the unconfigured connection `conn` shares its server session with other clients.
+/// `other` opens a second connection for comparison.
 pub async fn check(
     name: &str,
     conn: &mut PgConnection,
@@ -38,7 +41,7 @@ pub async fn check(
         return Ok(());
     }
     let deadline = Duration::from_millis(limits::CONNECT_DEADLINE_MS);
-    // Where no second connection is to be had, or one is lost, the job will say so itself.
+    // Ignore connection failures here; the job reports them when it connects.
     match timeout(deadline, async {
         is_shared(conn, other.await.ok()?).await.ok()
     })
@@ -80,7 +83,7 @@ fn refusal(name: &str) -> Failed {
         "or connect through a pool with pool_mode = session".to_owned(),
     ];
     Failed {
-        // The server refused nothing; its session is good for others.
+        // There is no SQLSTATE, because the server itself rejected nothing.
         sqlstate: String::new(),
         error,
     }

@@ -1,9 +1,9 @@
-//! Connections whose work is done, kept for a moment for the next: a new one costs the server a process, which
-//! learns its catalogue anew with the first questions (measured: 35 ms, and a job of three tables asks for 60).
+//! A short-lived pool of idle connections. Each new connection costs the server a process with a
+//! cold catalog cache (measured: 35 ms, and a job with three tables opens 60 sessions).
 //!
-//! Only one that was idle, in no transaction and never refused comes to rest, and with nothing of its work left:
-//! no lock, no setting, no count that the server hasn't been told. Each is held by a task that lets go of it after
-//! a while, or with its runtime.
+//! A connection is pooled only if it is idle, outside a transaction and has had no error. It keeps
+//! no locks, settings or unflushed statistics. A timer task owns each pooled connection and closes
+//! it after the idle timeout or when the runtime shuts down.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
@@ -22,34 +22,39 @@ use super::{Duty, texts, vouched};
 use crate::connector::own;
 use crate::connector::wire::Wire;
 
-/// The steps of a job are no further apart.
+/// Time that an idle connection stays in the pool, long enough to bridge consecutive steps of a
+/// job.
 const KEPT: Duration = Duration::from_secs(2);
-/// What is altered of a role or a database holds for new sessions only: none is used again that is older.
+/// Maximum age of a reused connection, because ALTER ROLE and ALTER DATABASE affect only new
+/// sessions.
 const AGE_MAX: Duration = Duration::from_secs(10);
-/// Of one endpoint and kind; fewer than the connections that a job leaves to others.
+/// Maximum number of idle connections per endpoint and pool. It is below the number of connections
+/// that a job reserves for other applications.
 const RESTING_MAX: usize = 4;
-/// One that takes longer to answer is no better than a new one.
+/// Timeout for resetting or reusing a pooled connection. A slower connection has no advantage over
+/// a new one.
 pub const ANSWER_WAIT: Duration = Duration::from_secs(2);
 
-/// Those of the driver.
+/// The pool of SQL driver connections.
 pub static SESSIONS: Shelf<Connection> = Shelf::new();
-/// Those that read in bulk, each with the statements that pin what depends on its server.
+/// The pool of bulk read connections, each with its server-specific SET statements.
 pub static READERS: Shelf<(Wire, String)> = Shelf::new();
 
-/// Who may use a connection again.
+/// The conditions under which a pooled connection can be reused.
 #[derive(Clone)]
 pub struct Ticket {
     whose: u128,
-    /// Its connection lives by this one.
+    /// The Tokio runtime to which the connection is bound.
     runtime: Id,
     opened: Instant,
-    /// Whose fence names the session: that job ends it when it sees fit, so it is no use to others. Nor does
-    /// one that has defined load, or the other way: a resolver, also a late one, ends all that have defined.
+    /// The job whose fence records this session, and the session's purpose. That job can terminate
+    /// the session at any time, so no other job may reuse it. DDL and load sessions are not
+    /// interchangeable, because a resolve task, even a stale one, terminates all DDL sessions.
     pub job: Option<(JobUid, Duty)>,
 }
 
 impl Ticket {
-    /// Of a connection that was opened just now; see [`whose`].
+    /// Creates the ticket of a newly opened connection with the given pool key.
     pub fn new(whose: u128) -> Ticket {
         Ticket {
             whose,
@@ -76,7 +81,7 @@ fn locked<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
     of.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Connections of one kind.
+/// A pool of idle connections of one type.
 pub struct Shelf<C>(Mutex<Vec<Resting<C>>>);
 
 impl<C: Send + 'static> Shelf<C> {
@@ -84,14 +89,15 @@ impl<C: Send + 'static> Shelf<C> {
         Shelf(Mutex::new(Vec::new()))
     }
 
-    /// Those that are still there, the longest resting first.
+    /// Removes expired entries and returns the rest, longest idle first.
     fn resting(&self) -> MutexGuard<'_, Vec<Resting<C>>> {
         let mut resting = locked(&self.0);
         resting.retain(|one| one.place.strong_count() > 0 && one.ticket.opened.elapsed() < AGE_MAX);
         resting
     }
 
-    /// One that is `job`'s, else one that is nobody's. It may have been ended meanwhile.
+    /// Takes a connection reserved for `job`, or else an unreserved one. The server may have closed
+    /// it in the meantime.
     pub fn take(&self, whose: u128, job: Option<&(JobUid, Duty)>) -> Option<(C, Ticket)> {
         let wanted = Ticket::new(whose);
         let mut resting = self.resting();
@@ -107,7 +113,7 @@ impl<C: Send + 'static> Shelf<C> {
         Some((conn, ticket))
     }
 
-    /// Lets one rest that has nothing of its work left.
+    /// Adds a clean connection to the pool, evicting the longest idle one if the pool is full.
     pub fn keep(&self, conn: C, ticket: Ticket) {
         if ticket.opened.elapsed() >= AGE_MAX {
             return;
@@ -140,7 +146,8 @@ impl<C: Send + 'static> Shelf<C> {
     }
 }
 
-/// What only those have in common who may use each other's sessions.
+/// Returns the pool key, a hash of the URL and password. Connections are reused only under an equal
+/// key.
 pub fn whose(endpoint: &Endpoint, password: Option<&SecretString>) -> u128 {
     let mut hasher = RowHasher::default();
     hasher.cell(1, endpoint.url.as_bytes());
@@ -151,12 +158,13 @@ pub fn whose(endpoint: &Endpoint, password: Option<&SecretString>) -> u128 {
     hasher.finish()
 }
 
-/// Closes all of an endpoint; whether there were any.
+/// Closes all pooled connections of an endpoint, and returns whether there were any.
 pub fn close(whose: u128) -> bool {
     SESSIONS.close(whose) | READERS.close(whose)
 }
 
-/// Clears a connection to the server `name` of that version, and lets it rest; or closes it.
+/// Resets a driver connection in the background and returns it to the pool, or closes it if it
+/// cannot be reused.
 pub fn give(mut conn: Connection, ticket: Ticket, name: String, version_num: u32) {
     let runtime = Handle::try_current().ok();
     let Some(runtime) = runtime.filter(|runtime| runtime.id() == ticket.runtime) else {
@@ -172,17 +180,19 @@ pub fn give(mut conn: Connection, ticket: Ticket, name: String, version_num: u32
     });
 }
 
-/// Whether it is as good as new.
+/// Resets the session state, and returns whether the connection can be reused.
 async fn clear(conn: &mut PgConnection, name: &str, version_num: u32) -> sqlx::Result<bool> {
     own::count(name);
-    // Refused in a transaction.
+    // DISCARD ALL fails inside a transaction, which prevents reuse.
     vouched("DISCARD ALL").execute(&mut *conn).await?;
-    // Who else has written to a target is told by the server's counts: ours are in them as if the session had ended.
+    // Flush the statistics as a disconnect would, because write detection on the target relies on
+    // them.
     let counts = match version_num {
         150_000.. => ", pg_catalog.pg_stat_force_next_flush()",
         _ => "",
     };
-    // One that began in a read-only database stays so when the database doesn't.
+    // A session that started in a read-only database stays read-only after the database setting is
+    // reset.
     let sql = format!("SELECT pg_catalog.current_setting('default_transaction_read_only'){counts}");
     own::count(name);
     let row = vouched(&sql).fetch_one(conn).await?;

@@ -1,5 +1,5 @@
-//! What the stream asks the source's catalogue: types by number, whose partition a relation is.
-//! Has a session of its own, opened again when it broke.
+//! Catalog lookups for the change stream: type names, generated columns and partition hierarchies.
+//! They use a separate SQL session, which reconnects after a failure.
 
 use serde::Deserialize;
 
@@ -10,13 +10,13 @@ use super::message::RelationColumn;
 use super::table::TypeFacts;
 use crate::connector::{Result, Role};
 
-/// See the module.
+/// A reconnecting session for the change stream's catalog lookups.
 pub struct Catalog {
     host: Host,
     session: Option<Session>,
 }
 
-/// A table by its name.
+/// A schema-qualified table name.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct Name {
     pub schema: String,
@@ -45,7 +45,7 @@ impl Catalog {
         Ok(self.session.insert(session))
     }
 
-    /// The types of columns, spelled as they are when a table is inspected.
+    /// Returns the type of each column, formatted as during inspection.
     pub async fn types(&mut self, columns: &[RelationColumn]) -> Result<Vec<TypeFacts>> {
         if columns.is_empty() {
             return Ok(Vec::new());
@@ -67,7 +67,7 @@ impl Catalog {
         ask(self.session().await?, &sql).await
     }
 
-    /// The generated columns of a relation, as they are made now.
+    /// Returns the current definitions of a relation's generated columns.
     pub async fn generated(&mut self, oid: u32) -> Result<Vec<Generated>> {
         let sql = format!(
             "SELECT a.attname::text AS name, format_type(a.atttypid, a.atttypmod) AS type, \
@@ -85,7 +85,8 @@ impl Catalog {
         ask(self.session().await?, &sql).await
     }
 
-    /// The partitioned tables above a relation, the nearest first; none of one that isn't there any more.
+    /// Returns the partitioned tables above a relation, nearest first. The list is empty if the
+    /// relation has been dropped.
     pub async fn roots(&mut self, oid: u32) -> Result<Vec<Name>> {
         let sql = format!(
             "SELECT n.nspname::text AS schema, c.relname::text AS name FROM \
@@ -96,7 +97,7 @@ impl Catalog {
         ask(self.session().await?, &sql).await
     }
 
-    /// The present snapshot, if it has no such relation.
+    /// Returns the current snapshot if the relation does not exist in it, and `None` otherwise.
     pub async fn snapshot_without(&mut self, oid: u32) -> Result<Option<String>> {
         let sql = format!(
             "SELECT pg_current_snapshot()::text WHERE NOT EXISTS (SELECT FROM pg_class WHERE oid = \
@@ -105,7 +106,7 @@ impl Catalog {
         Ok(self.session().await?.cell(&sql).await?)
     }
 
-    /// The partitions of a root that hold rows.
+    /// Returns the OIDs of a partitioned table's leaf partitions.
     pub async fn leaves(&mut self, root: &Name) -> Result<Vec<u32>> {
         let root = super::super::quote::qualified(&root.schema, &root.name);
         let sql = format!(
@@ -116,13 +117,14 @@ impl Catalog {
         Ok(leaves.into_iter().map(|leaf| leaf.oid).collect())
     }
 
-    /// How many digits are behind the point of the database's money.
+    /// Returns the number of fractional digits of `money` in the source database.
     pub async fn money_digits(&mut self) -> Result<u8> {
         super::super::inspect_tables::money_digits(self.session().await?).await
     }
 }
 
-/// A session in which types are spelled as when tables are inspected.
+/// Opens a source session with the `search_path` of inspection, so that names are formatted the
+/// same way.
 pub async fn open(host: &Host) -> Result<Session> {
     let mut session = host.open(Role::Source, Duty::Read).await?;
     session.search_path(&[&host.schema]).await?;

@@ -1,6 +1,8 @@
-//! A cell of the stream as the reader gives it: the text of the type's output function (the session
-//! is pinned as the reader's is) with COPY's escapes in native form, converted as
-//! [`types::select`](super::super::types::select) has the server do it in canonical form.
+//! Converts the text output of PostgreSQL types, as delivered by logical decoding, to the format
+//! that the table reader produces.
+//!
+//! The replication session has the reader's settings. The native form therefore only needs COPY
+//! escaping, and the canonical form reproduces the casts of the reader's SELECT list.
 
 use common::code::Code;
 use common::limits;
@@ -11,32 +13,33 @@ use super::super::copytext::{Field, decode_cell, escape};
 use super::super::types::{self, Kind, Shape};
 use crate::connector::{Error, Result};
 
-/// What is done to a cell's text.
+/// The conversion applied to the text output of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Render {
-    /// COPY's escapes.
+    /// Adds the backslash escapes of COPY.
     Escaped,
     Plain,
-    /// `::bool::int4`.
+    /// Converts a boolean to 0 or 1, like `::bool::int4`.
     Bool,
-    /// `char(n)` as text: without what pads it.
+    /// Removes the trailing spaces of a `char(n)` value.
     Unpadded,
-    /// `\x…` to bytes.
+    /// Decodes a `bytea` value from `\x…` to raw bytes.
     Hex,
-    /// Ones and zeros to a number.
+    /// Converts a bit string to a decimal integer.
     Bits,
-    /// `::numeric` of a money that was printed with two digits, with so many.
+    /// Converts `money`, printed with two fractional digits, to a numeric with the given scale.
     Money(u8),
-    /// `AT TIME ZONE 'UTC'`, of what was printed in that zone.
+    /// Removes the `+00` offset from a timestamp printed in UTC, like `AT TIME ZONE 'UTC'`.
     Zoned,
-    /// `real` as a double.
+    /// Formats a `real` as `double precision`.
     Widened,
-    /// `lpad(…, 4, '0')`.
+    /// Pads a year to four digits, like `lpad(…, 4, '0')`.
     Year,
 }
 
-/// How `column`'s cells become those of the reader. `base` is its type's name without domains, of
-/// PostgreSQL's own types; `money_digits` is what the database prints behind a money's point.
+/// Selects the conversion that makes a column's text output match the table reader's. The base type
+/// is the name of the built-in type with domains resolved, and the last argument is the database's
+/// scale for money. The error describes an unsupported type.
 pub fn render(
     column: &Column,
     canonical: &CanonicalType,
@@ -54,7 +57,7 @@ pub fn render(
         (C::Bool, Kind::Boolean | Kind::Other) => Render::Bool,
         (C::Text { .. }, Kind::Other) => match base {
             "bpchar" => Render::Unpadded,
-            // Its text has the declaration that its output function leaves out.
+            // Casting xml to text keeps the XML declaration, which the output function omits.
             "xml" if column.native_type != "xml" => return Err("a domain over xml"),
             "_money" => return Err("an array of money"),
             _ => Render::Plain,
@@ -84,7 +87,7 @@ pub fn render(
     })
 }
 
-/// Appends the cell whose text is `text` to `batch`.
+/// Converts the text output of a value and appends the result to `batch`.
 pub fn push(
     table: &str,
     column: &str,
@@ -96,7 +99,7 @@ pub fn push(
         let what = format!("{table}.{column}: {reason}");
         Error::permanent(Code::Internal, what)
     };
-    // Escapes double it at most.
+    // Escaping can double the size.
     if text.len() > limits::CELL_BYTES_MAX / 2 && render != Render::Hex {
         let what = format!("{table}.{column} contains a value of {} bytes, which exceeds Sterna's size limit \
              for one value", text.len());
@@ -141,7 +144,8 @@ pub fn trimmed(text: &[u8]) -> &[u8] {
     &text[..end.map_or(0, |last| last + 1)]
 }
 
-/// `2024-01-01 00:00:00+00 BC` without the zone; `infinity` has none.
+/// Appends a timestamp such as `2024-01-01 00:00:00+00 BC` without its UTC offset. `infinity` has
+/// no offset and is unchanged.
 pub fn unzoned(text: &[u8], out: &mut Vec<u8>) {
     match text.windows(3).rposition(|part| part == b"+00") {
         Some(at) => {
@@ -152,7 +156,8 @@ pub fn unzoned(text: &[u8], out: &mut Vec<u8>) {
     }
 }
 
-/// `-$1,234.50` as the number it is in a database whose money has `digits` digits.
+/// Converts money text such as `-$1,234.50` to a decimal, for a database whose currency has
+/// `digits` fractional digits.
 pub fn money(text: &[u8], digits: u8) -> Option<String> {
     let negative = text.first() == Some(&b'-');
     let number: String = text
@@ -171,8 +176,8 @@ pub fn money(text: &[u8], digits: u8) -> Option<String> {
     Some(format!("{sign}{whole}.{fraction}"))
 }
 
-/// A double as the server prints it with `extra_float_digits` above 0: the fewest digits that tell
-/// it from any other, an exponent where it is below -4 or above 14.
+/// Formats a double as the server does with `extra_float_digits` above 0: the shortest exact form,
+/// in scientific notation if the exponent is below -4 or above 14.
 fn double(value: f64) -> String {
     if value.is_nan() {
         return "NaN".to_owned();
@@ -194,7 +199,8 @@ fn double(value: f64) -> String {
     }
 }
 
-/// The text of a cell of the reader (or of a row of the stream) as a literal of its column.
+/// Turns a converted value from the reader or the stream back into an SQL literal of its column's
+/// type.
 pub fn literal(render: Render, width: Option<usize>, cell: &[u8]) -> String {
     let text = |bytes: &[u8]| super::super::quote::text(&String::from_utf8_lossy(bytes));
     match render {

@@ -1,9 +1,10 @@
-//! Generated columns that are copied as ordinary ones: PostgreSQL's log doesn't hold them. The source's
-//! server makes the values anew from the cells that the log has, by its own expressions: these are in its
-//! words, and may call functions of its users.
+//! Computes generated columns during CDC when they are copied as ordinary columns, because logical
+//! decoding omits them. The source server evaluates the generation expressions on the replicated
+//! values, since they are PostgreSQL SQL and may call user-defined functions.
 //!
-//! An update leaves out large values that it didn't touch. What is made from such values alone didn't
-//! change either; what is made from others too only the row itself can tell: [`ChangeBatch::unknown`].
+//! An update omits unchanged TOAST values. A column that depends only on such values is unchanged
+//! too. A column that also has other inputs must be read from the source row, and is listed in
+//! [`ChangeBatch::unknown`].
 
 use std::collections::BTreeSet;
 
@@ -22,16 +23,16 @@ use super::message::RelationColumn;
 use crate::connector::changes::{Drift, Effect, Event};
 use crate::connector::{Error, Result};
 
-/// A generated column, as the catalogue has it.
+/// The catalog definition of a generated column.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct Generated {
     pub name: String,
-    /// As DDL spells it.
+    /// The column's type, as written in DDL.
     pub r#type: String,
     type_oid: u32,
     modifier: i32,
     expression: String,
-    /// What it is made from.
+    /// The columns that the generation expression reads.
     inputs: Vec<Input>,
 }
 
@@ -39,12 +40,12 @@ pub struct Generated {
 struct Input {
     name: String,
     r#type: String,
-    /// As SQL; None = the type has none.
+    /// The quoted collation name, or `None` if the type is not collatable.
     collation: Option<String>,
 }
 
 impl Generated {
-    /// As the log would name it.
+    /// Returns the column as a Relation message would describe it.
     pub fn column(&self) -> RelationColumn {
         RelationColumn {
             name: self.name.clone(),
@@ -55,30 +56,32 @@ impl Generated {
     }
 }
 
-/// A cell of a table's rows: its place there, and what its text was made into.
+/// The position of a column in a row batch, and the conversion applied to its values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cell {
     pub at: usize,
     pub render: Render,
-    /// Of `bit(n)`.
+    /// The length n of a `bit(n)` column.
     pub width: Option<usize>,
 }
 
-/// Cells of a batch: (row, column).
+/// A set of (row, column) positions in a batch.
 type Places = BTreeSet<(u32, u32)>;
 
-/// What is to be made for a table's rows.
+/// The generated columns that must be computed for one table's changes, with their inputs.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Computed {
     table: String,
     columns: Vec<(Cell, Generated)>,
     inputs: Vec<(Cell, Input)>,
-    /// An input that the log's rows don't have. The catalogue is that of now: it was renamed or added since.
+    /// An input column that the replicated rows lack, because it was added or renamed after they
+    /// were written.
     lacking: Option<String>,
 }
 
 impl Computed {
-    /// None = the log holds everything. `cell` knows where a column of the relation is.
+    /// Prepares the computation of the `missing` columns, or returns `None` if there are none. The
+    /// callback locates a column in the batch by name.
     pub fn new(
         table: &str,
         missing: Vec<Generated>,
@@ -109,7 +112,7 @@ impl Computed {
         names.collect::<Vec<_>>().join(", ")
     }
 
-    /// Puts the values where they are missing.
+    /// Evaluates the generated columns on the source and fills them into `batch`.
     async fn fill(&self, session: &mut Session, mut batch: ChangeBatch) -> Result<ChangeBatch> {
         if let Some(input) = &self.lacking {
             let what = format!("the expression depends on column {input}, which the replicated rows do not \
@@ -160,8 +163,8 @@ impl Computed {
         Ok(batch)
     }
 
-    /// The cells of `rows` that can't be made, beside those that the log leaves out, and which of them may
-    /// have changed.
+    /// Returns two sets of positions: all values that are omitted from the WAL or cannot be
+    /// computed because an input is omitted, and those among them that may have changed.
     fn left_out(&self, rows: &[u32], unchanged: &[(u32, u32)]) -> (Places, Places) {
         let mut all: Places = unchanged.iter().copied().collect();
         let mut unknown = Places::new();
@@ -183,8 +186,9 @@ impl Computed {
         (all, unknown)
     }
 
-    /// One row of the answer for each that is asked for, in order: the text that the types' output functions
-    /// give, as in the log. Columns have their collations, which expressions may depend on.
+    /// Returns the query that evaluates the generated columns, with one result row per requested
+    /// row, in order. Values are in their types' output format, as in the stream. Inputs keep their
+    /// collations, on which the expressions may depend.
     fn question(
         &self,
         asked: &[u32],
@@ -241,7 +245,7 @@ impl Computed {
     }
 }
 
-/// The rows that are more than a key.
+/// Returns the indexes of the batch's complete rows, skipping old rows that contain only the key.
 fn whole(batch: &ChangeBatch) -> Vec<u32> {
     let mut rows = Vec::new();
     let mut next = 0;
@@ -256,7 +260,8 @@ fn whole(batch: &ChangeBatch) -> Vec<u32> {
 }
 
 impl Stream {
-    /// Notes what is to be made for a table; false = one of its partitions makes it otherwise.
+    /// Records the generated columns to compute for a table. Returns `false` if another of its
+    /// partitions defines them differently.
     pub(super) fn compute(
         &mut self,
         no: TableNo,
@@ -274,7 +279,8 @@ impl Stream {
         true
     }
 
-    /// Passes batches on, whole.
+    /// Fills in generated columns and queues the batches for the consumer. Reports a schema change
+    /// if a column cannot be computed.
     pub(super) async fn hand_on(&mut self, batches: Vec<ChangeBatch>) -> Result<()> {
         for batch in batches {
             let no = batch.table;

@@ -1,4 +1,4 @@
-//! Where the log ends now.
+//! Determines the current end of the WAL.
 
 use common::change::Position;
 use common::code::Code;
@@ -8,16 +8,16 @@ use super::super::session::{Duty, Host};
 use super::place;
 use crate::connector::{Result, Role};
 
-/// A place that every commit is before that was answered until now. It is that of a message in a
-/// transaction of its own: with it the log goes on beyond the place at once, and so does a stream,
-/// on a server on which nothing else happens.
+/// Returns a position after every commit acknowledged so far. It is the LSN of a newly committed
+/// logical message, so a stream reaches it promptly even on an otherwise idle server.
 pub async fn log_end(host: &Host) -> Result<Position> {
     let mut session = host.open(Role::Source, Duty::Load).await?;
-    // A standby that is away needn't be waited for.
+    // Do not wait for a synchronous standby, which may be down.
     session.run("SET synchronous_commit = local").await?;
     let end = match evidence::message(&mut session).await {
         Err(failed) if failed.error.failure.code == Code::Privileges => {
-            // What was answered with synchronous_commit = off isn't flushed yet.
+            // Use the insert LSN, because commits with `synchronous_commit = off` may not be
+            // flushed yet.
             let sql = "SELECT pg_catalog.pg_current_wal_insert_lsn()::text";
             session.cell(sql).await?
         }

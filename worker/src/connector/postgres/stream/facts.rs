@@ -1,5 +1,5 @@
-//! Whether a server's log can be followed for some tables: what is in the way, and the statements
-//! that change it. Changes nothing.
+//! Tests whether a source and its tables meet the prerequisites of CDC, and suggests statements
+//! that fix any problems. Nothing is modified.
 
 use common::code::Failure;
 use common::plan::TablePlan;
@@ -14,7 +14,7 @@ use super::passage;
 use crate::connector::Result;
 use crate::connector::obstacles::Obstacles;
 
-/// Tables that one statement asks about.
+/// Number of tables per catalog query.
 const CHUNK: usize = 500;
 
 #[derive(Debug, Deserialize)]
@@ -29,35 +29,38 @@ struct Server {
     senders_max: i64,
 }
 
-/// A table that holds rows itself.
+/// The replication properties of a relation that stores rows: an ordinary table or a leaf
+/// partition.
 #[derive(Debug, Deserialize)]
 pub struct Relation {
-    /// Which of the tables it is, or is a partition of.
+    /// Index of the job table that this relation is, or is a partition of.
     pub at: usize,
-    /// As SQL.
+    /// The quoted, schema-qualified name.
     pub name: String,
     pub persistence: String,
-    /// `relreplident`.
+    /// The replica identity setting (`pg_class.relreplident`).
     replica_identity: String,
     pub owner: String,
     pub is_owner: bool,
     /// The role that Sterna is connected as.
     connected_role: String,
-    /// The columns of an old row of which the log has the key only.
+    /// The columns of the replica identity index, which the WAL records for old rows.
     identity: Option<Vec<String>>,
-    /// It has generated columns that no publication can have: with these a server refuses updates of a
-    /// published table that logs whole rows (since PostgreSQL 18).
+    /// True if the table has virtual generated columns (PostgreSQL 18). These cannot be published,
+    /// so the server rejects updates if the table is published with REPLICA IDENTITY FULL.
     has_virtual: bool,
 }
 
 impl Relation {
-    /// Whole rows are a way out; it has them already, or its server would refuse updates.
+    /// Returns whether REPLICA IDENTITY FULL is a possible fix: it is not set yet, and would not
+    /// make the server reject updates.
     pub fn may_log_all(&self) -> bool {
         !self.has_virtual && self.replica_identity != "f"
     }
 }
 
-/// All that is in the way, in one failure; None = nothing. `sets`: tables may be made to log whole rows.
+/// Returns all unmet CDC prerequisites as one failure, or `None` if there are none. `sets` is true
+/// if the job may set REPLICA IDENTITY FULL.
 pub async fn in_the_way(
     session: &mut Session,
     host: &Host,
@@ -156,7 +159,7 @@ async fn server(session: &mut Session, host: &Host, found: &mut Obstacles) -> Re
     Ok(())
 }
 
-/// The relations that hold the rows of `tables`.
+/// Returns the ordinary tables and leaf partitions that store the rows of `tables`.
 pub async fn relations(
     session: &mut Session,
     host: &Host,
@@ -185,8 +188,8 @@ async fn relations_of(
             format!("({at}, {}, {})", text(schema), text(&table.name))
         })
         .collect();
-    // Rows are in the partitions: it is theirs that counts. Joined with the function itself, all of
-    // pg_class would be read for each table.
+    // The settings of the leaf partitions count, because they store the rows. A direct join with
+    // `pg_partition_tree` would scan all of `pg_class` for each table.
     let sql = format!(
         "SELECT v.at, format('%I.%I', n.nspname, c.relname) AS name, c.relpersistence::text AS \
          persistence, c.relreplident::text AS replica_identity, pg_get_userbyid(c.relowner)::text \
@@ -206,7 +209,7 @@ async fn relations_of(
     );
     let mut relations: Vec<Relation> = ask(session, &sql).await?;
     let mut seen = std::collections::BTreeSet::new();
-    // A partition comes with its root, and by itself if it is a table of the job.
+    // A table partition is listed once under its root, and once more if it is itself a job table.
     relations.retain(|relation| {
         let member = tables.get(relation.at).map(|table| table.member.as_ref());
         let by_root = member == Some(Some(&Member::Root));
@@ -215,7 +218,8 @@ async fn relations_of(
     Ok(relations)
 }
 
-/// Whether the job could mend something of what it finds, by having whole rows logged.
+/// Adds a relation's unmet prerequisites to `found`. Returns whether `--set-replica-identity` would
+/// fix one of them.
 fn check(table: &TableSchema, relation: &Relation, sets: bool, found: &mut Obstacles) -> bool {
     let name = &relation.name;
     if relation.persistence != "p" {
@@ -246,7 +250,8 @@ fn check(table: &TableSchema, relation: &Relation, sets: bool, found: &mut Obsta
     settable
 }
 
-/// What the log's changes of it lack to say which row they are about; None = nothing.
+/// Describes why a relation's replica identity cannot identify changed rows, or returns `None` if
+/// it can.
 pub fn identity_lacks(table: &TableSchema, relation: &Relation) -> Option<String> {
     let name = &relation.name;
     if relation.replica_identity == "f" {
@@ -277,7 +282,7 @@ pub fn identity_lacks(table: &TableSchema, relation: &Relation) -> Option<String
     })
 }
 
-/// What mends that.
+/// Returns the statement that gives a relation a usable replica identity.
 pub fn identity_fix(relation: &Relation) -> String {
     let name = &relation.name;
     if relation.has_virtual {
@@ -287,7 +292,8 @@ pub fn identity_fix(relation: &Relation) -> String {
     }
 }
 
-/// What [`TablePlan::change_key`] says of a table without a rule.
+/// Returns the columns that [`TablePlan::change_key`] selects for a table without a transformation
+/// rule.
 fn key(table: &TableSchema) -> Vec<String> {
     let plan = TablePlan {
         binary: false,

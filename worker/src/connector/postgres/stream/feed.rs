@@ -1,5 +1,5 @@
-//! The replication connection: opened on a slot that is ours, pinned as the reader's sessions are,
-//! its events one by one. Knows nothing of tables.
+//! Receives raw events from a replication slot and acknowledges positions. The connection has the
+//! same value format settings as the table reader. This module does not interpret the events.
 
 use std::time::Duration;
 
@@ -21,17 +21,18 @@ use crate::connector::instance::Sighting;
 use crate::connector::relay::Relay;
 use crate::connector::{Error, Result};
 
-/// How often the server hears how far we are: a keepalive of its own would be answered at once.
+/// Interval between standby status updates to the server. Keepalive requests are answered
+/// immediately.
 const STATUS_INTERVAL: Duration = Duration::from_millis(500);
-/// Messages between the connection and the decoder. A row each, of any size: few, but so many that
-/// waking the other side costs nothing.
+/// Capacity of the queue between the connection and the decoder. It is small because a message
+/// holds a row of any size, but large enough to amortize task wakeups.
 const MESSAGES_MAX: usize = 32;
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
-/// How long another session that has the slot is left alone: a worker that died is gone at once,
-/// another task of the job that only looks something up is done by then.
+/// Time to wait before terminating another session that uses the replication slot. A dead worker's
+/// session ends immediately, and a short lookup by another task finishes within this time.
 const OTHERS_TURN: Duration = Duration::from_secs(3);
 
-/// See the module.
+/// An active logical replication connection.
 pub struct Feed {
     client: ReplicationClient,
     name: String,
@@ -39,19 +40,19 @@ pub struct Feed {
     _relay: Relay,
 }
 
-/// What to follow, and how its cells are printed.
+/// The server, replication slot, publication and LSN from which streaming starts.
 pub struct Start<'a> {
     pub host: &'a Host,
     pub identity: &'a Identity,
     pub publication: &'a str,
     pub from: u64,
-    /// The slot stays before here, whatever is read.
+    /// If set, the replication slot is never advanced past this LSN.
     pub kept_from: Option<u64>,
 }
 
 impl Feed {
-    /// Opens the stream. A session that has the slot and keeps it is ended: it is that of an older
-    /// owner.
+    /// Starts streaming from the replication slot. A session that still uses the slot after the
+    /// grace period belongs to a previous owner of the task, and is terminated.
     pub async fn open(start: Start<'_>, session: &mut Session) -> Result<Feed> {
         let began = Instant::now();
         let deadline = began + Duration::from_millis(limits::BEGIN_DEADLINE_MS);
@@ -83,7 +84,7 @@ impl Feed {
         }
     }
 
-    /// The next event, if one comes within `wait`.
+    /// Returns the next event, or `None` if none arrives within `wait`.
     pub async fn next(&mut self, wait: Duration) -> Result<Option<ReplicationEvent>> {
         let received = match self.client.recv().now_or_never() {
             Some(received) => received,
@@ -102,7 +103,8 @@ impl Feed {
         }
     }
 
-    /// What is before `lsn` needn't be kept.
+    /// Acknowledges `lsn`, so that the server can remove older WAL. Does nothing if the slot must
+    /// not advance.
     pub fn confirm(&self, lsn: u64) {
         if !self.stays {
             self.client.update_applied_lsn(Lsn::from_u64(lsn));
@@ -112,7 +114,7 @@ impl Feed {
 
 impl Drop for Feed {
     fn drop(&mut self) {
-        // The slot must be free for the next one, whatever the server is doing.
+        // Abort without waiting for the server, so that the slot is free for the next reader.
         self.client.abort();
     }
 }
@@ -173,7 +175,9 @@ fn config(start: &Start<'_>) -> ReplicationConfig {
         .with_buffer_size(MESSAGES_MAX)
 }
 
-/// The error is transient: the next attempt begins with a driver session, which recognizes a restart.
+/// Fails if the replication connection reached a different server than the job's other connections.
+/// The error is transient, because the next attempt starts with a driver session, which recognizes
+/// a restart.
 async fn confirm_instance(host: &Host, client: &mut ReplicationClient) -> Result<()> {
     let Some(pin) = host.instance.as_ref().filter(|pin| !pin.is_unidentified()) else {
         return Ok(());
@@ -196,7 +200,7 @@ async fn confirm_instance(host: &Host, client: &mut ReplicationClient) -> Result
     Err(Error::transient(Code::SourceOther, what))
 }
 
-/// What an error of the stream means; the server's words are kept.
+/// Maps a replication client error to a retry class and error code, keeping the server's message.
 fn classify(error: &PgWireError, name: &str) -> Error {
     let what = format!("{name}: {error}");
     let PgWireError::Server(said) = error else {
@@ -212,7 +216,8 @@ fn classify(error: &PgWireError, name: &str) -> Error {
     } else if is(&["SQLSTATE 42501"]) {
         Error::permanent(Code::Privileges, what)
     } else if is(&["SQLSTATE 42704", "SQLSTATE 58P01", "SQLSTATE 55000"]) {
-        // No slot or publication of that name, removed log, a slot that was invalidated.
+        // The slot or publication does not exist, required WAL was removed, or the slot was
+        // invalidated.
         Error::permanent(Code::LogLost, what)
     } else if is(&["SQLSTATE 57P", "SQLSTATE 08", "SQLSTATE 53"]) {
         Error::transient(Code::Unreachable, what)

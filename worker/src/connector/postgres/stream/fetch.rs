@@ -1,5 +1,6 @@
-//! The source as it was at one moment, for rows that the log doesn't hold whole: a transaction whose
-//! snapshot is kept. Between two questions it holds no lock that an ALTER TABLE would wait for.
+//! Fetches source rows by key from a held snapshot, for changes that the WAL does not contain in
+//! full, such as unchanged TOAST values. Between fetches, the transaction holds no lock that would
+//! block ALTER TABLE.
 
 use async_trait::async_trait;
 use common::change::LogOrder;
@@ -17,15 +18,16 @@ use super::place;
 use super::table::source_key;
 use crate::connector::{Error, FetchRequest, Held, Past, ReadRequest, Result, Role};
 
-/// Keys of one statement.
+/// Maximum number of keys in one statement.
 const KEYS_MAX: usize = 500;
 
-/// See [`crate::connector::Followable::hold`].
+/// Opens a repeatable-read transaction from which rows can be fetched, and returns its snapshot and
+/// LSN. Implements `Followable::hold`.
 pub async fn hold(host: &Host) -> Result<Held> {
     let mut session = host.open(Role::Source, Duty::Read).await?;
     let begin = "BEGIN TRANSACTION ISOLATION LEVEL REPEATABLE READ READ ONLY";
     session.run(begin).await?;
-    // The log's place comes after the snapshot, and right after it.
+    // Read the LSN immediately after the snapshot is taken.
     let sql = "SELECT pg_catalog.pg_current_snapshot()::text, \
                pg_catalog.pg_current_wal_insert_lsn()::text";
     let mut cells = session.row(sql).await?.unwrap_or_default().into_iter();
@@ -39,7 +41,7 @@ pub async fn hold(host: &Host) -> Result<Held> {
     })
 }
 
-/// The one whose snapshot is kept.
+/// The open transaction that holds the snapshot.
 struct Transaction {
     host: Host,
     session: Session,
@@ -64,8 +66,8 @@ impl Past for Transaction {
 }
 
 impl Transaction {
-    /// TRUNCATE, and an ALTER TABLE that writes the rows anew, take them from older snapshots too.
-    /// The lock that reading took keeps both out by now.
+    /// Fails if TRUNCATE or a table rewrite has hidden the table's rows from the snapshot. The lock
+    /// taken by the preceding read prevents both from happening during this check.
     async fn check(&mut self, plan: &TablePlan) -> Result<()> {
         let schema = self.host.schema_of(plan.source.schema.as_deref());
         let table = text(&qualified(schema, &plan.source.name));
@@ -86,7 +88,7 @@ impl Transaction {
     }
 }
 
-/// What is true for the rows with these keys, and for no others.
+/// Returns WHERE conditions that together select exactly the rows with the requested keys.
 fn conditions(request: &FetchRequest) -> Result<Vec<String>> {
     let plan = &request.table;
     let key = source_key(plan);
@@ -128,8 +130,8 @@ fn conditions(request: &FetchRequest) -> Result<Vec<String>> {
     Ok(conditions.collect())
 }
 
-/// How the key's cells were rendered, as far as it can be told without its types' bases: what a
-/// literal of the column's own type is made of.
+/// Returns the conversion that was applied to a key column, so that its values can be turned back
+/// into literals. Domains are not resolved.
 fn render(plan: &TablePlan, column: &Column) -> Result<Render> {
     use common::schema::CanonicalType as C;
     if plan.form == CellForm::Native {

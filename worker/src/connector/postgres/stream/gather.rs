@@ -1,5 +1,5 @@
-//! The rows of a transaction, gathered by table into batches of about a MiB. Within a transaction
-//! only the order of one table's changes counts.
+//! Groups the row changes of a transaction into per-table batches of about 1 MiB. Within a
+//! transaction, order is preserved only among the changes of each table.
 
 use std::collections::BTreeMap;
 
@@ -12,16 +12,16 @@ use super::message::{self, Old, Place};
 use super::table::{Table, Tuple};
 use crate::connector::Result;
 
-/// Bytes of all open batches together: a transaction may touch any number of tables.
+/// Size limit for all open batches combined, because a transaction can modify any number of tables.
 const OPEN_BYTES_MAX: usize = 4 * limits::BATCH_BYTES;
-/// Changes between two looks at that.
+/// Number of changes between checks of the combined batch size.
 const LOOK_AFTER: u32 = 64;
 
-/// See the module.
+/// A collector of the current transaction's changes into per-table batches.
 #[derive(Debug, Default)]
 pub struct Gather {
     open: BTreeMap<TableNo, Open>,
-    /// Full ones, in order.
+    /// Completed batches, in order.
     full: Vec<ChangeBatch>,
     since_look: u32,
     old_places: Vec<Place>,
@@ -32,7 +32,7 @@ pub struct Gather {
 struct Open {
     ops: Vec<Op>,
     rows: RowBatch,
-    /// None = no old row yet.
+    /// True if old rows contain only the key, or `None` if the batch has no old row yet.
     old_is_key: Option<bool>,
     unchanged: Vec<(u32, u32)>,
 }
@@ -82,7 +82,7 @@ impl Gather {
         let first = rows.rows() as u32;
         match before {
             Some(before) if !is_key => table.push_row(rows, before, None, first, unchanged)?,
-            // A key that isn't in the log didn't change.
+            // Without an old tuple, the key is unchanged and is taken from the new row.
             before => table.push_key(rows, before.unwrap_or(new))?,
         }
         let before = before.map(|before| (before, is_key));
@@ -120,12 +120,12 @@ impl Gather {
         open.ops.push(Op::Truncate);
     }
 
-    /// Batches that are full.
+    /// Removes and returns the completed batches.
     pub fn full(&mut self) -> std::vec::Drain<'_, ChangeBatch> {
         self.full.drain(..)
     }
 
-    /// All that is left, at the end of the transaction.
+    /// Closes and returns all remaining batches, as required at the end of a transaction.
     pub fn finish(&mut self) -> Vec<ChangeBatch> {
         let mut batches: Vec<ChangeBatch> = self.full.drain(..).collect();
         let open = std::mem::take(&mut self.open);
@@ -151,7 +151,8 @@ impl Gather {
     }
 }
 
-/// The table's open batch, of the kind that `old` rows fit in.
+/// Returns the table's open batch. Starts a new batch if old rows change between key-only and full
+/// images.
 fn open<'a>(
     open: &'a mut BTreeMap<TableNo, Open>,
     full: &mut Vec<ChangeBatch>,

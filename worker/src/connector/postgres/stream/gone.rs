@@ -7,7 +7,11 @@ use super::{Known, Stream, place};
 use crate::connector::Result;
 
 impl Stream {
-    /// What a relation is to us that is neither a table of the job nor, by now, a partition of one.
+    /// Classifies a replicated relation that is neither a job table nor currently a partition of
+    /// one.
+    ///
+    /// The WAL records a relation's name but not its parent. If it held rows of the job before it
+    /// was dropped, renamed or detached, a catalog poll finds that a job table has changed.
     pub(super) async fn unplanned(&mut self, relation: &Relation) -> Result<Known> {
         let name = format!("{}.{}", relation.schema, relation.name);
         let is_gone = self.is_gone(relation.oid).await?;
@@ -21,8 +25,9 @@ impl Stream {
                 });
             }
         }
-        // It came and went since the last look, or its table is left out already: no row of it is to stay.
-        // A backup of each moment would have to have them all the same.
+        // The relation was created and dropped since the last poll, or its table is already
+        // suspended, so its rows can be skipped. An incremental backup still needs them for
+        // point-in-time restore.
         if is_gone && !self.keeps_moments {
             return Ok(Known::Gone);
         }
@@ -34,7 +39,7 @@ impl Stream {
         })
     }
 
-    /// Whether the job knows that this is none of its tables.
+    /// Returns whether the table is known to be outside the job.
     pub(super) fn is_stranger(&self, name: &str) -> bool {
         let default = format!("{}.", self.default_schema);
         let bare = name.strip_prefix(&default).unwrap_or(name);
@@ -43,7 +48,9 @@ impl Stream {
             .any(|name| self.strangers.contains(*name))
     }
 
-    /// Whether it was dropped. One whose making is in the log may still be to come: others see that later.
+    /// Returns whether the relation has been dropped. Absence from the catalog counts only if the
+    /// current transaction is already visible, because a commit reaches the WAL before other
+    /// sessions see it.
     async fn is_gone(&mut self, oid: u32) -> Result<bool> {
         let snapshot = self.catalog.snapshot_without(oid).await?;
         match (&self.open, snapshot) {

@@ -1,14 +1,13 @@
-//! Whether the job's tables still are what was copied, asked of the source's catalogue: many statements
-//! leave no trace in the log (a type changed with USING, a column made again, a partition dropped, a
-//! label renamed), and none does before the next row comes.
+//! Polls the source catalog for schema changes to the job's tables. Logical decoding reveals a
+//! change only with the table's next row, and many changes not at all: ALTER TYPE … USING, a
+//! re-added column, a dropped partition or a renamed enum value.
 //!
-//! Whatever stands in the catalogue has the number of the transaction that wrote it. What the snapshot
-//! of the last look doesn't hold is new. That snapshot goes with the stream's positions, so that
-//! nothing is passed over while nobody follows.
+//! A catalog row is new if its `xmin` is not visible in the previous poll's snapshot. That snapshot
+//! is stored in the stream's positions, so changes made while CDC is stopped are also found.
 //!
-//! What a look finds is told where the log ended after it: there the statement surely lies behind. Few
-//! things may pass, those that touch neither rows nor their meaning: defaults, NOT NULL, statistics,
-//! indexes, rights, VACUUM FULL, CLUSTER, new partitions without rows, labels that came.
+//! A change is reported at the end of the WAL as of the poll, which is certain to follow the DDL.
+//! Changes that affect neither rows nor their meaning are ignored: defaults, NOT NULL, statistics,
+//! indexes, privileges, VACUUM FULL, CLUSTER, new empty partitions and added enum values.
 
 mod sql;
 
@@ -31,16 +30,18 @@ use super::table::columns_are_now;
 use crate::connector::Result;
 use crate::connector::changes::{Drift, Effect};
 
-/// How often the catalogue is asked, and how much longer than its answer took that is at least.
+/// Minimum interval between polls. The interval is also at least [`REST`] times the duration of the
+/// last poll.
 const EVERY: Duration = Duration::from_secs(2);
 const REST: u32 = 30;
 
-/// See the module.
+/// The state of schema change polling for one change stream.
 pub struct Looks {
     host: Host,
-    /// The job's own publication: it goes with a table, whatever that is called later.
+    /// The job's own publication, if it has one. Membership is by OID, so it identifies a table
+    /// across renames.
     publication: Option<String>,
-    /// Tables that are passed over whatever they are: they will be copied again.
+    /// Suspended tables, which are not polled because they will be reloaded.
     aside: BTreeSet<TableNo>,
     known: Known,
     next: Instant,
@@ -48,13 +49,13 @@ pub struct Looks {
 }
 
 struct Sighting {
-    /// The log's end after the look.
+    /// The end of the WAL after the poll.
     at: u64,
     known: Known,
     told: Vec<Told>,
 }
 
-/// What became of a table.
+/// A schema change detected on one table.
 struct Told {
     no: TableNo,
     name: String,
@@ -70,26 +71,27 @@ struct Answer {
     tables: Vec<Seen>,
 }
 
-/// A table of which there is something to say.
+/// The poll result for a table that may have changed.
 #[derive(Debug, Deserialize)]
 struct Seen {
     no: u32,
     found: bool,
-    /// Its entry is new, for whatever reason.
+    /// True if the table's `pg_class` row has changed for any reason.
     is_touched: bool,
     is_renamed: bool,
     is_made: bool,
     is_partition: bool,
     is_published: bool,
-    /// Some if entries of columns are new: whether one came after another went; whether the rows were
-    /// written anew with one.
+    /// True if a column was added after another was dropped. Like the next field, which reports a
+    /// table rewrite, it is `None` unless column entries have changed.
     made_again: Option<bool>,
     rewritten: Option<bool>,
-    /// (name, type, whether it is generated).
+    /// The current columns as (name, type, is generated).
     columns: Option<Vec<(String, String, bool)>>,
-    /// Types that have new entries.
+    /// The user-defined column types whose catalog entries have changed.
     types: Option<Vec<Type>>,
-    /// The partitions that aren't new, and all, in short.
+    /// Hash of the leaf partitions that already existed at the previous poll. The next field is the
+    /// hash of all current ones.
     before: Option<String>,
     now: Option<String>,
     came: Option<Vec<Partition>>,
@@ -98,13 +100,14 @@ struct Seen {
 #[derive(Debug, Deserialize)]
 struct Type {
     name: String,
-    /// None = it has fields.
+    /// The enum values, or `None` for a composite type.
     labels: Option<Vec<String>>,
-    /// An old label is new: it has another name. The last one isn't told from one that came.
+    /// True if an existing enum value was renamed. A rename of the newest value cannot be
+    /// distinguished from an addition.
     is_renamed: bool,
 }
 
-/// A partition that came, and by what transaction and statement.
+/// A newly attached table partition, with the transaction and command that attached it.
 #[derive(Debug, Deserialize)]
 struct Partition {
     name: String,
@@ -130,7 +133,7 @@ impl Looks {
         self
     }
 
-    /// The position with what is known there.
+    /// Returns the position for `lsn`, including the catalog state of the last poll.
     pub fn position(&self, lsn: u64) -> Position {
         place::with_known(lsn, &self.known)
     }
@@ -184,7 +187,8 @@ impl Looks {
         Ok(())
     }
 
-    /// Looks now: the first table that isn't what it was, by its name, and what became of it.
+    /// Polls immediately, and returns the number and name of the first changed table with a
+    /// description of the change.
     pub async fn changed(
         &mut self,
         catalog: &mut Catalog,
@@ -196,8 +200,8 @@ impl Looks {
         Ok(told.map(|told| (told.no, told.name.clone(), told.statement.clone())))
     }
 
-    /// What was found, once the stream is at a `place` beyond it: everything before is delivered, and
-    /// `position` is where that ends.
+    /// Returns the detected schema changes once the stream has reached their LSN. `place` is the
+    /// stream's current LSN, and `position` is the end of the changes delivered so far.
     pub fn told(&self, place: u64, position: u64) -> Option<Drift> {
         let found = self.found.as_ref().filter(|found| place >= found.at)?;
         let all = |part: fn(&Told) -> &str| {
@@ -223,7 +227,8 @@ type Judged = Option<(Effect, String, &'static str)>;
 
 const NOT_LOGGED: &str = "logical replication does not report how this change affected existing rows";
 
-/// `others`: some of the job's tables are other objects than before.
+/// Compares a polled table with its plan, and returns the change, if any. `others` is true if the
+/// OID of any job table has changed since the previous poll.
 fn judge(plan: &TablePlan, seen: &Seen, others: bool, partitions: Option<&String>) -> Judged {
     let rows = |statement: &str| Some((Effect::Rows, statement.to_owned(), NOT_LOGGED));
     if !seen.found {
@@ -239,7 +244,7 @@ fn judge(plan: &TablePlan, seen: &Seen, others: bool, partitions: Option<&String
         let planned: Vec<(&str, &str)> = { plan.source.copied_columns() }
             .map(|column| (&*column.name, &*column.native_type))
             .collect();
-        // A generated column is one to another engine only.
+        // Generated columns count only if they are copied, as they are to another engine.
         let is_named = |name: &str| planned.iter().any(|(known, _)| *known == name);
         let columns = { columns.iter() }.filter(|(name, _, made)| !made || is_named(name));
         let columns = columns.map(|(name, native, _)| (name.as_str(), native.as_str()));
@@ -274,7 +279,8 @@ fn judge(plan: &TablePlan, seen: &Seen, others: bool, partitions: Option<&String
     None
 }
 
-/// A type whose values read otherwise than before.
+/// Returns a change if a column's enum or composite type was altered in a way that affects existing
+/// values.
 fn retyped(plans: &[TablePlan], seen: &Seen) -> Judged {
     let now = seen
         .types
@@ -289,7 +295,7 @@ fn retyped(plans: &[TablePlan], seen: &Seen) -> Judged {
     Some((Effect::Columns, statement, NOT_LOGGED))
 }
 
-/// Labels that only came change no row.
+/// Returns whether a type change affects existing rows. Adding enum values does not.
 fn is_other(plans: &[TablePlan], now: &Type) -> bool {
     let mut columns = plans.iter().flat_map(|plan| &plan.source.columns);
     let column = columns.find(|column| column.native_type == now.name);
@@ -303,7 +309,8 @@ fn is_other(plans: &[TablePlan], now: &Type) -> bool {
     }
 }
 
-/// A partition that came with rows: those that are older than its being one aren't in the log.
+/// Returns a change if a table partition was attached with existing rows, which logical decoding
+/// does not deliver.
 async fn filled(catalog: &mut Catalog, seen: &Seen) -> Result<Judged> {
     for partition in seen.came.iter().flatten() {
         let Partition { name, xid, command } = partition;
@@ -319,7 +326,8 @@ async fn filled(catalog: &mut Catalog, seen: &Seen) -> Result<Judged> {
     Ok(None)
 }
 
-/// Whether a table of the plan is read with the rows of its partitions, which aren't tables of the job.
+/// Returns whether a partitioned table is copied as one table, so that its partitions are not
+/// separate job tables.
 fn is_whole(plan: &TablePlan) -> bool {
     plan.form == CellForm::Canonical && plan.source.member == Some(Member::Root)
 }

@@ -1,11 +1,12 @@
-//! The messages of `pgoutput`, protocol 1, as the log has them: bytes to numbers and places. Knows
-//! no table of the job.
+//! Parses the messages of the `pgoutput` plugin, protocol version 1, without copying values. The
+//! parser is independent of the job's tables.
 
 use common::code::Code;
 
 use crate::connector::{Error, Result};
 
-/// What was done to rows. Begin, Commit and logical messages come by themselves.
+/// A relation or row change message. The replication client delivers Begin, Commit and logical
+/// messages as separate events.
 #[derive(Debug)]
 pub enum Message<'a> {
     Relation(Relation),
@@ -16,7 +17,7 @@ pub enum Message<'a> {
     Update {
         relation: u32,
         old: Option<Old>,
-        /// The tuples, one after the other.
+        /// The old tuple, if any, followed by the new tuple.
         tuples: &'a [u8],
     },
     Delete {
@@ -27,18 +28,18 @@ pub enum Message<'a> {
     Truncate {
         relations: Vec<u32>,
     },
-    /// Type, Origin: nothing that is needed.
+    /// A message that Sterna ignores, such as Type or Origin.
     Other,
 }
 
-/// What of an old row is in the log.
+/// The extent of the old row in an update or delete: the replica identity key or the full row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Old {
     Key,
     Whole,
 }
 
-/// A table as it is at this place of the log.
+/// A Relation message: the definition of a table at this point in the WAL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Relation {
     pub oid: u32,
@@ -50,17 +51,17 @@ pub struct Relation {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RelationColumn {
     pub name: String,
-    /// Is in old rows of which the log has the key only.
+    /// True if the column is part of the replica identity.
     pub is_identity: bool,
     pub type_oid: u32,
     pub modifier: i32,
 }
 
-/// A cell of a tuple: where its text is in the message.
+/// One value of a tuple. Text is given as a byte range of the message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Place {
     Null,
-    /// Not in the log because it didn't change.
+    /// An unchanged TOAST value, which the WAL omits.
     Unchanged,
     Text {
         start: usize,
@@ -68,7 +69,7 @@ pub enum Place {
     },
 }
 
-/// Reads a message; one of an unknown kind is an error.
+/// Parses one message. Fails on an unknown message type.
 pub fn parse(data: &[u8]) -> Result<Message<'_>> {
     let mut rest = Bytes(data);
     Ok(match rest.byte()? {
@@ -112,7 +113,8 @@ pub fn parse(data: &[u8]) -> Result<Message<'_>> {
         }
         b'T' => {
             let count = rest.number()?;
-            // CASCADE and RESTART IDENTITY: the tables are listed, sequences aren't in the log.
+            // Skip the CASCADE and RESTART IDENTITY flags: all affected tables are listed, and
+            // sequences are not replicated.
             rest.byte()?;
             let relations: Result<Vec<u32>> = (0..count).map(|_| rest.number()).collect();
             Message::Truncate {
@@ -124,7 +126,7 @@ pub fn parse(data: &[u8]) -> Result<Message<'_>> {
     })
 }
 
-/// Reads the tuple at the beginning of `data` into `places`; returns how long it is.
+/// Parses the tuple at the start of `data` into `places`, and returns its length in bytes.
 pub fn tuple(data: &[u8], places: &mut Vec<Place>) -> Result<usize> {
     places.clear();
     let mut rest = Bytes(data);
@@ -146,7 +148,8 @@ pub fn tuple(data: &[u8], places: &mut Vec<Place>) -> Result<usize> {
     Ok(data.len() - rest.0.len())
 }
 
-/// The tuple of the new row, behind the old one and the letter between.
+/// Parses the `N` marker and the new tuple that follow an update's old tuple, and returns their
+/// length in bytes.
 pub fn new_tuple(data: &[u8], places: &mut Vec<Place>) -> Result<usize> {
     let mut rest = Bytes(data);
     match rest.byte()? {
@@ -159,7 +162,7 @@ fn relation(rest: &mut Bytes<'_>) -> Result<Relation> {
     let oid = rest.number()?;
     let schema = rest.text()?;
     let name = rest.text()?;
-    // The replica identity: what it comes to is said column by column.
+    // Skip the replica identity setting, because each column has its own flag.
     rest.byte()?;
     let count = rest.short()?;
     let mut columns = Vec::with_capacity(usize::from(count));
@@ -184,7 +187,7 @@ fn relation(rest: &mut Bytes<'_>) -> Result<Relation> {
     })
 }
 
-/// What is left of a message.
+/// The unread remainder of a message.
 struct Bytes<'a>(&'a [u8]);
 
 impl<'a> Bytes<'a> {
@@ -233,7 +236,7 @@ fn unknown(of: &str, letter: u8) -> Error {
 mod tests {
     use super::*;
 
-    /// `I`, `U`, … by hand: the numbers of a message are big-endian.
+    /// Assembles a test message from its parts. Integers must be big-endian.
     fn bytes(parts: &[&[u8]]) -> Vec<u8> {
         parts.concat()
     }

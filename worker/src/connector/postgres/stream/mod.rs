@@ -1,8 +1,8 @@
-//! PostgreSQL's changes: a publication and a slot ([`slot`]), the replication connection ([`feed`]),
-//! its messages ([`message`]) as rows of the plan's tables ([`table`], [`cell`], [`gather`]).
+//! The PostgreSQL change stream: turns `pgoutput` messages from a replication slot into row changes
+//! of the job's tables, and reports schema changes and unexpected tables.
 //!
-//! The server sends transactions whole, in the order of their commits, each when it has committed;
-//! prepared ones when that is decided. Only the end of a transaction is a position.
+//! The server sends complete transactions in commit order, and prepared transactions only after
+//! COMMIT PREPARED. Positions always lie between transactions.
 
 pub mod catalog;
 pub mod cell;
@@ -48,16 +48,17 @@ use super::session::Host;
 use crate::connector::changes::{ALWAYS, Drift, Effect, Event, passes};
 use crate::connector::{ChangeStream, Error, Origin, Result, StreamRequest};
 
-/// PostgreSQL counts microseconds from the year 2000.
+/// PostgreSQL's timestamp epoch, 2000-01-01, in Unix milliseconds.
 const EPOCH_MS: i64 = 946_684_800_000;
-/// How often a quiet stream says that it is.
+/// Interval between idle events while no changes arrive.
 const QUIET: Duration = Duration::from_secs(1);
-/// How long the stream waits for more before it says that it reached the log's end.
+/// Time to wait for more data before reporting that the stream has caught up.
 const AT_END: Duration = Duration::from_millis(2);
-/// A silent server is asked whether it still has us after this time.
+/// Time without any message after which the stream checks that its replication slot is still
+/// active.
 const SILENCE: Duration = Duration::from_secs(30);
 
-/// See [`ChangeStream`].
+/// The [`ChangeStream`] for PostgreSQL logical replication.
 pub struct Stream {
     feed: Feed,
     catalog: Catalog,
@@ -67,7 +68,7 @@ pub struct Stream {
     since: BTreeMap<TableNo, LogOrder>,
     strangers: BTreeSet<String>,
     slot: String,
-    /// For an incremental backup, which has the source as it was at each moment.
+    /// True for an incremental backup, which must be able to restore every point in time.
     keeps_moments: bool,
     money_digits: u8,
     relations: BTreeMap<u32, Known>,
@@ -75,42 +76,43 @@ pub struct Stream {
     open: Option<Open>,
     gather: Gather,
     ready: VecDeque<Event>,
-    /// Everything before it was delivered or is nothing of ours.
+    /// The LSN up to which all changes have been delivered or skipped.
     position: u64,
-    /// It moved since it was last told.
+    /// True if the position has advanced since it was last reported.
     is_news: bool,
     after: u64,
     heard: Instant,
-    /// When the last event was passed on.
+    /// The time at which the last event was returned to the consumer.
     told: Instant,
 }
 
-/// What a relation of the log is to us.
+/// The way in which a replicated relation maps to the job's tables.
 #[derive(Debug)]
 enum Known {
     Table(Box<Table>),
-    /// Rows of it can't be passed on.
+    /// The relation does not match the plan, so its rows cannot be delivered.
     Drifted {
         table: Option<TableNo>,
         name: String,
         statement: String,
     },
     Refused(Error),
-    /// See [`gone`].
+    /// The relation has since been dropped, and its rows are skipped.
     Gone,
 }
 
-/// The transaction whose messages come.
+/// The source transaction whose messages are being received.
 #[derive(Debug)]
 struct Open {
     origin: Origin,
-    /// It is in the target.
+    /// True if the transaction precedes the start position and is already applied to the target.
     is_old: bool,
-    /// Its beginning was passed on.
+    /// True once the Begin event has been queued for the consumer.
     is_begun: bool,
 }
 
-/// See [`crate::connector::Followable::changes`].
+/// Verifies the server, replication slot and publication, and starts streaming after the requested
+/// position. Implements `Followable::changes`.
 pub async fn open(host: &Host, request: StreamRequest) -> Result<Box<dyn ChangeStream>> {
     let wanted = Identity::parse(&request.identity)?;
     let mut session = catalog::open(host).await?;
@@ -125,7 +127,7 @@ pub async fn open(host: &Host, request: StreamRequest) -> Result<Box<dyn ChangeS
         super::quote::qualified(schema, &plan.source.name)
     });
     let names: Vec<String> = names.collect();
-    // The job's own has its tables by their numbers; whether they are still those is looked at.
+    // The job's own publication tracks tables by OID, and schema polling checks its membership.
     let is_own = wanted.slot == slot::name(&request.job);
     let names: &[String] = if is_own { &[] } else { &names };
     slot::check_publication(&mut session, &wanted.slot, names).await?;
@@ -187,7 +189,8 @@ impl ChangeStream for Stream {
                     return Ok(Event::Drift(drift));
                 }
             }
-            // Keepalives of a server that waits to hear more from us come more often than that.
+            // Frequent keepalives can prevent the timeout below, so the idle interval is also
+            // checked here.
             if self.open.is_none() && self.told.elapsed() >= QUIET {
                 return Ok(self.idle());
             }
@@ -227,10 +230,12 @@ impl Stream {
                 self.open = Some(Open {
                     origin: Origin {
                         xid: u64::from(xid),
-                        // Positions are between transactions: it is beyond the one it begins at.
+                        // Positions lie between transactions, so a transaction sorts after the LSN
+                        // at which its commit record starts.
                         order: LogOrder(0, commit + 1),
                     },
-                    // It begins before the place where it ends.
+                    // An applied transaction's commit record starts before the stored position,
+                    // which is the end of a commit.
                     is_old: commit < self.after,
                     is_begun: false,
                 });
@@ -241,7 +246,8 @@ impl Stream {
                 commit_time_micros,
                 ..
             } => self.commit(end_lsn.as_u64(), commit_time_micros).await?,
-            // Within a transaction it may be beyond its beginning.
+            // Ignore keepalives within a transaction, where the LSN can be ahead of undelivered
+            // changes.
             ReplicationEvent::KeepAlive { wal_end, .. } if self.open.is_none() => {
                 self.moved(wal_end.as_u64());
             }
@@ -284,7 +290,8 @@ impl Stream {
 
     async fn change(&mut self, data: &[u8]) -> Result<()> {
         let oid = match message::parse(data)? {
-            // It comes once, whosever transaction it is in.
+            // A Relation message is sent only once, so it must be processed even in a skipped
+            // transaction.
             Message::Relation(relation) => {
                 let known = self.know(&relation).await?;
                 self.relations.insert(relation.oid, known);
@@ -313,7 +320,8 @@ impl Stream {
         self.hand_on(full).await
     }
 
-    /// What the transaction did to the relation is none of ours, whatever the relation is.
+    /// Returns whether the current transaction's changes to a relation are skipped, because it is
+    /// dropped, outside the job, suspended or already reloaded past this point.
     fn is_passed(&self, oid: u32) -> bool {
         let table = match self.relations.get(&oid) {
             Some(Known::Gone) => return true,
@@ -333,7 +341,8 @@ impl Stream {
         table.is_some_and(|no| passes(&self.since, no, order))
     }
 
-    /// Passes the transaction's beginning on, before the first change of a relation that can be.
+    /// Queues the Begin event before the transaction's first deliverable change, or a schema change
+    /// event if the relation does not match the plan.
     fn begin(&mut self, oid: u32) -> Result<()> {
         let Some(open) = &mut self.open else {
             let what = "the replication stream sent a row change outside a transaction";
@@ -342,7 +351,8 @@ impl Stream {
         match self.relations.get(&oid) {
             Some(Known::Table(_) | Known::Gone) => {}
             Some(Known::Refused(error)) => return Err(error.clone()),
-            // Within a transaction too: the caller goes back to its beginning.
+            // This can be reported within a transaction, because the consumer rolls back to its
+            // start.
             Some(Known::Drifted {
                 table,
                 name,
@@ -416,7 +426,7 @@ impl Stream {
         Ok(())
     }
 
-    /// What the relation is to us, as it is at this place of the log.
+    /// Maps a Relation message to a job table, and checks its columns against the plan.
     async fn know(&mut self, relation: &Relation) -> Result<Known> {
         let mut is_part = false;
         let mut at = table::by_name(&self.tables, &self.default_schema, relation);
@@ -456,7 +466,8 @@ impl Stream {
         })
     }
 
-    /// The plan's table among `above` that is read with all its partitions.
+    /// Returns the index of the job table among the ancestors `above` that is copied together with
+    /// all its partitions.
     fn root(&self, above: &[Name]) -> Option<usize> {
         self.tables.iter().position(|plan| {
             let schema = plan.source.schema.as_ref();
@@ -470,7 +481,8 @@ impl Stream {
         })
     }
 
-    /// Nothing came for long: either nothing happened, or nobody is there.
+    /// After a long silence, fails if the replication slot is no longer active or a transaction has
+    /// stalled.
     async fn is_there(&mut self) -> Result<()> {
         if self.heard.elapsed() < SILENCE {
             return Ok(());

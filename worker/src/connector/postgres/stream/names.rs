@@ -2,7 +2,7 @@
 
 use common::id::JobUid;
 
-/// The name of a job's slot and publication.
+/// Returns the name of a job's replication slot and publication.
 pub fn name(job: &JobUid) -> String {
     format!("sterna_{job}")
 }

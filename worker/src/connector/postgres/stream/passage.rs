@@ -14,7 +14,7 @@ use super::super::session::Host;
 use crate::connector::Role;
 use crate::connector::relay::Relay;
 
-/// What is to be done about a refusal.
+/// The remedy for a pooler that rejects replication connections.
 pub const FIX: &str = "use the address of the PostgreSQL server in the URL instead of the pooler";
 
 /// Connects a replication client, which stays connected while the relay exists. The address and credentials in
@@ -41,7 +41,7 @@ pub async fn connect(
     }
 }
 
-/// The client settings for streaming from `slot`.
+/// Returns the client settings for streaming from `slot`.
 pub fn config(host: &Host, slot: &str, publication: &str) -> ReplicationConfig {
     ReplicationConfig::new(
         "",
@@ -53,7 +53,8 @@ pub fn config(host: &Host, slot: &str, publication: &str) -> ReplicationConfig {
     )
 }
 
-/// The error message of a proxy that rejects replication connections. Other checks report the server's own refusals.
+/// Tries a replication connection, and returns an error message if a proxy rejects it. Other checks
+/// report the server's own refusals.
 pub async fn refusal(host: &Host) -> Option<String> {
     // protocol_violation, feature_not_supported
     const NOT_UNDERSTOOD: [&str; 2] = ["08P01", "0A000"];

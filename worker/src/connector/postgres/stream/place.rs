@@ -1,4 +1,5 @@
-//! Places in the write-ahead log, whose log it is, and which transactions a snapshot holds.
+//! CDC positions: LSNs with the catalog state stored alongside them, the identity of the server and
+//! replication slot to which they belong, and transaction visibility in snapshots.
 
 use std::collections::BTreeMap;
 
@@ -7,18 +8,19 @@ use common::code::Code;
 
 use crate::connector::{Error, Origin, Result};
 
-/// What is known of the catalogue at a position.
+/// The state of the source catalog at the last schema poll, stored with a position.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Known {
-    /// The snapshot of the last look, as the server prints it; empty = nobody has looked.
+    /// The snapshot of the last poll in the server's text format, or empty before the first poll.
     pub seen: String,
-    /// Which objects the job's tables were, in short.
+    /// Hash of the OIDs of the job's tables.
     pub objects: String,
-    /// Of roots that are read with all their partitions: which these were, in short.
+    /// Hash of the leaf partition OIDs of each partitioned table that is copied as one table, keyed
+    /// by table number.
     pub partitions: BTreeMap<u32, String>,
 }
 
-/// The position that is beyond everything before `lsn`.
+/// Returns the position that follows all WAL before `lsn`.
 pub fn position(lsn: u64) -> Position {
     Position {
         order: LogOrder(0, lsn),
@@ -26,7 +28,8 @@ pub fn position(lsn: u64) -> Position {
     }
 }
 
-/// The same with what is known of the catalogue there, behind a tab: `LSN SNAPSHOT OBJECTS TABLE:PARTITIONS …`.
+/// Returns the position for `lsn` with the catalog state appended after a tab: `LSN SNAPSHOT
+/// OBJECTS TABLE:PARTITIONS …`.
 pub fn with_known(lsn: u64, known: &Known) -> Position {
     let mut position = position(lsn);
     if !known.seen.is_empty() {
@@ -39,7 +42,8 @@ pub fn with_known(lsn: u64, known: &Known) -> Position {
     position
 }
 
-/// Nothing, of a position that an earlier version wrote.
+/// Extracts the catalog state from a position's text. The state is empty for positions written by
+/// older Sterna versions.
 pub fn known(text: &str) -> Known {
     let (_, known) = text.split_once('\t').unwrap_or_default();
     let mut words = known.split(' ');
@@ -56,12 +60,12 @@ pub fn known(text: &str) -> Known {
     }
 }
 
-/// An LSN as the server prints it.
+/// Formats an LSN as the server does, for example `16/B374D848`.
 pub fn text(lsn: u64) -> String {
     format!("{:X}/{:X}", lsn >> 32, lsn & 0xffff_ffff)
 }
 
-/// Reads what [`text`] wrote.
+/// Parses an LSN such as `16/B374D848`.
 pub fn lsn(text: &str) -> Option<u64> {
     let (high, low) = text.split_once('/')?;
     let half = |digits: &str| match digits.len() {
@@ -71,13 +75,13 @@ pub fn lsn(text: &str) -> Option<u64> {
     Some(half(high)? << 32 | half(low)?)
 }
 
-/// Of a position as text.
+/// Parses the text of a position into its sort key.
 pub fn order_of(text: &str) -> Option<LogOrder> {
     let lsn = text.split('\t').next().and_then(lsn)?;
     Some(LogOrder(0, lsn))
 }
 
-/// An LSN that the server answered.
+/// Parses an LSN from a query result, and fails if it is missing or invalid.
 pub fn answered(cell: Option<String>) -> Result<u64> {
     cell.as_deref().and_then(lsn).ok_or_else(|| {
         let what = "the server did not return a valid LSN";
@@ -85,7 +89,7 @@ pub fn answered(cell: Option<String>) -> Result<u64> {
     })
 }
 
-/// Whose log a position is in, and through which slot it is read.
+/// The cluster, timeline, database and replication slot to which a position belongs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     pub system: String,
@@ -95,7 +99,8 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// A database's name may hold anything: it is the last.
+    /// Formats the identity as `system/timeline/slot/database`. The database is last, because its
+    /// name can contain any character.
     pub fn text(&self) -> String {
         let Identity {
             system,
@@ -123,7 +128,8 @@ impl Identity {
         }
     }
 
-    /// The same server and database, whatever slot.
+    /// Fails unless `found` has the same system identifier, timeline and database. The slot is not
+    /// compared.
     pub fn check(&self, found: &Identity, name: &str) -> Result<()> {
         let server = |of: &Identity| {
             format!(
@@ -140,14 +146,14 @@ impl Identity {
     }
 }
 
-/// A snapshot as `pg_current_snapshot()` prints it.
+/// A transaction snapshot, parsed from the output of `pg_current_snapshot()`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Snapshot {
-    /// All below have ended.
+    /// All transactions below this ID have ended.
     from: u64,
-    /// None from here on has begun.
+    /// Transactions with this ID or higher are not visible.
     until: u64,
-    /// In progress between.
+    /// The transactions between the two bounds that were in progress.
     pub open: Vec<u64>,
 }
 
@@ -170,8 +176,8 @@ impl Snapshot {
         })
     }
 
-    /// Whether what the transaction did is visible. The log has the lower half of its number only:
-    /// it is the one of that half nearest to the snapshot's.
+    /// Returns whether a transaction's changes are visible in this snapshot. The WAL has only the
+    /// low 32 bits of the ID, which is widened to the 64-bit value nearest to the snapshot.
     pub fn holds(&self, xid: u32) -> bool {
         let distance = xid.wrapping_sub(self.until as u32) as i32;
         let full = self.until.saturating_add_signed(i64::from(distance));
@@ -179,7 +185,8 @@ impl Snapshot {
     }
 }
 
-/// See [`crate::connector::Followable::is_in`].
+/// Returns whether a replicated transaction is visible in `snapshot`. Implements
+/// `Followable::is_in`.
 pub fn is_in(origin: &Origin, snapshot: &str) -> Result<bool> {
     let snapshot = Snapshot::parse(snapshot)?;
     match u32::try_from(origin.xid) {

@@ -1,5 +1,6 @@
-//! What is made at a source to follow it: a publication and a logical slot, under names made of the
-//! job's. The slot comes second: decoding looks for the publication as it was at each change.
+//! Creates, validates and drops a job's publication and logical replication slot on the source.
+//! Both are named after the job. The publication is created first, because logical decoding looks
+//! it up as of each change.
 
 use std::time::Duration;
 
@@ -23,22 +24,23 @@ use super::{facts, place, whole};
 use crate::connector::{Current, Error, Kept, Result, Role, SecureWork};
 use common::change::{Position, Secured};
 
-/// The slot is somebody's.
+/// SQLSTATE for a replication slot that another session is using.
 const IN_USE: &str = "55006";
-/// The slot isn't there any more.
+/// SQLSTATE for a replication slot that does not exist.
 const GONE: &str = "42704";
-/// Transactions that an error names.
+/// Maximum number of transactions listed in an error message.
 const SHOWN_MAX: usize = 5;
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
-/// How often whoever attends looks whether its session is still there.
+/// Interval between liveness checks of the session that holds the job's advisory lock.
 const ATTENDED: Duration = Duration::from_secs(10);
 
-/// See [`crate::connector::Followable::secure`].
+/// Creates the job's publication and replication slot, and returns the start position for CDC.
+/// Removes both again on failure. Implements `Followable::secure`.
 pub async fn secure(host: &Host, work: SecureWork) -> Result<Secured> {
     let mut session = host.open(Role::Source, Duty::Define).await?;
     let schemas: Vec<TableSchema> = work.tables.iter().map(|t| t.source.clone()).collect();
     let (name, current) = (name(&work.job), &work.current);
-    // What an earlier attempt left: nothing was copied since.
+    // Drop the leftovers of an earlier attempt, which is safe because nothing has been copied yet.
     drop_own(&mut session, &name, current).await?;
     if let Some(failure) =
         facts::in_the_way(&mut session, host, &schemas, work.sets_identity).await?
@@ -52,7 +54,7 @@ pub async fn secure(host: &Host, work: SecureWork) -> Result<Secured> {
     match made {
         Ok(secured) => Ok(secured),
         Err(error) => {
-            // It would keep the source's log for nobody.
+            // An abandoned slot would retain WAL indefinitely.
             let mut other = host.open(Role::Source, Duty::Define).await?;
             drop_own(&mut other, &name, current).await?;
             Err(error)
@@ -69,10 +71,10 @@ async fn make(
     let deadline = Instant::now() + Duration::from_millis(limits::OPEN_TRANSACTIONS_WAIT_MS);
     whole::turn(session, true).await?;
     let published = publish(host, session, name, work).await;
-    // Whoever cleans up after a failure wants it too.
+    // Release the lock even after a failure, because cleanup needs it.
     let ended = whole::turn(session, false).await;
     published.and(ended)?;
-    // Before the first place that is followed: what comes later is new.
+    // Poll the catalog before the start position, so that every later schema change is detected.
     let mut looks = Looks::new(host, Some(name.to_owned()), &Position::default());
     let mut catalog = Catalog::new(host, catalog::open(host).await?);
     looks.look(&mut catalog, &work.tables).await?;
@@ -95,8 +97,9 @@ async fn publish(host: &Host, session: &mut Session, name: &str, work: &SecureWo
     Ok(())
 }
 
-/// A root is named only where all of its partitions are the job's: with it come those made later,
-/// which are a change of the schema then, not rows to be passed over.
+/// Returns the CREATE PUBLICATION statement. A partitioned table is listed only if the job includes
+/// all its partitions. Listing it also publishes future partitions, so that they are reported as
+/// schema changes instead of being missed.
 async fn publication(
     host: &Host,
     session: &mut Session,
@@ -142,7 +145,8 @@ async fn publication(
     } else {
         format!(" FOR TABLE {}", published.join(", "))
     };
-    // Else such a server refuses updates of tables that have them and log whole rows.
+    // Otherwise PostgreSQL 18 rejects updates to tables with stored generated columns and REPLICA
+    // IDENTITY FULL.
     let generated = if session.facts.version_num >= 180_000 {
         ", publish_generated_columns = stored"
     } else {
@@ -155,10 +159,11 @@ async fn publication(
     ))
 }
 
-/// Makes the slot. The server waits for open and prepared transactions, and goes on waiting when
-/// nobody listens any more: then its session is ended from another one.
+/// Creates the replication slot and returns its LSN. The server waits for open and prepared
+/// transactions even after the client disconnects, so on timeout the backend is terminated from a
+/// second session.
 async fn create(host: &Host, session: &mut Session, name: &str, deadline: Instant) -> Result<u64> {
-    // The wait is one for locks.
+    // Slot creation waits on transaction locks, which `lock_timeout` would interrupt.
     session.run("SET lock_timeout = 0").await?;
     let sql = format!(
         "SELECT lsn::text FROM pg_catalog.pg_create_logical_replication_slot({}, 'pgoutput')",
@@ -207,8 +212,8 @@ async fn wait_until_gone(session: &mut Session, pid: u64) -> Result<()> {
     }
 }
 
-/// Waits until every transaction has ended that is in progress now: one may have written its commit
-/// to the log before the slot was there, and still be invisible.
+/// Waits for the end of all transactions now in progress. One of them may have written its commit
+/// record before the slot existed and still be invisible, so both the copy and CDC would miss it.
 async fn wait_for_open(session: &mut Session, deadline: Instant) -> Result<()> {
     let sql = "SELECT pg_catalog.pg_current_snapshot()::text";
     let open = |text: Option<String>| -> Result<Vec<u64>> {
@@ -226,7 +231,8 @@ async fn wait_for_open(session: &mut Session, deadline: Instant) -> Result<()> {
     Ok(())
 }
 
-/// The open transactions by name; those of `xids` if given.
+/// Returns the timeout error that lists the open transactions, restricted to `xids` if given, with
+/// statements that end them.
 async fn in_the_way(session: &mut Session, xids: Option<&[u64]>) -> Result<Error> {
     let wanted = |xid: &str| match xids {
         None => true,
@@ -253,13 +259,14 @@ async fn in_the_way(session: &mut Session, xids: Option<&[u64]>) -> Result<Error
     Ok(error)
 }
 
-/// See [`crate::connector::Followable::release`].
+/// Drops the job's replication slot and publication. Implements `Followable::release`.
 pub async fn release(host: &Host, job: &JobUid) -> Result<()> {
     let mut session = host.open(Role::Source, Duty::Define).await?;
     drop_own(&mut session, &name(job), &Current::always()).await
 }
 
-/// See [`crate::connector::Followable::attend`]: a shared lock by the slot's name.
+/// Holds a shared advisory lock derived from the slot name, which shows that the job is running
+/// even while the slot is inactive. Returns only on error. Implements `Followable::attend`.
 pub async fn attend(host: &Host, job: &JobUid) -> Result<()> {
     let mut session = host.open(Role::Source, Duty::Read).await?;
     let lock = format!(
@@ -273,7 +280,8 @@ pub async fn attend(host: &Host, job: &JobUid) -> Result<()> {
     }
 }
 
-/// Whether somebody attends for the slot that an expression names, as SQL.
+/// Returns an SQL condition that holds if a running job has the advisory lock for the slot named by
+/// the expression `slot`.
 pub fn is_attended(slot: &str) -> String {
     format!(
         "EXISTS (SELECT FROM pg_catalog.pg_locks l WHERE l.locktype = 'advisory' AND l.objsubid = 1 AND \
@@ -281,7 +289,8 @@ pub fn is_attended(slot: &str) -> String {
     )
 }
 
-/// See [`crate::connector::Followable::kept`].
+/// Lists Sterna's replication slots and publications in this database, with the WAL that each
+/// retains. Implements `Followable::kept`.
 pub async fn kept(host: &Host) -> Result<Vec<Kept>> {
     let mut session = host.open(Role::Source, Duty::Read).await?;
     let sql = format!(
@@ -307,7 +316,8 @@ pub async fn kept(host: &Host) -> Result<Vec<Kept>> {
     Ok(rows.into_iter().filter_map(kept).collect())
 }
 
-/// Ends the session that uses the slot, drops slot and publication; Ok if nothing is there.
+/// Terminates the session that uses the slot, drops the slot and publication, and restores changed
+/// replica identities. Succeeds if neither exists.
 async fn drop_own(session: &mut Session, name: &str, current: &Current) -> Result<()> {
     let there = format!(
         "SELECT 1::text FROM pg_catalog.pg_replication_slots WHERE slot_name = {}",
@@ -342,7 +352,7 @@ async fn drop_own(session: &mut Session, name: &str, current: &Current) -> Resul
     Ok(())
 }
 
-/// Whether a session has the slot.
+/// Returns whether a session is using the replication slot.
 pub async fn is_in_use(session: &mut Session, name: &str) -> Result<bool> {
     let sql = format!(
         "SELECT active::text FROM pg_catalog.pg_replication_slots WHERE slot_name = {}",
@@ -351,7 +361,7 @@ pub async fn is_in_use(session: &mut Session, name: &str) -> Result<bool> {
     Ok(session.cell(&sql).await?.as_deref() == Some("true"))
 }
 
-/// Ends the session that has the slot, if any.
+/// Terminates the session that is using the replication slot, if any.
 pub async fn end_user(session: &mut Session, name: &str) -> Result<()> {
     let sql = format!(
         "SELECT pg_catalog.pg_terminate_backend(active_pid)::text FROM \
@@ -362,9 +372,11 @@ pub async fn end_user(session: &mut Session, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// This server and database, and the slot to read through.
+/// Reads the server's system identifier and timeline, and combines them with the database and slot
+/// name.
 pub async fn identity(session: &mut Session, host: &Host, slot: &str) -> Result<Identity> {
-    // The timeline of the last checkpoint may be an older one.
+    // Take the timeline from the current WAL file name, because the last checkpoint may be on an
+    // older timeline.
     let sql = "SELECT system_identifier::text, ('x' || substr(pg_catalog.pg_walfile_name(\
          pg_catalog.pg_current_wal_lsn()), 1, 8))::bit(32)::int8::text FROM \
          pg_catalog.pg_control_system()";
@@ -382,8 +394,8 @@ pub async fn identity(session: &mut Session, host: &Host, slot: &str) -> Result<
     })
 }
 
-/// Whether the publication still has all that is to come: what was changed while a table was not in
-/// it is lost without a word.
+/// Fails unless the publication still publishes all operations for all `tables`. Changes made while
+/// a table is unpublished would be lost silently.
 pub async fn check_publication(session: &mut Session, name: &str, tables: &[String]) -> Result<()> {
     let lost = |why: String| {
         let what = format!("publication {name} {why}, so source changes may have been missed");
@@ -409,7 +421,8 @@ pub async fn check_publication(session: &mut Session, name: &str, tables: &[Stri
             .iter()
             .map(|table| format!("({})", text(table)))
             .collect();
-        // A root stands for its partitions, and they for it.
+        // `pg_publication_tables` expands a partitioned table to its partitions, so only those are
+        // checked.
         let sql = format!(
             "SELECT v.name FROM (VALUES {}) v(name) JOIN pg_class c ON c.oid = \
              to_regclass(v.name) WHERE c.relkind = 'r' AND NOT EXISTS (SELECT FROM \
@@ -427,7 +440,8 @@ pub async fn check_publication(session: &mut Session, name: &str, tables: &[Stri
     Ok(())
 }
 
-/// Whether the slot still has everything from `from` on; LogLost by name if not.
+/// Fails with [`Code::LogLost`] unless the replication slot is valid and can still deliver all
+/// changes from the given LSN.
 pub async fn check(session: &mut Session, slot: &str, from: u64) -> Result<()> {
     let lost = |problem: &str, step: &str| {
         let mut error =
@@ -439,7 +453,7 @@ pub async fn check(session: &mut Session, slot: &str, from: u64) -> Result<()> {
     };
     let check_source = "check whether the source failed over or another tool dropped the slot";
     let retain_wal = "increase max_slot_wal_keep_size on the source";
-    // Columns that newer servers have are asked for through JSON.
+    // Columns that exist only in newer server versions are read through JSON.
     let sql = format!(
         "SELECT slot_type, plugin::text, database::text, coalesce(wal_status, 'lost'), \
          confirmed_flush_lsn::text, coalesce(row_to_json(s) ->> 'conflicting', 'false'), \

@@ -1,5 +1,5 @@
-//! A relation of the log as a table of the plan: which of its columns are copied, how their cells
-//! are rendered, and whether it still is what the plan says.
+//! Maps a replicated relation to a planned table: checks that its columns still match the plan, and
+//! decodes its tuples into rows of the copied columns.
 
 use common::code::Code;
 use common::id::TableNo;
@@ -14,51 +14,52 @@ use super::computed::{Cell, Computed, Generated};
 use super::message::{Place, Relation};
 use crate::connector::{Error, Result};
 
-/// What the server says about a column's type at this place of the log.
+/// The resolved type of a column in a Relation message.
 #[derive(Clone, Debug, serde::Deserialize)]
 pub struct TypeFacts {
-    /// As DDL spells it.
+    /// The column's type, as written in DDL.
     pub r#type: Option<String>,
-    /// Its type without domains, if that is PostgreSQL's own.
+    /// The name of the base type with domains resolved, if it is a built-in type.
     pub base: Option<String>,
 }
 
-/// See the module.
+/// A decoder from one relation's tuples to rows of a planned table.
 #[derive(Debug)]
 pub struct Table {
     pub no: TableNo,
-    /// For messages: the plan's table.
+    /// The name of the planned table, for messages.
     pub name: String,
     fields: Vec<Field>,
-    /// The log can't say which of two equal rows: the change key isn't whole in old rows of which
-    /// the log has the key only.
+    /// True if the replica identity includes the whole change key. Otherwise, a key-only old row
+    /// cannot identify the changed row.
     key_is_whole: bool,
-    /// A partition whose root is the plan's table.
+    /// True if the relation is a partition of the planned table.
     pub is_part: bool,
 }
 
 #[derive(Debug)]
 struct Field {
     name: String,
-    /// Which of the relation's columns it is; None = the log doesn't hold it, see [`Computed`].
+    /// The column's index in the tuple, or `None` for a generated column that the stream omits; see
+    /// [`Computed`].
     from: Option<usize>,
     render: Render,
-    /// Of `bit(n)`.
+    /// The length n of a `bit(n)` column.
     width: Option<usize>,
     is_identity: bool,
 }
 
-/// What a relation that isn't as planned is now.
+/// The reason why a relation cannot be decoded as its planned table.
 #[derive(Debug)]
 pub enum Mismatch {
-    /// Its columns, as people write them.
+    /// The columns differ from the plan. Contains a description of the current columns.
     Drift(String),
     Refused(Error),
 }
 
 impl Table {
-    /// Compares and prepares. `types` is one for each of the relation's columns, then one for each of the
-    /// `generated` ones.
+    /// Checks a relation against its plan and builds the decoder. The type list has one entry per
+    /// relation column, followed by one per generated column.
     pub fn new(
         no: TableNo,
         plan: &TablePlan,
@@ -107,7 +108,8 @@ impl Table {
         self.fields.len()
     }
 
-    /// What the log doesn't hold of its rows.
+    /// Returns the copied generated columns that the stream omits and that must be computed, if
+    /// any.
     pub fn computed(&self, generated: Vec<Generated>) -> Option<Computed> {
         let cell = |name: &str| {
             let at = self.fields.iter().position(|field| field.name == name)?;
@@ -122,7 +124,8 @@ impl Table {
         Computed::new(&self.name, missing, cell)
     }
 
-    /// An old row of which the log has the key only says which row it was.
+    /// Fails if a key-only old row cannot identify the changed row, because the replica identity
+    /// lacks key columns.
     pub fn check_key(&self) -> Result<()> {
         if self.key_is_whole {
             return Ok(());
@@ -135,7 +138,7 @@ impl Table {
         let mut error = Error::permanent(Code::LogUnusable, what);
         let fix = format!("ALTER TABLE {} REPLICA IDENTITY FULL", self.name);
         error.failure = error.failure.fix(fix);
-        // What is logged already stays as it is.
+        // A new replica identity does not change the WAL that is already written.
         error.failure = error
             .failure
             .remedy(Remedy::from(Action::Resume).effect("reloads this table after that change"));
@@ -143,8 +146,8 @@ impl Table {
         Err(error)
     }
 
-    /// Appends a whole row. What the log doesn't have of it is taken from `old`, else listed in
-    /// `unchanged` as cells of row `row`.
+    /// Appends a complete row. An unchanged TOAST value is taken from `old` if possible, and is
+    /// otherwise recorded in `unchanged` under the row index `row`.
     pub fn push_row(
         &self,
         rows: &mut RowBatch,
@@ -185,7 +188,7 @@ impl Table {
         Ok(())
     }
 
-    /// Appends the key's cells of a row, NULL for all others.
+    /// Appends a row with the replica identity columns set and all other columns NULL.
     pub fn push_key(&self, rows: &mut RowBatch, row: Tuple<'_>) -> Result<()> {
         for field in &self.fields {
             let Some(from) = field.from else {
@@ -221,8 +224,8 @@ impl Table {
     }
 }
 
-/// Where each planned column's type is: that of a `generated` one, which the log doesn't hold, behind those
-/// of the relation. None = the relation isn't as planned.
+/// Returns the index of each planned column in the type list, where omitted generated columns
+/// follow the relation's columns. Returns `None` if the relation does not match the plan.
 fn places(
     planned: &[&Column],
     relation: &Relation,
@@ -231,14 +234,15 @@ fn places(
 ) -> Option<Vec<usize>> {
     let made = |name: &str| generated.iter().position(|made| made.name == name);
     let is_planned = |name: &str| planned.iter().any(|column| column.name == name);
-    // Newer servers may log generated columns; the target makes those that aren't copied.
+    // Newer servers can publish generated columns. Those that are not copied are ignored, because
+    // the target computes them.
     let is_read = |name: &str| is_planned(name) || made(name).is_none();
     let mut places = Vec::with_capacity(planned.len());
     let mut last = None;
     for column in planned {
         let mut logged = relation.columns.iter();
         let logged = logged.position(|found| found.name == column.name);
-        // A partition's columns may be in another order than its root's.
+        // A table partition can have a different column order than its root.
         if logged.is_some() && logged <= last && !is_part {
             return None;
         }
@@ -257,7 +261,7 @@ fn places(
     (read.count() == logged.count()).then_some(places)
 }
 
-/// A tuple of a message.
+/// A parsed tuple: the message bytes and the location of each value.
 #[derive(Clone, Copy, Debug)]
 pub struct Tuple<'a> {
     pub data: &'a [u8],
@@ -270,7 +274,7 @@ impl Tuple<'_> {
     }
 }
 
-/// The change key by the source's names.
+/// Returns the change key with the source's column names, before any renaming rule.
 pub fn source_key(plan: &TablePlan) -> Vec<String> {
     let behind = |name: String| {
         let rule = plan.rule.as_ref().and_then(|rule| rule.behind(&name));
@@ -279,7 +283,7 @@ pub fn source_key(plan: &TablePlan) -> Vec<String> {
     plan.change_key().into_iter().map(behind).collect()
 }
 
-/// Which table of the plan a relation is.
+/// Returns the index of the planned table that has the relation's schema and name.
 pub fn by_name(tables: &[TablePlan], default_schema: &str, relation: &Relation) -> Option<usize> {
     tables.iter().position(|plan| {
         let schema = plan.source.schema.as_deref().unwrap_or(default_schema);
@@ -287,7 +291,7 @@ pub fn by_name(tables: &[TablePlan], default_schema: &str, relation: &Relation) 
     })
 }
 
-/// As people write it.
+/// Describes a table's current column names and types for a schema change message.
 pub fn columns_are_now<'a>(columns: impl Iterator<Item = (&'a str, &'a str)>) -> String {
     let columns: Vec<String> = columns
         .map(|(name, native)| format!("{name} {native}"))

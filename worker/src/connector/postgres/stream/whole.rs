@@ -1,7 +1,9 @@
-//! Tables of which the log says too little to tell which row a change is about. A job that may has them log
-//! whole rows for its time (REPLICA IDENTITY FULL) and puts back what they logged before. That is noted in the
-//! comment of its publication: whoever drops the one does the other, whatever became of the job. Jobs that follow
-//! a table at the same time all have the note, also those that may not do so themselves: the last to end puts back.
+//! Sets REPLICA IDENTITY FULL on published tables whose changes would not identify their rows, and
+//! restores the previous setting when the job ends. This requires `--set-replica-identity`.
+//!
+//! The previous settings are stored in the comment of the job's publication, so any process that
+//! drops the publication can restore them. Concurrent jobs on the same table all copy that record,
+//! even without the option, and the last one to end restores the setting.
 
 use std::collections::BTreeSet;
 
@@ -15,14 +17,15 @@ use super::super::session::{Duty, Host, Session};
 use super::{facts, names};
 use crate::connector::{Result, Role};
 
-/// How the note of a job begins that may do it, and of one that only puts back what another one did.
+/// First element of the publication comment of a job that may change replica identities. The next
+/// constant marks a job that only restores the changes of other jobs.
 const MAY: &str = "[0]";
 const PUTS_BACK: &str = "[-1]";
 
-/// The lock by which one job at a time notes what it finds, or puts it back.
+/// Key of the advisory lock that serializes saving and restoring replica identities across jobs.
 const TURN: i64 = 0x7374_6572_6e61;
 
-/// Takes the lock for this session, or lets go of it.
+/// Acquires or releases the session-level advisory lock for replica identity changes.
 pub async fn turn(session: &mut Session, take: bool) -> Result<()> {
     let verb = if take { "lock" } else { "unlock" };
     let sql = format!("SELECT pg_catalog.pg_advisory_{verb}({TURN})");
@@ -30,8 +33,9 @@ pub async fn turn(session: &mut Session, take: bool) -> Result<()> {
     Ok(())
 }
 
-/// Statements that have `tables` log whole rows where they log too little, if the job `may`, and note what they
-/// logged; to be run in one transaction with those that publish the tables, after which such a table refuses updates.
+/// Returns the statements that save the current replica identities and, if `may` is set, switch
+/// insufficient ones to FULL. They must run in the transaction that publishes the tables, because a
+/// published table without a replica identity rejects updates.
 pub async fn begin(
     session: &mut Session,
     host: &Host,
@@ -72,7 +76,7 @@ pub async fn begin(
     Ok(std::iter::once(comment).chain(all).collect())
 }
 
-/// What a job has noted; None = nothing.
+/// Returns the replica identities saved in a publication's comment, if any.
 async fn noted(session: &mut Session, publication: &str) -> Result<Option<String>> {
     let sql = format!(
         "SELECT btrim(obj_description(oid, 'pg_publication')) FROM pg_catalog.pg_publication WHERE pubname \
@@ -82,7 +86,7 @@ async fn noted(session: &mut Session, publication: &str) -> Result<Option<String
     Ok(session.cell(&sql).await?)
 }
 
-/// `c.oid IN …`; none = no table.
+/// Returns an SQL condition that matches `c.oid` against `tables`. An empty set matches nothing.
 fn of(tables: &BTreeSet<String>) -> String {
     let named = tables.iter();
     let named = named.map(|table| format!("{}::regclass", text(table)));
@@ -90,7 +94,7 @@ fn of(tables: &BTreeSet<String>) -> String {
     format!("c.oid = ANY (ARRAY[{}]::oid[])", named.join(", "))
 }
 
-/// What tables log of an old row now, as it is noted.
+/// Returns the current replica identity of each table, as JSON entries for the publication comment.
 async fn now(session: &mut Session, tables: &BTreeSet<String>) -> Result<Vec<String>> {
     let sql = format!(
         "SELECT json_build_array(c.oid::int8, c.relreplident, (SELECT x.relname FROM pg_index i JOIN pg_class \
@@ -101,7 +105,8 @@ async fn now(session: &mut Session, tables: &BTreeSet<String>) -> Result<Vec<Str
     Ok(rows.into_iter().flatten().flatten().collect())
 }
 
-/// What other jobs have noted of tables that log whole rows for them.
+/// Returns the entries that other jobs have saved for those `tables` that they switched to REPLICA
+/// IDENTITY FULL.
 async fn by_others(
     session: &mut Session,
     publication: &str,
@@ -117,8 +122,9 @@ async fn by_others(
     Ok(rows.into_iter().flatten().flatten().collect())
 }
 
-/// Statements that put back what was noted, but of tables that others publish: their updates would fail.
-/// Without its index a table logs nothing of an old row, as the server has it too.
+/// Returns the statements that restore the saved replica identities. Tables in another publication
+/// are skipped, because their updates would fail. If the identity index was dropped, NOTHING is
+/// used, which matches the server's behavior.
 pub async fn end(session: &mut Session, publication: &str) -> Result<Vec<String>> {
     let sql = format!(
         "SELECT format('ALTER TABLE ONLY %I.%I REPLICA IDENTITY %s', n.nspname, c.relname, CASE noted ->> 1 \
@@ -134,8 +140,8 @@ pub async fn end(session: &mut Session, publication: &str) -> Result<Vec<String>
     Ok(rows.into_iter().flatten().flatten().collect())
 }
 
-/// See [`crate::connector::Followable::publish`]: tables that came, or were made again, aren't in the
-/// publication.
+/// Adds new or recreated tables to the job's publication, and sets their replica identity if
+/// allowed. Implements `Followable::publish`.
 pub async fn publish(host: &Host, job: &JobUid, tables: &[TablePlan], may: bool) -> Result<()> {
     let mut session = host.open(Role::Source, Duty::Define).await?;
     let name = names::name(job);
@@ -144,7 +150,7 @@ pub async fn publish(host: &Host, job: &JobUid, tables: &[TablePlan], may: bool)
         text(&name)
     );
     let Some(publication) = session.cell(&there).await? else {
-        // A slot of the user's, with a publication of its name.
+        // The job uses a replication slot and publication that the user manages.
         return Ok(());
     };
     turn(&mut session, true).await?;
@@ -158,7 +164,7 @@ pub async fn publish(host: &Host, job: &JobUid, tables: &[TablePlan], may: bool)
              = {}::regclass",
             text(&table)
         );
-        // One that is in it may have lost its key.
+        // An already published table may have lost its key, so its replica identity is checked too.
         let one = std::slice::from_ref(&plan.source);
         let mut add = begin(&mut session, host, &name, one, may).await?;
         if session.cell(&has).await?.is_none() {

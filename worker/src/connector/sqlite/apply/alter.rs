@@ -1,4 +1,5 @@
-//! The target's part of DDL seen at the source: a new table, a new column, an index less.
+//! Replicates source schema changes to a SQLite target: new tables, added columns and dropped
+//! indexes.
 
 use common::code::Code;
 use common::plan::TablePlan;
@@ -10,8 +11,8 @@ use crate::connector::sqlite::rowid::is_hidden_rowid;
 use crate::connector::sqlite::session::{Session, args, cell, quote};
 use crate::connector::{Error, Result};
 
-/// Brings a table to what its source has become: makes it, or adds columns and drops indexes. Repeatable, inside the
-/// open transaction.
+/// Creates the target table, or adds columns and drops indexes so that it matches `plan`. Runs in
+/// the open transaction and is idempotent.
 pub async fn alter(
     session: &mut Session,
     before: Option<&TablePlan>,

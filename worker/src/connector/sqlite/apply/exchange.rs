@@ -1,5 +1,6 @@
-//! New copies in the place of tables, in one transaction of the file: the old table goes, the new one
-//! takes its name, then come its indexes, whose names are the file's and so couldn't be there before.
+//! Replaces tables with their reloaded staging tables in one transaction: drops the old table,
+//! renames the staging table, then creates the indexes and restores the triggers. Indexes come
+//! after the drop because their names must be unique in the database.
 
 use common::code::Code;
 use common::job::Reload;
@@ -11,7 +12,7 @@ use crate::connector::sqlite::ddl;
 use crate::connector::sqlite::session::{Session, args, cell, quote};
 use crate::connector::{Error, Exchange, Result};
 
-/// See [`crate::connector::beside`].
+/// Redirects the plans in `tables` to the staging tables of `reload`.
 pub fn beside(tables: &mut [TablePlan], reload: &Reload) {
     for plan in tables {
         let name = format!("{}_{}", reload.place, plan.target.name);
@@ -21,7 +22,8 @@ pub fn beside(tables: &mut [TablePlan], reload: &Reload) {
     }
 }
 
-/// The statement of a table or an index, which SQLite keeps as these words and what was written after them.
+/// Replaces the object name in a `CREATE TABLE` or `CREATE INDEX` statement. SQLite stores the
+/// leading keywords normalized and the rest as written.
 fn renamed(sql: &str, name: &str) -> String {
     const STARTS: [&str; 3] = ["CREATE TABLE ", "CREATE INDEX ", "CREATE UNIQUE INDEX "];
     let parts = |start: &&'static str| Some((*start, sql.strip_prefix(*start)?));
@@ -32,9 +34,10 @@ fn renamed(sql: &str, name: &str) -> String {
     format!("{start}{}{after_name}", quote(name))
 }
 
-/// Inside the open transaction; what isn't beside any more was exchanged before.
+/// Swaps the tables within the open transaction. A missing staging table means that the swap
+/// already happened.
 pub async fn run(session: &mut Session, tables: &[Exchange]) -> Result<()> {
-    // A rename changes the names in other tables' keys, in views and triggers otherwise.
+    // Without this pragma, a rename also rewrites references in foreign keys, views and triggers.
     session
         .rows("PRAGMA legacy_alter_table = ON", args([]))
         .await?;
@@ -79,7 +82,8 @@ pub async fn run(session: &mut Session, tables: &[Exchange]) -> Result<()> {
     Ok(())
 }
 
-/// What the job has left behind may have an index of that name: it is made again under another one.
+/// Frees an index name that one of the job's obsolete tables (`left`) uses, by recreating that
+/// index under another name.
 async fn make_room(session: &mut Session, index: &str, left: &[TableSchema]) -> Result<()> {
     let sql =
         "SELECT tbl_name, sql FROM sqlite_master WHERE type = 'index' AND name = ? COLLATE NOCASE";
@@ -87,7 +91,7 @@ async fn make_room(session: &mut Session, index: &str, left: &[TableSchema]) -> 
         return Ok(());
     };
     let (table, made): (String, String) = (cell(&row, 0)?, cell(&row, 1)?);
-    // Of a stranger's SQLite says that it is there already.
+    // Leave indexes of unrelated tables alone; SQLite then reports the name conflict.
     if left.iter().any(|old| old.name.eq_ignore_ascii_case(&table)) {
         let drop = format!("DROP INDEX {}", quote(index));
         session.run(&drop, args([])).await?;
@@ -97,7 +101,7 @@ async fn make_room(session: &mut Session, index: &str, left: &[TableSchema]) -> 
     Ok(())
 }
 
-/// See [`crate::connector::Writable::discard`].
+/// Drops all staging tables whose names start with the given prefix.
 pub async fn discard(session: &mut Session, place: &str) -> Result<()> {
     session.begin_write(limits::BEGIN_DEADLINE_MS).await?;
     let sql = format!(

@@ -1,4 +1,4 @@
-//! Rows of a target by other columns than their key.
+//! Looks up target rows by non-key columns, and finds rows whose parent row is missing.
 
 use common::plan::TablePlan;
 use common::value::RowBatch;
@@ -9,7 +9,7 @@ use crate::connector::sqlite::insert::Insert;
 use crate::connector::sqlite::layout::Layout;
 use crate::connector::sqlite::session::{Arguments, Row, Session, quote, scan};
 
-/// See [`crate::connector::TargetApplier::search`].
+/// Returns the target rows that match `search`, up to its limit.
 pub async fn run(session: &mut Session, tables: &[TablePlan], search: &Search) -> Result<RowBatch> {
     let plan = planned(tables, search.table)?;
     let columns = columns_at(&plan.target, &search.by);
@@ -24,7 +24,7 @@ pub async fn run(session: &mut Session, tables: &[TablePlan], search: &Search) -
             let names = names.collect::<Vec<_>>().join(", ");
             let row = format!("({})", vec!["?"; columns.len()].join(","));
             let rows = vec![row; values.rows()].join(",");
-            // With the bare list no index is used for several columns.
+            // Without the subquery, SQLite uses no index for a multi-column `IN` list.
             format!("({names}) IN (SELECT * FROM (VALUES {rows}))")
         }
         Among::Orphans(parent, referenced) => {

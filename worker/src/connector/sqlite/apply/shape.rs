@@ -1,6 +1,6 @@
-//! How changes of one table become statements at an SQLite target. A key finds its row as the
-//! table's own key does (affinity and collation of its columns); a row of a table without a key is
-//! found by all of its values, NULL being equal to NULL and nothing else being equal to another.
+//! Builds and runs the statements that apply one table's changes to a SQLite target. Keys are
+//! compared with the affinity and collation of their columns. A row of a keyless table is matched
+//! by exact comparison of all values, with NULL equal to NULL.
 
 use common::change::net::Patch;
 use common::code::Code;
@@ -14,16 +14,16 @@ use crate::connector::sqlite::rowid::rowid_name;
 use crate::connector::sqlite::session::{Arguments, Session, args, quote};
 use crate::connector::{Error, Result};
 
-/// A table of the target, to be written to.
+/// Inserts, updates, deletes and looks up the rows of one target table.
 pub struct Shape {
     pub insert: Insert,
-    /// Places of the key among the copied columns, in key order.
+    /// Indexes of the key columns among the copied columns, in key order.
     key: Vec<usize>,
     names: Vec<String>,
     rowid: Option<String>,
 }
 
-/// A key as it travels.
+/// The encoded cells of one key.
 type Key = Vec<Vec<u8>>;
 
 impl Shape {
@@ -39,7 +39,7 @@ impl Shape {
             .filter_map(|name| rows.iter().position(|row| row == name))
             .collect();
         Shape {
-            // A key that isn't copied names no row.
+            // Treat the table as keyless unless all key columns are copied.
             key: if places.len() == key.len() {
                 places
             } else {
@@ -59,7 +59,7 @@ impl Shape {
         format!("DELETE FROM {}", quote(self.insert.table()))
     }
 
-    /// The key cells of whole rows.
+    /// Extracts the key cells from full rows.
     pub fn keys_of(&self, rows: &RowBatch) -> Result<RowBatch> {
         let mut keys = RowBatch::new(self.key.len());
         let cells: Vec<Option<&[u8]>> = rows.cells().collect();
@@ -74,7 +74,8 @@ impl Shape {
         Ok(keys)
     }
 
-    /// Deletes by key, or whole rows as often as they are listed.
+    /// Deletes rows by key or, in a keyless table, one matching row per entry. If `strict` is set,
+    /// a missing row is an error.
     pub async fn delete(&self, session: &mut Session, rows: &RowBatch, strict: bool) -> Result<()> {
         if rows.is_empty() {
             return Ok(());
@@ -156,7 +157,8 @@ impl Shape {
         Ok(())
     }
 
-    /// The first key of `keys` that is there, or isn't.
+    /// Returns the first key in `keys` that exists on the target or, if the flag is false, the
+    /// first that is missing.
     pub async fn find(
         &self,
         session: &mut Session,
@@ -186,7 +188,7 @@ impl Shape {
         Ok(session.row(&sql, values).await?.is_some())
     }
 
-    /// The statement of an update of some cells.
+    /// Builds the `UPDATE` statement and parameters for a partial update.
     pub fn patch(&self, patch: &Patch) -> Result<(String, Arguments)> {
         let mut arguments = Arguments::default();
         let mut terms = Vec::new();
@@ -234,7 +236,7 @@ impl Shape {
             .collect()
     }
 
-    /// Rows that have one of these keys.
+    /// Builds a parameterized condition that matches any of `keys`.
     fn filter(&self, keys: &[Value]) -> String {
         let names: Vec<String> = { self.key.iter() }
             .map(|place| quote(&self.names[*place]))

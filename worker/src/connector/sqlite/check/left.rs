@@ -1,4 +1,4 @@
-//! What jobs that follow the file, or did, keep in it: triggers that write down every change.
+//! Checks a source for CDC triggers and change tables installed by running or abandoned jobs.
 
 use common::check::Check;
 use common::code::Code;

@@ -1,4 +1,5 @@
-//! Rows that are too long for the target's indexes. Those that break a foreign key are found by the inspection.
+//! Checks for source values that exceed the target's index key size limit. Schema inspection
+//! reports foreign key violations separately.
 
 use std::time::Duration;
 
@@ -12,7 +13,8 @@ use super::super::session::{Session, args, quote};
 use crate::connector::counting::Counter;
 use crate::connector::long_keys;
 
-/// See [`crate::connector::Connector::check_rows`].
+/// Counts the rows whose index keys are too long for engine `to`. Returns no checks if the source
+/// cannot be opened.
 pub async fn run(file: &Sqlite, tables: &[TableSchema], to: Engine) -> Vec<Check> {
     let Ok(session) = file.open_source().await else {
         return Vec::new();
@@ -32,12 +34,14 @@ impl Counter for At {
         quote(name)
     }
 
-    /// Of a file in UTF-16 it is about right.
+    /// Returns an expression for a value's size in bytes. The size is approximate for a UTF-16
+    /// database.
     fn bytes(&self, column: &Column) -> String {
         format!("length(CAST({} AS BLOB))", quote(&column.name))
     }
 
-    /// A statement that is late is the last one, and ends with the session.
+    /// Runs a count with a timeout. No query follows one that timed out, and dropping the session
+    /// interrupts it.
     async fn count(&mut self, sql: &str, time: Duration) -> Option<u64> {
         let counted = timeout(time, self.0.number(sql, args([]))).await;
         counted.ok()?.ok()??.try_into().ok()

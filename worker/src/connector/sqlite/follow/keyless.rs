@@ -1,7 +1,8 @@
-//! Changes of tables whose rows nothing but their number tells apart. Their rows are logged whole, so
-//! they are delivered one by one as they happened. The one thing no trigger tells is which of the
-//! rows that were in the way of REPLACE went: of those, the next entry of the same number tells, or,
-//! if there is none, the table itself.
+//! Reads the changes of tables that have no key other than the rowid. Their full rows are logged,
+//! so each change is emitted in its original order.
+//!
+//! No trigger reports which conflicting rows a `REPLACE` deleted. This is inferred from the next
+//! entry with the same rowid or, if there is none, from the table itself.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -15,7 +16,7 @@ use crate::connector::sqlite::rowid::rowid_name;
 use crate::connector::sqlite::session::{Session, args, bind, cell, quote};
 use crate::connector::{ReadRequest, Result};
 
-/// One change and its place in the log; the caller decides where transactions end.
+/// Receives each change of a keyless table with its ID, and decides where transactions end.
 pub trait Taker: Send {
     fn take(
         &mut self,
@@ -24,7 +25,7 @@ pub trait Taker: Send {
     ) -> impl Future<Output = std::result::Result<(), Gone>> + Send;
 }
 
-/// All changes in one transaction.
+/// A handler that emits all changes within one transaction.
 pub struct InOne<'a, 'b>(pub &'a mut Sink<'b>);
 
 impl Taker for InOne<'_, '_> {
@@ -37,8 +38,8 @@ impl Taker for InOne<'_, '_> {
     }
 }
 
-/// Delivers a span's changes of a table without a key. What `taker` leaves in the batch at the end
-/// is returned.
+/// Passes each change of a keyless table within `span` to `taker`. Returns the changes that remain
+/// unsent at the end.
 pub async fn deliver(
     session: &mut Session,
     span: &Span,
@@ -87,7 +88,8 @@ pub async fn deliver(
     Ok(Ok(filling))
 }
 
-/// The entries of rows that went without one of their own.
+/// Returns the IDs of the conflict entries whose rows `REPLACE` deleted without firing a delete
+/// trigger.
 async fn replaced(
     session: &mut Session,
     span: &Span,
@@ -110,7 +112,7 @@ async fn replaced(
             SEEN => {
                 waiting.insert(rowid, id);
             }
-            // The number was free again.
+            // The rowid was reused, so the earlier row had been deleted.
             INSERTED => replaced.extend(waiting.remove(&rowid)),
             _ => {
                 waiting.remove(&rowid);

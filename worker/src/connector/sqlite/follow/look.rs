@@ -1,4 +1,5 @@
-//! What of a followed file may have changed beside its rows: the tables' columns and our triggers.
+//! Detects changes to the columns and capture triggers of a SQLite source during CDC, and recreates
+//! outdated triggers.
 
 use common::code::Code;
 use common::engine::spelling::mentions;
@@ -12,7 +13,7 @@ use crate::connector::sqlite::rowid::is_hidden_rowid;
 use crate::connector::sqlite::session::{Session, args, cell};
 use crate::connector::{Error, Result};
 
-/// What became of a table.
+/// A schema change detected on one captured table, with its effect on replication.
 pub struct Told {
     pub no: TableNo,
     pub effect: Effect,
@@ -22,13 +23,14 @@ pub struct Told {
 
 const NOT_LOGGED: &str = "later changes to the table were not captured";
 
-/// Those that are followed, by their numbers.
+/// Iterates over the captured tables with their table numbers.
 fn numbered(watches: &[Option<Watch>]) -> impl Iterator<Item = (u32, &Watch)> {
     let numbered = (0u32..).zip(watches);
     numbered.filter_map(|(no, watch)| Some((no, watch.as_ref()?)))
 }
 
-/// All tables that aren't as the plan has them.
+/// Returns the tables that no longer match the plan or whose changes are no longer captured
+/// correctly.
 pub async fn drifted(
     session: &mut Session,
     watches: &[Option<Watch>],
@@ -81,8 +83,8 @@ pub async fn drifted(
     Ok(all)
 }
 
-/// Whether the triggers that every table has are on this one. They go with a table that is dropped, and
-/// with one that gets another name, also one that differs in upper and lower case alone.
+/// Returns whether the table still has its insert, update and delete capture triggers. It does not
+/// after a drop or a rename, even one that changes only the letter case.
 async fn is_logged(session: &mut Session, watch: &Watch, uid: &str, no: u32) -> Result<bool> {
     let prefix = format!("{}{no}_", trigger_prefix(uid));
     let names = ["i", "d", "u"].map(|letter| format!("{prefix}{letter}"));
@@ -95,7 +97,8 @@ async fn is_logged(session: &mut Session, watch: &Watch, uid: &str, no: u32) -> 
     Ok(there == Some(3))
 }
 
-/// A trigger that changes a new row before ours has logged that it came: the newest one fires first.
+/// Finds an application trigger that modifies a new row before the capture trigger logs its insert.
+/// SQLite fires the newest trigger first.
 async fn overtaking(
     session: &mut Session,
     watch: &Watch,
@@ -117,8 +120,8 @@ async fn overtaking(
     Ok(None)
 }
 
-/// Whether rows of tables without an index have other numbers than when the job began: then the row of
-/// our own such table has. One that an earlier version began has no row there.
+/// Returns whether `VACUUM` has renumbered the rowids of unindexed tables, judging by the job's
+/// sentinel row. Jobs started by older Sterna versions have no sentinel.
 async fn was_vacuumed(session: &mut Session, uid: &str) -> Result<bool> {
     let sql = "SELECT count(*) FROM sqlite_master WHERE type = 'table' AND name = ?";
     if session.number(sql, args([NUMBERED])).await? != Some(1) {
@@ -128,7 +131,8 @@ async fn was_vacuumed(session: &mut Session, uid: &str) -> Result<bool> {
     Ok(session.number(&sql, args([uid])).await? != Some(0))
 }
 
-/// Whether the target has the rows' numbers as the source had them, and VACUUM changes them.
+/// Returns whether the table's implicit rowids are copied to the target and `VACUUM` can renumber
+/// them.
 async fn has_own_numbers(session: &mut Session, watch: &Watch) -> Result<bool> {
     if !watch.table.columns.iter().any(is_hidden_rowid) {
         return Ok(false);
@@ -137,7 +141,7 @@ async fn has_own_numbers(session: &mut Session, watch: &Watch) -> Result<bool> {
     Ok(session.number(sql, args([&watch.table.name])).await? == Some(0))
 }
 
-/// The columns that the plan's rows are made of, at least, are there.
+/// Checks that all columns that the plan copies still exist.
 pub async fn check_readable(session: &mut Session, watches: &[Option<Watch>]) -> Result<()> {
     for (_, watch) in numbered(watches) {
         let there = columns(session, &watch.table.name).await?;
@@ -167,7 +171,7 @@ async fn columns(session: &mut Session, table: &str) -> Result<Vec<(String, Stri
     rows.iter().map(column).collect()
 }
 
-/// Whether every trigger stands as it should by the tables and indexes there are now.
+/// Returns whether all capture triggers match the current tables and indexes.
 pub async fn triggers_stand(
     session: &mut Session,
     watches: &[Option<Watch>],
@@ -193,8 +197,8 @@ pub async fn triggers_stand(
     Ok(all)
 }
 
-/// Makes the triggers anew: a unique index came, or a column of a table whose rows are logged
-/// whole. Returns the schema's number then.
+/// Recreates the capture triggers after a unique index was added, or a column was added to a table
+/// with full row logging. Returns the new schema version.
 pub async fn renew(
     session: &mut Session,
     watches: &[Option<Watch>],
@@ -204,7 +208,7 @@ pub async fn renew(
 ) -> Result<i64> {
     session.begin_write(limits::BEGIN_DEADLINE_MS).await?;
     for (no, watch) in numbered(watches).filter(|(_, watch)| !watch.image.is_empty()) {
-        // Their images have other columns than the triggers will write.
+        // Pending row images written by the old triggers lack the new columns.
         let head = watch.triggers(session, &uid.0, job, no).await?;
         let sql = "SELECT count(*) FROM sqlite_master WHERE type = 'trigger' AND sql = ?";
         let first = head.first().map(String::as_str).unwrap_or_default();
@@ -233,8 +237,8 @@ pub async fn renew(
     Ok(cookie)
 }
 
-/// Of these `tables`, inside the open transaction. The others keep what they have: that one has lost its triggers is all
-/// that tells of its having been made anew.
+/// Recreates the capture triggers of `tables` in the open transaction. Other captured tables are
+/// left unchanged, because missing triggers are the only sign that a table was recreated.
 pub async fn make_triggers(
     session: &mut Session,
     watches: &[Option<Watch>],

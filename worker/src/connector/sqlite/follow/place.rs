@@ -1,5 +1,5 @@
-//! A position in an SQLite file's change table, as text: `ID vCOOKIE`, and during the first pass
-//! over what was copied ` replay TABLE:ID,…` behind it.
+//! Parses and formats positions in the SQLite change table. The format is `ID vSCHEMA_VERSION`,
+//! followed by ` replay TABLE:ID,…` during the first catch-up pass after the copy.
 
 use std::collections::BTreeMap;
 
@@ -8,16 +8,16 @@ use common::code::Code;
 
 use crate::connector::{Error, Result};
 
-/// See the module.
+/// A CDC position in the SQLite change table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Place {
-    /// Everything logged up to here is applied.
+    /// ID of the change up to which all entries have been applied.
     pub id: u64,
-    /// The schema's number (`PRAGMA schema_version`) under which the tables were looked at; None =
-    /// they are to be looked at anew.
+    /// The `PRAGMA schema_version` at which the tables were last checked. `None` forces a new
+    /// check.
     pub cookie: Option<i64>,
-    /// Some during the first pass: changes of tables without a key are delivered one by one, each
-    /// with its own place in the log, and are applied beyond `id` up to here.
+    /// During the first catch-up pass, the last applied change ID of each keyless table. These
+    /// changes are emitted individually and can be ahead of `id`.
     pub replay: Option<BTreeMap<u32, u64>>,
 }
 

@@ -1,5 +1,5 @@
-//! The stream: looks whether the file was written to (`PRAGMA data_version`, which costs next to
-//! nothing), and delivers what was logged since as one transaction. See `window` for what that is.
+//! The SQLite change stream. It polls `PRAGMA data_version`, which is very cheap, emits all new
+//! change table entries as one transaction, and purges entries that the target has confirmed.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -23,29 +23,28 @@ use crate::connector::changes::{ALWAYS, Drift, Event};
 use crate::connector::sqlite::session::{Access, Session, args, cell};
 use crate::connector::{ChangeStream, Error, Result, StreamRequest};
 
-/// Events between the reading task and the caller.
+/// Capacity of the event channel from the polling task to the consumer.
 const EVENTS_WAITING: usize = 2;
-/// How often a file is asked, while it is written to and while it isn't.
+/// Polling interval while the database is receiving writes.
 const PAUSE_MS: u64 = 20;
 const PAUSE_IDLE_MS: u64 = 100;
-/// How long nothing must have happened for the longer one.
+/// Time without changes after which the longer polling interval applies.
 const IDLE_AFTER: Duration = Duration::from_secs(2);
 const IDLE_EVERY: Duration = Duration::from_secs(1);
-/// How often confirmed entries are removed, how many at once, and how long a writer of the file may
-/// have to be waited for.
+/// Minimum interval between purges of confirmed change table entries.
 const REMOVE_EVERY: Duration = Duration::from_millis(500);
 const REMOVE_AT_ONCE: u32 = 4_000;
 const REMOVE_ROUNDS: u32 = 8;
 const REMOVE_WAIT_MS: u64 = 20;
 
-/// See [`ChangeStream`]. The task dies with it.
+/// The [`ChangeStream`] for SQLite. Dropping it aborts the polling task.
 pub struct Stream {
     path: PathBuf,
     job: String,
     events: mpsc::Receiver<Event>,
     task: Option<AbortOnDropHandle<Result<()>>>,
     cleaner: Option<Session>,
-    /// What the target has for good, and how much of it is removed.
+    /// Highest change ID that the target has durably applied.
     confirmed: u64,
     removed: u64,
     removed_at: Option<Instant>,
@@ -87,7 +86,7 @@ impl Stream {
         })
     }
 
-    /// Removes some of what is confirmed, now and then; the rest is removed later.
+    /// Purges a bounded number of confirmed entries if the purge interval has elapsed.
     async fn tidy(&mut self) -> Result<()> {
         let due = self
             .removed_at
@@ -97,7 +96,7 @@ impl Stream {
         }
         self.removed_at = Some(Instant::now());
         match self.remove(self.confirmed).await {
-            // A writer was in the way, or there is no space to write down what is removed.
+            // The database is locked or the disk is full. Retry at the next interval.
             Err(error)
                 if error.class == ErrorClass::Transient
                     || error.failure.code == Code::TargetFull =>
@@ -109,13 +108,15 @@ impl Stream {
         }
     }
 
-    /// Removes entries that nobody needs; the last one stays whatever it is.
+    /// Deletes the job's entries up to ID `upto` in batches. The last row of the change table is
+    /// always kept.
     async fn remove(&mut self, upto: u64) -> Result<()> {
         if self.cleaner.is_none() {
             let mut session = open(&self.path, Access::Write).await?;
             let sql = format!("PRAGMA busy_timeout = {REMOVE_WAIT_MS}");
             session.rows(&sql, args([])).await?;
-            // What a power failure brings back is removed again.
+            // Purges need not be durable: entries that reappear after a power failure are purged
+            // again.
             session
                 .rows("PRAGMA synchronous = NORMAL", args([]))
                 .await?;
@@ -184,26 +185,26 @@ impl ChangeStream for Stream {
     }
 }
 
-/// The reading task.
+/// The background task that polls the change table and emits change events.
 struct Follower {
     path: PathBuf,
     inode: u64,
     request: StreamRequest,
-    /// None = of a table that is left out.
+    /// Capture settings by table number. `None` for a table that is excluded from CDC.
     watches: Vec<Option<Watch>>,
     wide: bool,
     place: Place,
-    /// The job's number in the log.
+    /// The job's number in the change table.
     job: i64,
-    /// The columns that are read are there.
+    /// Whether the copied columns have been checked to exist.
     readable: bool,
 }
 
-/// What a look at the log came to.
+/// The result of polling the change table once.
 enum Looked {
     Delivered,
     Nothing,
-    /// Nothing more comes: a drift was told, or nobody listens.
+    /// The stream must stop, because a schema change was reported or the consumer has closed.
     Ended,
 }
 
@@ -259,7 +260,7 @@ impl Follower {
         }
     }
 
-    /// Delivers what the open transaction sees beyond our place.
+    /// Emits the changes after the current position that are visible to the open transaction.
     async fn look(&mut self, session: &mut Session, out: &mpsc::Sender<Event>) -> Result<Looked> {
         self.check_log(session).await?;
         let upto = last(session).await?;
@@ -271,7 +272,7 @@ impl Follower {
         if self.place.cookie != Some(cookie)
             && let Some(drift) = self.check_schema(session, cookie).await?
         {
-            // Nobody hearing it is no matter: it is found again.
+            // A failed send is harmless: the next stream detects the schema change again.
             let _ = out.send(Event::Drift(drift)).await;
             return Ok(Looked::Ended);
         }
@@ -295,7 +296,8 @@ impl Follower {
         }
     }
 
-    /// That it is the log we know, and that it still holds what comes next.
+    /// Checks that the database has the expected identity and that no unread entries have been
+    /// purged.
     async fn check_log(&mut self, session: &mut Session) -> Result<()> {
         if !is_logged(session).await? {
             return Err(lost(&self.path, "the change table sterna_changes or the table sterna_log no longer exists"));
@@ -324,12 +326,13 @@ impl Follower {
         Ok(())
     }
 
-    /// The schema is another than at our place: are the tables?
+    /// Handles a new schema version. Returns the drift if captured tables changed, and otherwise
+    /// recreates any outdated triggers.
     async fn check_schema(&mut self, session: &mut Session, cookie: i64) -> Result<Option<Drift>> {
         let told = look::drifted(session, &self.watches, &self.request.job.0).await?;
         if let Some(effect) = told.iter().map(|told| told.effect).max() {
-            // From here on with the tables as they are now: rows that were changed since the
-            // statement are delivered with whatever columns the next stream reads.
+            // Resume at the same change ID with the new schema version. The next stream reads the
+            // pending rows with its own column list.
             let place = Place {
                 cookie: Some(cookie),
                 ..self.place.clone()
@@ -421,7 +424,7 @@ impl Follower {
         Ok(Ok(begun))
     }
 
-    /// The part of `span` that a reloaded copy of the table does not contain yet.
+    /// Returns the part of `span` that a reloaded copy of the table does not contain yet.
     fn span_of(&self, table: u32, span: &Span) -> Span {
         let reloaded = self.request.since.get(&TableNo(table));
         Span {
@@ -430,8 +433,9 @@ impl Follower {
         }
     }
 
-    /// In the first pass, tables without a key were read in snapshots that lie anywhere in the span,
-    /// each its own: so their changes are told one by one, each with its own place in the log.
+    /// Emits each change of a keyless table as a separate transaction during the first catch-up
+    /// pass. Each table was copied in its own snapshot somewhere within `span`, so the applier must
+    /// be able to skip individual changes.
     async fn replay(
         &mut self,
         session: &mut Session,
@@ -470,7 +474,7 @@ impl Follower {
     }
 }
 
-/// Each change in a transaction of its own.
+/// A handler that emits each change as a separate transaction.
 struct Singly<'a> {
     out: &'a mpsc::Sender<Event>,
     place: &'a mut Place,

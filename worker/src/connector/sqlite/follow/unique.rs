@@ -1,5 +1,6 @@
-//! Which rows a new row would take the place of: REPLACE deletes them without a word to any delete
-//! trigger, so they are looked for before. Too many is harmless, one too few would be a lost change.
+//! Builds trigger conditions that find the rows conflicting with a new row. `REPLACE` deletes such
+//! rows without firing delete triggers, so they are logged beforehand. A false match is harmless,
+//! but a missed match loses a change.
 
 use common::code::Code;
 use common::schema::{Engine, TableSchema};
@@ -8,15 +9,14 @@ use crate::connector::sqlite::rowid::rowid_name;
 use crate::connector::sqlite::session::{Row, Session, args, cell, quote};
 use crate::connector::{Error, Result};
 
-/// Conditions on a row `x` of the table, each true for a row that is in NEW's way, and what of NEW
-/// each is about.
+/// The SQL condition under which an existing row `x` conflicts with `NEW` on one unique key.
 pub struct Rival {
     pub condition: String,
-    /// Pairs of which one differs whenever an update can newly be in the way.
+    /// A condition on `OLD` and `NEW` that is true whenever an update can create a new conflict.
     pub changed: String,
 }
 
-/// One for the rowid and for each unique index, the primary key's included.
+/// Returns a conflict condition for the rowid and for each unique index, including the primary key.
 pub async fn rivals(session: &mut Session, table: &TableSchema) -> Result<Vec<Rival>> {
     let mut rivals = Vec::new();
     if let Some(rowid) = rowid_name(table) {
@@ -36,7 +36,7 @@ pub async fn rivals(session: &mut Session, table: &TableSchema) -> Result<Vec<Ri
     Ok(rivals)
 }
 
-/// A column of a unique index as its own collation compares it.
+/// Builds the conflict condition for one unique index, using the index's collations.
 async fn rival(
     session: &mut Session,
     table: &TableSchema,
@@ -79,7 +79,7 @@ async fn rival(
     }
     if let Some(filter) = filter {
         conditions.push(format!("({filter})"));
-        // A row may come into the index without a change of its columns.
+        // A row can enter a partial index without a change to the indexed columns.
         changed.push("1".to_owned());
     }
     Ok(Rival {
@@ -92,7 +92,7 @@ fn condition(name: &str, column: &Row) -> Result<String> {
     let (collation, not_null): (String, Option<bool>) = (cell(column, 1)?, cell(column, 2)?);
     let default: Option<String> = cell(column, 3)?;
     let name = quote(name);
-    // REPLACE puts the default in the place of a NULL that isn't allowed.
+    // `REPLACE` substitutes the default for a NULL in a `NOT NULL` column.
     let new = match default.filter(|_| not_null == Some(true)) {
         Some(default) => format!("ifnull(NEW.{name}, ({default}))"),
         None => format!("NEW.{name}"),
@@ -100,7 +100,7 @@ fn condition(name: &str, column: &Row) -> Result<String> {
     Ok(format!("x.{name} COLLATE {} = {new}", quote(&collation)))
 }
 
-/// NEW as a row with the table's own column names.
+/// Builds a select list that exposes the values of `NEW` under the table's column names.
 fn new_row(table: &TableSchema) -> String {
     let columns: Vec<String> = { table.columns.iter() }
         .map(|column| format!("NEW.{0} AS {0}", quote(&column.name)))
@@ -108,7 +108,8 @@ fn new_row(table: &TableSchema) -> String {
     columns.join(", ")
 }
 
-/// The terms of a CREATE INDEX statement without ASC and DESC, and its WHERE clause.
+/// Parses `CREATE INDEX` into its indexed expressions, without `ASC` or `DESC`, and its `WHERE`
+/// condition.
 fn parts(statement: &str) -> Option<(Vec<String>, Option<String>)> {
     let syntax = Engine::Sqlite.syntax();
     let range = syntax.parenthesized(statement)?;

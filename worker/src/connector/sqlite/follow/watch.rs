@@ -1,8 +1,10 @@
-//! What is logged of a table, and the triggers that do it. A row of `sterna_changes` is (id, job,
-//! table, op, at, c0, c1, …); ids grow with the order of commits, for a file has one writer.
+//! Generates the triggers that log row changes. A row of `sterna_changes` is
+//! `(id, job, tbl, op, at, c0, c1, …)`. IDs increase in commit order because SQLite has a single
+//! writer.
 //!
-//! A table with a key: `c0…` are the key's values, the rows themselves are read when the log is. A
-//! table without: `c0` is the rowid, then the whole row as it was or came.
+//! For a table with a key, the value columns start with the key, and the current row is fetched
+//! when the entry is read. For a keyless table, `c0` is the rowid and the full old or new row
+//! follows.
 
 use common::plan::TablePlan;
 use common::schema::TableSchema;
@@ -14,42 +16,45 @@ use crate::connector::sqlite::session::{Session, quote};
 
 pub const CHANGES: &str = "sterna_changes";
 pub const LOG: &str = "sterna_log";
-/// A row for each job, without an index: VACUUM gives the rows of such tables the numbers from 1 on.
+/// An unindexed table with one high rowid per job. `VACUUM` renumbers the rows of such tables from
+/// 1, which makes it detectable.
 pub const NUMBERED: &str = "sterna_numbered";
 pub const NUMBERS_FROM: u32 = 1_000_000;
 
-/// A row came.
+/// Operation code for an inserted row.
 pub const INSERTED: i64 = 1;
-/// A row was changed and kept its key.
+/// Operation code for an update that left the key unchanged.
 pub const UPDATED: i64 = 2;
-/// A row went.
+/// Operation code for a deleted row.
 pub const DELETED: i64 = 3;
-/// A row was there, and perhaps made room for another without a word.
+/// Operation code for an existing row that conflicted with a new row and that `REPLACE` may have
+/// deleted.
 pub const SEEN: i64 = 4;
 
-/// Milliseconds of Unix time, in words that every version of SQLite knows.
+/// An expression for the Unix time in milliseconds that works in every SQLite version.
 const NOW: &str = "CAST((julianday('now') - 2440587.5) * 86400000 AS INTEGER)";
 
-/// How the rows of a table are told apart.
+/// The columns that identify a row in the change table. Their values are logged first.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ident {
-    /// Columns of the source. Their values come first.
+    /// The source names of the key columns.
     Key(Vec<String>),
-    /// Its name. It comes first.
+    /// The name under which the rowid is accessible.
     Rowid(String),
 }
 
-/// See the module.
+/// The columns that the CDC triggers log for one table.
 #[derive(Clone, Debug)]
 pub struct Watch {
     pub table: TableSchema,
     pub ident: Ident,
-    /// Columns that are logged as well: all that are copied, or none.
+    /// Columns logged after the key: either all copied columns or none.
     pub image: Vec<String>,
 }
 
 impl Watch {
-    /// None: nothing tells its rows apart.
+    /// Chooses the columns to log. Returns `None` if the table has neither a key nor an accessible
+    /// rowid.
     pub fn new(plan: &TablePlan) -> Option<Watch> {
         let table = plan.source.clone();
         let whole = || -> Vec<String> {
@@ -58,7 +63,8 @@ impl Watch {
         };
         let (ident, image) = match source_key(plan) {
             Some(key) if !key.is_empty() && plan.rule.is_none() => (Ident::Key(key), Vec::new()),
-            // What a rule says of a row that is no more is asked of the row as it was.
+            // Transformation rules must be evaluated on the old values of a deleted row, so log the
+            // full row.
             Some(key) if !key.is_empty() => (Ident::Key(key), whole()),
             Some(_) => (Ident::Rowid(rowid_name(&table)?), whole()),
             None if !table.primary_key.is_empty() => {
@@ -73,7 +79,7 @@ impl Watch {
         })
     }
 
-    /// Names of what is logged, in order.
+    /// Returns the names of the logged columns, in change table order.
     pub fn logged(&self) -> Vec<&str> {
         let ident: Vec<&str> = match &self.ident {
             Ident::Key(key) => key.iter().map(String::as_str).collect(),
@@ -87,7 +93,7 @@ impl Watch {
         matches!(self.ident, Ident::Rowid(_))
     }
 
-    /// The statements that make the triggers, `no` being the table's and `job` the job's number.
+    /// Returns the `CREATE TRIGGER` statements for table number `no` and job number `job`.
     pub async fn triggers(
         &self,
         session: &mut Session,
@@ -164,7 +170,8 @@ impl Watch {
         )
     }
 
-    /// The same key in every byte: 'a' is not 'A' and 1 not 1.0, whatever the column's collation.
+    /// Builds a condition that an update left the key exactly unchanged. `'a'` differs from `'A'`
+    /// and `1` from `1.0`, regardless of collation.
     fn same(&self) -> String {
         let Ident::Key(key) = &self.ident else {
             return "1".to_owned();
@@ -180,7 +187,7 @@ impl Watch {
         terms.join(" AND ")
     }
 
-    /// `x` isn't the row that is updated.
+    /// Builds a condition that row `x` is not the row being updated.
     fn other(&self) -> String {
         if let Some(rowid) = rowid_name(&self.table) {
             let rowid = quote(&rowid);
@@ -197,13 +204,13 @@ impl Watch {
     }
 }
 
-/// What the names of a job's triggers begin with.
+/// Returns the name prefix of a job's capture triggers.
 pub fn trigger_prefix(uid: &str) -> String {
     format!("sterna_{uid}_")
 }
 
-/// The change key by the source's names; None = it isn't made of the source's columns. Empty = the
-/// table has none.
+/// Returns the change key as source column names. The list is empty for a keyless table, and `None`
+/// if the key includes a column that the source lacks.
 fn source_key(plan: &TablePlan) -> Option<Vec<String>> {
     let key = plan.change_key();
     let Some(rule) = &plan.rule else {

@@ -1,10 +1,9 @@
-//! What was logged between two places, as changes. All of it is read in one transaction: of a table
-//! with a key, each key once, with the row as it is in that transaction's snapshot. So what is
-//! delivered leads from one whole-transaction state of the file to another, however many
-//! transactions lie between them.
+//! Converts a range of change table entries into batches of net changes, within one read
+//! transaction. For a table with a key, each changed key is emitted once, with its row as of that
+//! transaction's snapshot. The output therefore moves the target from one transactionally
+//! consistent state to another, however many source transactions the range contains.
 //!
-//! Whether a key was there before is what its first entry says: it came (then it wasn't), or it
-//! was changed, deleted or seen.
+//! A key existed before the range unless its first entry is an insert.
 
 use common::change::{ChangeBatch, LogOrder, Op};
 use common::code::Code;
@@ -21,25 +20,27 @@ use crate::connector::sqlite::rowid::rowid_name;
 use crate::connector::sqlite::session::{Arguments, Session, args, cell, quote};
 use crate::connector::{Error, Origin, ReadRequest, Result};
 
-/// Entries up to which an update is delivered as one. Of more, all old rows come before all new
-/// ones: who applies them piece by piece then never has a unique value twice.
+/// Maximum number of entries for which updates are emitted as updates. Above it, all deletes
+/// precede all inserts, so that applying the changes in chunks cannot violate a unique constraint.
 const WHOLE_MAX: u64 = 20_000;
 
-/// A part of the log.
+/// A range of one job's change table entries, with IDs greater than `after` and at most `upto`.
 #[derive(Clone, Copy, Debug)]
 pub struct Span {
-    /// The job's number.
+    /// The job's number in the change table.
     pub job: i64,
     pub after: u64,
     pub upto: u64,
-    /// The file keeps text in UTF-16.
+    /// Whether the database's text encoding is UTF-16.
     pub wide: bool,
-    /// The target may have any row that was there at any moment of the span.
+    /// Whether the range overlaps the copy, so that the target may hold any row that existed during
+    /// it.
     pub replay: bool,
 }
 
 impl Span {
-    /// `WHERE` about entries of a table, called `l`.
+    /// Builds the condition that selects one table's entries in this range. The change table must
+    /// have the alias `l`.
     pub fn filter(&self, table: u32) -> (String, Arguments) {
         let sql = format!(
             "l.job = {} AND l.tbl = {table} AND l.id > ? AND l.id <= ?",
@@ -52,11 +53,11 @@ impl Span {
     }
 }
 
-/// What of the log lies in a span.
+/// A summary of one table's entries in a range of the change table.
 pub struct Touched {
     pub table: u32,
     pub entries: u64,
-    /// When its last change was made.
+    /// Time of the last change, in Unix milliseconds.
     pub at: u64,
 }
 
@@ -81,14 +82,14 @@ pub async fn touched(session: &mut Session, span: &Span) -> Result<Vec<Touched>>
     Ok(found)
 }
 
-/// Where events go. `Begin` is said with the first rows.
+/// Sends the events of one transaction, emitting `Begin` before the first rows.
 pub struct Sink<'a> {
     pub out: &'a mpsc::Sender<Event>,
     pub order: LogOrder,
     pub begun: bool,
 }
 
-/// The receiver is gone: nobody wants the rest.
+/// The error returned when the consumer of change events has closed the channel.
 #[derive(Debug)]
 pub struct Gone;
 
@@ -113,7 +114,7 @@ impl Sink<'_> {
     }
 }
 
-/// A batch being filled.
+/// A batch of row changes under construction.
 pub struct Filling {
     table: TableNo,
     width: usize,
@@ -146,7 +147,8 @@ impl Filling {
     }
 }
 
-/// Which part of a table's changes is delivered.
+/// The changes that one pass over a range emits: all, only deletes of old rows, or only inserts of
+/// new rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Pass {
     Whole,
@@ -154,7 +156,7 @@ enum Pass {
     New,
 }
 
-/// Delivers a span's changes of a table with a key.
+/// Emits the net changes within `span` for a table that has a key.
 pub async fn keyed(
     session: &mut Session,
     span: &Span,
@@ -177,7 +179,8 @@ pub async fn keyed(
     Ok(Ok(()))
 }
 
-/// SQLite takes NULL into most primary keys, as often as one likes; then it is none.
+/// Fails if a logged key contains NULL. Most SQLite primary keys allow any number of NULLs, and
+/// such a key does not identify a row.
 async fn refuse_null_keys(
     session: &mut Session,
     span: &Span,
@@ -241,8 +244,8 @@ async fn one_pass(
             (true, true, Pass::Whole) => &[Op::Update],
             (true, _, Pass::Old) | (true, false, Pass::Whole) => &[Op::Delete],
             (_, true, Pass::New) | (false, true, Pass::Whole) => &[Op::Insert],
-            // A row that came and went may have been copied between; who counts strictly has
-            // copied nothing since, and finds that the two come to nothing.
+            // The copy may have read a row that was inserted and then deleted within the range. For
+            // a strict applier, which has no such copy, the two operations cancel out.
             (false, false, Pass::Whole | Pass::Old) if span.replay => &[Op::Insert, Op::Delete],
             _ => continue,
         };
@@ -264,8 +267,8 @@ async fn one_pass(
     Ok(sink.rows(filling.take()).await)
 }
 
-/// Each touched key once: the row it has now, if any, as `s`; what its first entry says of the row
-/// it had, as `o`; that entry's kind; whether it has a row now.
+/// Builds a query with one row per changed key: the current row (`s`), if any, the old values from
+/// the key's first entry (`o`), that entry's operation, and whether the row still exists.
 async fn select(
     session: &mut Session,
     span: &Span,
@@ -283,7 +286,8 @@ async fn select(
     for (place, (name, collation)) in key.iter().zip(&collations).enumerate() {
         group.push(format!("l.c{place}, typeof(l.c{place})"));
         let name = quote(name);
-        // The first finds the row by its index, the others say that it is the same in every byte.
+        // The first comparison uses the index. The others require an exact match of bytes and
+        // storage class.
         join.push(format!(
             "s.{name} COLLATE {} = o.\"sterna_k{place}\" \
              AND s.{name} COLLATE BINARY = o.\"sterna_k{place}\" \
@@ -306,7 +310,8 @@ async fn select(
     Ok((sql, arguments))
 }
 
-/// The logged cells, each called after its column of the table; what isn't logged is NULL.
+/// Builds a select list that maps logged values to their table columns, with NULL for columns that
+/// are not logged.
 fn old_cells(watch: &Watch, key: &[String]) -> Vec<String> {
     let mut cells: Vec<String> = (0..key.len())
         .map(|place| format!("l.c{place} AS \"sterna_k{place}\""))
@@ -331,7 +336,8 @@ fn old_cells(watch: &Watch, key: &[String]) -> Vec<String> {
     cells
 }
 
-/// How the key's own index compares its columns.
+/// Returns the collation of each key column in the key's unique index, or `BINARY` if there is no
+/// such index.
 async fn collations(session: &mut Session, watch: &Watch, key: &[String]) -> Result<Vec<String>> {
     let sql = "SELECT name FROM pragma_index_list(?) WHERE \"unique\" = 1 AND partial = 0 \
                ORDER BY origin = 'pk' DESC, seq";

@@ -7,7 +7,7 @@ use super::filter;
 use crate::connector::row_count::{self, Coverage};
 use crate::connector::{ReadRequest, Result};
 
-/// See [`crate::connector::Connector::count_rows`]. Runs in the session's transaction, if one is open.
+/// Counts the rows in the key ranges of `request`, within the session's transaction if one is open.
 pub async fn on_session(session: &mut Session, request: &ReadRequest) -> Result<u64> {
     let mut count = 0;
     for range in &row_count::ranges(request) {
@@ -17,7 +17,7 @@ pub async fn on_session(session: &mut Session, request: &ReadRequest) -> Result<
     Ok(count)
 }
 
-/// See [`crate::connector::Connector::count_coverage`].
+/// Counts the rows of the whole table and of the requested key ranges in one snapshot.
 pub async fn coverage(mut session: Session, request: &ReadRequest) -> Result<Coverage> {
     session.begin_read().await?;
     let coverage = Coverage {

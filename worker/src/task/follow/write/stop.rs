@@ -6,7 +6,8 @@ use common::plan::TablePlan;
 
 use crate::connector::Error;
 
-/// The log does not list the rows that a TRUNCATE removed, so a job that appends cannot delete just those.
+/// Returns the error for a source TRUNCATE in append mode. The change log does not list the removed
+/// rows, so the job cannot delete only its own.
 pub fn shared_table_truncated(plan: &TablePlan) -> Error {
     let message = format!(
         "{} was truncated at the source; with target mode append, truncating {} could delete rows that this job did not write",

@@ -1,5 +1,5 @@
-//! A pinned read's place in the log splits the changes exactly: what the log has of a table up to
-//! there, netted, is what was read, while others write.
+//! Tests that a pinned read reports its exact binlog position under concurrent writes. Replaying
+//! the table's changes up to that position must yield the rows that were read.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -17,7 +17,7 @@ use crate::mysql::server::{connect_at, endpoint_at, port, run_at, spec, whole};
 
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// Transactions of several rows until told to stop, with `pause` between them.
+/// Runs multi-row transactions, separated by `pause`, until `stop` is set.
 async fn write(
     port: u16,
     database: String,
@@ -41,7 +41,7 @@ async fn write(
         }
         match done {
             Ok(()) => drop(count.fetch_add(1, Ordering::Relaxed)),
-            // Without a key each locks what the others wrote: a deadlock is one's end.
+            // Without a key, the writers lock each other's rows, so deadlocks are expected.
             Err(error) => {
                 assert!(error.to_string().contains("1213"), "{error}");
                 conn.query_drop("ROLLBACK").await.expect("rolled back");
@@ -51,7 +51,7 @@ async fn write(
     }
 }
 
-/// Reads table t pinned; its place and rows.
+/// Reads a table from a pinned snapshot and returns the binlog position and the rows.
 async fn pinned(source: &Mysql, table: &common::schema::TableSchema) -> (String, Rows) {
     let request = ReadRequest {
         pinned: true,
@@ -98,7 +98,7 @@ async fn splits(port: u16, engine: &str, pause: Duration) {
     let table = &inspection.tables[0];
     let mut reads = Vec::new();
     for _ in 0..2 {
-        // The first reads and the last ones differ, however slow the writers are.
+        // Wait for some commits, so that the reads differ however slow the writers are.
         let (before, began) = (written.load(Ordering::Relaxed), Instant::now());
         while written.load(Ordering::Relaxed) < before + 5 {
             assert!(began.elapsed() < PATIENCE, "nobody writes");

@@ -1,4 +1,5 @@
-//! Values of every type by the thousand, and those that are known to be nasty, on each server.
+//! Compares binlog decoding with the table reader for thousands of generated values and known edge
+//! cases of every type, on both servers.
 
 use mysql_async::prelude::Queryable;
 
@@ -6,7 +7,7 @@ use super::{differences, end, is_mariadb};
 use crate::harness::mysql9::Mysql9;
 use crate::mysql::server::{connect_at, port};
 
-/// Numbers 0..10000, to make values of.
+/// Creates a table of the integers 0 to 9999, from which test values are derived.
 const NUMBERS: &str = "CREATE TABLE n (i INT PRIMARY KEY) AS WITH RECURSIVE d (i) AS (SELECT 0 \
                        UNION ALL SELECT i + 1 FROM d WHERE i < 99) SELECT a.i * 100 + b.i AS i \
                        FROM d a, d b";
@@ -31,10 +32,10 @@ const NUMERIC: &[&str] = &[
      BIT(64), y YEAR)",
     "INSERT INTO ints SELECT i, i % 256, i * 6, i * 123456789012345, i * 429000, i * 1600, i % 2, i \
      % 256, i % 512, i * 859993, CAST(i AS UNSIGNED) * 1844674407370955, IF(i % 256 = 0, 0, 1900 + i % 256) FROM n WHERE i % 4 = 0",
-    // More columns than a byte counts is made below.
+    // A table with more than 255 columns is created below.
 ];
 
-/// All fractions.
+/// Temporal types with every fractional-second precision.
 const MOMENTS: &[&str] = &[
     "CREATE TABLE moments (id INT PRIMARY KEY, t0 TIME, t1 TIME(1), t2 TIME(2), t3 TIME(3), t4 \
      TIME(4), t5 TIME(5), t6 TIME(6), d0 DATETIME, d1 DATETIME(1), d2 DATETIME(2), d3 DATETIME(3), \
@@ -142,8 +143,8 @@ const MYSQL: &[&str] = &[
      a.i < 20 AND b.i % 11 = 0) q WHERE t IS NOT NULL AND t <> '?'",
 ];
 
-/// Every character that the server takes for one that converts back, of up to `longest` bytes, some in
-/// a row.
+/// Returns statements that create a table of all characters of a character set, up to `longest`
+/// bytes each, that survive a round trip through utf8mb4. Each row holds several characters.
 fn charset(name: &str, longest: u32) -> [String; 2] {
     let mut all = "SELECT i id, CHAR(i USING binary) b FROM n WHERE i < 256".to_owned();
     if longest > 1 {
@@ -209,7 +210,8 @@ async fn zoo(port: u16) -> Vec<String> {
         let done = conn.query_drop(sql).await;
         done.unwrap_or_else(|error| panic!("{sql}: {error}"));
     }
-    // Taken as they were meant, and not cut off at the first that is none.
+    // Confirm that the test data was stored in full and not truncated at the first invalid
+    // character.
     for (name, least) in [("latin1", 250), ("gbk", 20_000), ("ujis", 12_000)] {
         let sql = format!("SELECT CAST(SUM(CHAR_LENGTH(t)) AS UNSIGNED) FROM cs_{name}");
         let characters: Option<u64> = conn.query_first(&sql).await.expect("counted");

@@ -1,4 +1,5 @@
-//! ALTER TABLE, clause by clause. What isn't listed here as harmless may have changed rows.
+//! Classifies each clause of an `ALTER TABLE` statement in the binlog. A clause that is not known
+//! to be harmless is assumed to have changed rows.
 
 use std::ops::Range;
 
@@ -13,7 +14,8 @@ const COLUMNS: &str = "columns were dropped, renamed or modified";
 const IGNORED: &str = "ALTER IGNORE may have deleted rows that violate the new definition";
 const FILE: &str = "the tablespace was discarded or imported, which replaces all rows";
 
-/// What one clause does; None = nothing that matters.
+/// The effect of one `ALTER TABLE` clause and its description, or `None` if the clause is
+/// irrelevant to replication.
 type Done = Option<(Effect, &'static str)>;
 
 const HARMLESS: Done = None;
@@ -46,10 +48,10 @@ impl Look<'_> {
         for clause in &clauses {
             cascades |= self.cascades(clause);
             let found = self.clause(clause.clone());
-            // Another table has a part in it: by another name of ours, or with its rows.
+            // The clause involves a second table, through a rename or a partition operation.
             if let Some(with) = self.other_table(clause) {
                 tables.extend(self.ours(with));
-                // What becomes a partition, or changes places with one, was there before.
+                // A table that is converted to or exchanged with a partition is not new.
                 let is_name = words.is(clause.start, "RENAME");
                 if is_name || words.are(clause.start, &["CONVERT", "PARTITION"]) {
                     new.extend(self.came(with));
@@ -72,8 +74,8 @@ impl Look<'_> {
         }
     }
 
-    /// The parts between commas that are in no parentheses. What is done to partitions stands alone, and
-    /// may name several.
+    /// Splits the statement into clauses at commas outside parentheses. A partition operation is
+    /// not split, because it is always the only clause and may list several partitions.
     fn clauses(&self, from: usize) -> Vec<Range<usize>> {
         let (mut found, mut start, mut depth) = (Vec::new(), from, 0);
         for at in from..self.words.len() {
@@ -127,7 +129,7 @@ impl Look<'_> {
             ("DISCARD" | "IMPORT", _) => Some((Effect::Rows, FILE)),
             ("ENABLE" | "DISABLE", "KEYS") | ("FORCE", "") | ("ORDER", "BY") => HARMLESS,
             ("REMOVE", "PARTITIONING") | ("PARTITION", "BY") => HARMLESS,
-            // A row that fits none of the new partitions is an error.
+            // No rows are lost: the statement fails if a row fits none of the new partitions.
             (
                 "ANALYZE" | "CHECK" | "COALESCE" | "OPTIMIZE" | "REBUILD" | "REORGANIZE" | "REPAIR",
                 "PARTITION",
@@ -149,7 +151,7 @@ impl Look<'_> {
         match words.word(at).as_str() {
             "PRIMARY" => Some((Effect::Rows, OTHER_KEY)),
             "INDEX" | "KEY" | "FULLTEXT" | "SPATIAL" | "UNIQUE" | "CHECK" | "FOREIGN" => BESIDE,
-            // Else it is a column's name in MySQL.
+            // Without INDEX or KEY, `vector` is a column name in MySQL.
             "VECTOR" if ["INDEX", "KEY"].contains(&&*words.word(at + 1)) => BESIDE,
             "PARTITION" => HARMLESS,
             "SYSTEM" | "PERIOD" => Some((Effect::Rows, NOT_KNOWN)),
@@ -158,9 +160,10 @@ impl Look<'_> {
         }
     }
 
-    /// The one column that came, if the statement says what it holds in the rows that were there.
+    /// Returns the added column, if the statement adds exactly one and determines its value in
+    /// existing rows.
     fn added(&self, clauses: &[Range<usize>]) -> Option<Added> {
-        // What these hold is nowhere said.
+        // With these keywords, the values in existing rows cannot be derived from the statement.
         const UNSAID: [&str; 5] = ["AS", "AUTO_INCREMENT", "GENERATED", "SERIAL", "TIMESTAMP"];
         let words = &self.words;
         let has_column = |clause: &&Range<usize>| {
@@ -179,7 +182,7 @@ impl Look<'_> {
             return None;
         }
         let holds = match words.find(said.clone(), "DEFAULT") {
-            // Else an empty text, or 0.
+            // NOT NULL without DEFAULT uses the type's implicit default, such as '' or 0.
             None if has("NOT") => return None,
             None => None,
             Some(default) => {
@@ -200,13 +203,13 @@ impl Look<'_> {
         })
     }
 
-    /// `PRIMARY KEY`, or `KEY` alone, as what is said of a column.
+    /// Returns whether token `at` is the column attribute `PRIMARY KEY` or its short form `KEY`.
     fn is_primary(&self, at: usize) -> bool {
         let words = &self.words;
         words.is(at, "KEY") && !words.is(at - 1, "UNIQUE")
     }
 
-    /// `ON DELETE CASCADE` and its like.
+    /// Returns whether the clause has a `CASCADE`, `SET NULL` or `SET DEFAULT` referential action.
     fn cascades(&self, clause: &Range<usize>) -> bool {
         let words = &self.words;
         clause.clone().any(|at| {
@@ -218,7 +221,8 @@ impl Look<'_> {
         })
     }
 
-    /// Where the name of another table stands in a clause.
+    /// Returns the token index of the second table's name in a `RENAME`, `EXCHANGE` or `CONVERT`
+    /// clause.
     fn other_table(&self, clause: &Range<usize>) -> Option<usize> {
         let words = &self.words;
         match words.word(clause.start).as_str() {
@@ -237,7 +241,7 @@ impl Look<'_> {
         }
     }
 
-    /// Whether it is nothing but options of the table that change no row, each with its value.
+    /// Returns whether the clause only assigns table options that do not change rows.
     fn is_options(&self, clause: Range<usize>) -> bool {
         const KNOWN: [&str; 24] = [
             "ALGORITHM",

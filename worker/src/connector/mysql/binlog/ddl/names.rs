@@ -1,4 +1,5 @@
-//! The job's tables by their names at the server, and names that would have been of the job.
+//! Resolves table names in the binlog to the job's tables, and recognizes new tables that match the
+//! job's selection.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -9,15 +10,16 @@ use common::plan::TablePlan;
 
 use crate::connector::mysql::fence::BESIDE;
 
-/// See the module.
+/// A lookup from source database and table name to the job's table number.
 pub struct Names {
     tables: HashMap<(String, String), TableNo>,
-    /// The server compares names without case.
+    /// Whether the server compares table names case-insensitively.
     folded: bool,
-    /// The job's, where new tables may be its own.
+    /// The job's source database, in which new tables can be selected.
     database: String,
     choice: Option<JobSpec>,
-    /// Known to whoever follows, though they aren't among its tables.
+    /// Tables that the CDC task already knows about but does not replicate. They are not reported
+    /// as new.
     pub strangers: BTreeSet<String>,
 }
 
@@ -48,7 +50,7 @@ impl Names {
         self.tables.get(&key).copied()
     }
 
-    /// By a name in small letters, whatever the server does.
+    /// Finds a table by its lower-case name, regardless of the server's case sensitivity.
     pub fn find_folded(&self, (schema, name): &(String, String)) -> Option<TableNo> {
         let same = |known: &(String, String)| {
             known.0.to_lowercase() == *schema && known.1.to_lowercase() == *name
@@ -63,14 +65,14 @@ impl Names {
         all
     }
 
-    /// All tables of ours in a database.
+    /// Returns all job tables in the given database.
     pub fn of_database(&self, schema: &str) -> Vec<TableNo> {
         let schema = self.fold(schema);
         let there = self.tables.iter().filter(|((ours, _), _)| *ours == schema);
         there.map(|(_, no)| *no).collect()
     }
 
-    /// Whether a table of this name isn't the job's, but would have been chosen.
+    /// Returns whether a table matches the job's selection but is not yet part of the job.
     pub fn is_new(&self, schema: &str, name: &str) -> bool {
         let Some(choice) = &self.choice else {
             return false;

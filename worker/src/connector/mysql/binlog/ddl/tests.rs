@@ -1,4 +1,4 @@
-//! Statements as servers log them, and what they mean for the tables a and `x y` of db.
+//! Tests statement classification for a job with the tables `a` and `x y` in database `db`.
 
 use common::job::{Endpoint, JobSpec};
 use common::partition::Split;
@@ -65,7 +65,8 @@ fn of(schema: &str, sql: &str) -> Meaning {
     meaning(&names(), &statement(schema, sql))
 }
 
-/// In short: what happens to which tables (`rows a`, `columns a`, `beside a`, `+name` for a new one).
+/// Summarizes the classification as an effect and its tables, such as `rows a` or `columns a`. New
+/// tables appear as `+name`.
 fn said(schema: &str, sql: &str) -> String {
     match of(schema, sql) {
         Meaning::Nothing | Meaning::Programs => "-".to_owned(),
@@ -262,7 +263,7 @@ fn a_statement_says_what_a_new_column_holds() {
             holds("n", Some("7")),
         ),
         ("ADD n INT DEFAULT 7, ADD KEY (n)", holds("n", Some("7"))),
-        // An empty text, or 0.
+        // The implicit default depends on the type.
         ("ADD n INT NOT NULL", None),
         ("ADD n BIT(4) DEFAULT b'101'", None),
         ("ADD n DECIMAL(3, 1) DEFAULT 7.5", None),

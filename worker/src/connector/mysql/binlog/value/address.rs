@@ -1,11 +1,13 @@
-//! MariaDB's UUID, INET4 and INET6 as the text the server prints. Bytes of full length.
+//! Formats MariaDB's `UUID`, `INET4` and `INET6` values as the server does. The input must be
+//! padded to the type's full length.
 
 use super::number::unsigned;
 
 const HEX: &[u8; 16] = b"0123456789abcdef";
 
-/// UUIDs are stored with their parts turned round, so that they sort by time: since 10.11.5 only
-/// those that have a time, before that (`always`, "uuid /* old */") all.
+/// Appends a UUID as text. MariaDB stores the segments in reverse order so that UUIDs sort by time.
+/// Since 10.11.5 this applies only to time-based UUIDs; `always` is for the older type
+/// `uuid /* old */`, which reverses all.
 pub fn uuid(out: &mut Vec<u8>, raw: &[u8], always: bool) {
     let turned = always || (raw[6] & 0x80 != 0 && raw[8] > 0 && raw[8] < 0x60);
     let order: [usize; 16] = if turned {
@@ -31,7 +33,8 @@ pub fn inet4(out: &mut Vec<u8>, raw: &[u8]) {
     }
 }
 
-/// The longest run of zero words, the first of equals, shrinks to `::`, also one of one word.
+/// Appends an IPv6 address as text. The first longest run of zero groups becomes `::`, even if it
+/// is a single group.
 pub fn inet6(out: &mut Vec<u8>, raw: &[u8]) {
     let mut words = [0_u16; 8];
     for (word, pair) in words.iter_mut().zip(raw.chunks_exact(2)) {

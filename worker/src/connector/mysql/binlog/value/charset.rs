@@ -1,24 +1,24 @@
-//! Texts of a column's character set as UTF-8, as the servers convert them.
+//! Converts text from MySQL character sets to UTF-8 exactly as the server does.
 //!
-//! MariaDB 10.11 and MySQL 9 were asked for every character of every set of one and two bytes (three
-//! where there are such), and answered alike; a character that isn't the same bytes again when it is
-//! converted back counts as none, as in `types::select`.
+//! The tables come from querying MariaDB 10.11 and MySQL 9, which agreed, for every one-, two- and
+//! three-byte character. As in the copy, a character that does not convert back to the same bytes
+//! counts as unmapped.
 //!
-//! - `charsets.txt`: sets of one byte a character, the code points of the upper half (of swe7: of
-//!   all), `none` for none.
-//! - `charsets_wide.txt`: where the others differ from what the Web takes them for (`encoding_rs`), as
+//! - `charsets.txt`: the code points of the upper half of each single-byte character set (all bytes
+//!   for swe7), with `none` for unmapped bytes.
+//! - `charsets_wide.txt`: the differences between multibyte character sets and `encoding_rs`, as
 //!   runs `first bytes + count = first code point`.
 
 use encoding_rs::{BIG5, EUC_JP, EUC_KR, Encoding, GB18030, GBK, SHIFT_JIS};
 
-/// See the module.
+/// Code point tables of the single-byte character sets, one per line.
 const SINGLE: &str = include_str!("charsets.txt");
 const WIDE: &str = include_str!("charsets_wide.txt");
 
 /// A character set other than UTF-8.
 #[derive(Clone, Debug)]
 pub enum Charset {
-    /// By byte; None = the server has no character for it.
+    /// A single-byte character set, indexed by byte. `None` marks an unmapped byte.
     Single(Box<[Option<char>; 256]>),
     Wide(Box<Wide>),
     Ucs2,
@@ -27,19 +27,22 @@ pub enum Charset {
     Utf32,
 }
 
-/// Characters of one to four bytes; 0 (but for the byte 0) = none.
+/// Code point tables for a character set with one to four bytes per character. Zero marks an
+/// unmapped sequence, except for the NUL byte.
 #[derive(Clone, Debug)]
 pub struct Wide {
     encoding: &'static Encoding,
     ones: Vec<u16>,
-    /// By both bytes.
+    /// Code points of two-byte characters, indexed by both bytes.
     twos: Vec<u16>,
-    /// Behind 0x8F, by both bytes; empty = there are none.
+    /// Code points of three-byte characters, indexed by the two bytes after 0x8F. Empty if the
+    /// character set has none.
     threes: Vec<u16>,
 }
 
 impl Charset {
-    /// None = not known; Some(None) = nothing to convert.
+    /// Looks up a character set by name. Returns `None` if it is unknown, and `Some(None)` if no
+    /// conversion is needed.
     pub fn of(name: Option<&str>) -> Option<Option<Charset>> {
         let Some(name) = name else {
             return Some(None);
@@ -57,7 +60,7 @@ impl Charset {
         }))
     }
 
-    /// Appends the text; None = part of it has no character.
+    /// Appends `raw` converted to UTF-8. Returns `None` if a byte sequence has no Unicode mapping.
     pub fn utf8(&self, raw: &[u8], out: &mut Vec<u8>) -> Option<()> {
         let mut push = |character: char| {
             let mut utf8 = [0; 4];
@@ -109,7 +112,7 @@ impl Charset {
         Some(())
     }
 
-    /// The text, with U+FFFD for every byte that begins no character.
+    /// Converts `raw` to UTF-8, replacing each byte that starts no valid character with U+FFFD.
     pub fn lossy(&self, raw: &[u8]) -> String {
         let mut whole = Vec::with_capacity(raw.len());
         if self.utf8(raw, &mut whole).is_some() {
@@ -124,7 +127,7 @@ impl Charset {
                     rest = others;
                     table[usize::from(*first)]
                 }
-                // No session may speak these.
+                // UCS-2, UTF-16 and UTF-32 are not allowed as client character sets.
                 _ => None,
             };
             if character.is_none() {
@@ -150,7 +153,7 @@ impl Wide {
             "gb18030" => GB18030,
             _ => GBK,
         };
-        // GB 2312 is the part of GBK that lies in here.
+        // GB 2312 is the subset of GBK within these byte ranges.
         let (leads, trails) = match name {
             "gb2312" => (0xa1..=0xf7, 0xa1..=0xfe),
             _ => (0x81..=0xfe, 0x40..=0xfe),
@@ -182,7 +185,7 @@ impl Wide {
         Some(wide)
     }
 
-    /// Takes a run of exceptions.
+    /// Applies one run of mapping overrides, written as `first bytes + count = first code point`.
     fn except(&mut self, run: &str) -> Option<()> {
         let (bytes, rest) = run.split_once('+')?;
         let (count, first) = rest.split_once('=')?;
@@ -213,7 +216,7 @@ impl Wide {
         Some(())
     }
 
-    /// Takes one character off a text.
+    /// Decodes and consumes the first character of `rest`.
     fn next(&self, rest: &mut &[u8]) -> Option<char> {
         let (point, length) = match **rest {
             [] => return None,
@@ -246,7 +249,8 @@ fn none_is_none(point: u16) -> Option<u16> {
     (point != 0).then_some(point)
 }
 
-/// The one character that some bytes are to the Web; 0 = none, or more, or beyond 16 bits.
+/// Returns the code point that `encoding_rs` assigns to `bytes`, or 0 unless they decode to exactly
+/// one 16-bit code point.
 fn point(encoding: &'static Encoding, bytes: &[u8]) -> u16 {
     let text = encoding.decode_without_bom_handling_and_without_replacement(bytes);
     let text = text.unwrap_or_default();

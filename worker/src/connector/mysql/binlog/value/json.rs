@@ -1,9 +1,10 @@
-//! MySQL's binary JSON as the text the server prints. (MariaDB's JSON is text.)
+//! Converts MySQL's binary JSON to the text that the server returns. MariaDB stores JSON as text
+//! and needs no conversion.
 
 use super::moment::old::within_json;
 use super::number::{decimal, decimal_bytes, double, signed, unsigned};
 
-/// The server's own bound, with room.
+/// Maximum nesting depth: the server's limit plus a margin.
 const DEPTH_MAX: usize = 128;
 
 const OBJECT: u8 = 0;
@@ -21,17 +22,17 @@ const DOUBLE: u8 = 11;
 const STRING: u8 = 12;
 const OPAQUE: u8 = 15;
 
-// Types of columns that an opaque value may be of.
+// Column type codes that occur in opaque values.
 const TIMESTAMP: u8 = 7;
 const DATE: u8 = 10;
 const TIME: u8 = 11;
 const DATETIME: u8 = 12;
 const DECIMAL: u8 = 246;
 
-/// Appends the text; None = these bytes are no such value.
+/// Appends a binary JSON document as text. Returns `None` if `raw` is malformed.
 pub fn text(out: &mut Vec<u8>, raw: &[u8]) -> Option<()> {
     match raw.split_first() {
-        // What the server stores where a statement told it to ignore that there is no value.
+        // The server stores an empty value when a statement ignores a missing value.
         None => out.extend_from_slice(b"null"),
         Some((kind, data)) => value(out, *kind, data, 0)?,
     }
@@ -70,7 +71,7 @@ fn value(out: &mut Vec<u8>, kind: u8, data: &[u8], depth: usize) -> Option<()> {
     Some(())
 }
 
-/// A whole number gets `.0`, so that it stays a double.
+/// Appends a double. An integral value gets `.0` so that it is parsed as a double again.
 fn float(out: &mut Vec<u8>, number: f64) {
     let start = out.len();
     double(out, number);
@@ -79,7 +80,8 @@ fn float(out: &mut Vec<u8>, number: f64) {
     }
 }
 
-/// Bytes behind their length: seven bits in each byte, the lowest first.
+/// Returns a byte string that is prefixed with a variable-length size: seven bits per byte, least
+/// significant first.
 fn counted(data: &[u8]) -> Option<&[u8]> {
     let mut length = 0;
     for (at, byte) in data.iter().enumerate().take(5) {
@@ -91,7 +93,8 @@ fn counted(data: &[u8]) -> Option<&[u8]> {
     None
 }
 
-/// Counts and offsets of a container: two bytes each in a small one, four in a large one.
+/// Reads a count or offset of an object or array: two bytes in the small format, four in the large
+/// format.
 fn size(data: &[u8], at: usize, large: bool) -> Option<usize> {
     let data = data.get(at..)?;
     if large {
@@ -184,7 +187,7 @@ fn opaque(out: &mut Vec<u8>, kind: u8, data: &[u8]) -> Option<()> {
     Some(())
 }
 
-/// As the server writes it: a line break, escaped, after 76 characters.
+/// Appends Base64 as the server writes it, with an escaped line break after every 76 characters.
 fn base64(out: &mut Vec<u8>, data: &[u8]) {
     let alphabet = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     for (group, bytes) in data.chunks(3).enumerate() {

@@ -1,5 +1,5 @@
-//! Dates and times as row images hold them, as the text the server prints. Impossible dates stay as
-//! they are. Bytes whose length the caller has checked.
+//! Formats date and time values from binlog row images as the server does. Invalid dates are
+//! preserved. The caller must validate the input length.
 
 use super::number::{digits, pad};
 use crate::connector::days::date_from_unix_days;
@@ -33,7 +33,8 @@ fn hms(out: &mut Vec<u8>, hour: u64, minute: u64, second: u64) {
     pad(out, second, 2);
 }
 
-/// `stored` has an even number of digits, `fraction` of which are the column's.
+/// Appends `fraction` digits of fractional seconds. `stored` holds that number of digits rounded up
+/// to an even count.
 fn part(out: &mut Vec<u8>, stored: u64, fraction: u8) {
     if fraction > 0 {
         out.push(b'.');
@@ -59,7 +60,7 @@ pub fn date(out: &mut Vec<u8>, raw: &[u8]) {
     ymd(out, packed >> 9, packed >> 5 & 15, packed & 31);
 }
 
-/// Bytes of a fraction.
+/// Returns the storage size of fractional seconds with the given precision.
 pub fn fraction_bytes(fraction: u8) -> usize {
     usize::from(fraction.div_ceil(2))
 }
@@ -76,7 +77,8 @@ pub fn date_time(out: &mut Vec<u8>, raw: &[u8], fraction: u8) {
 }
 
 pub fn time(out: &mut Vec<u8>, raw: &[u8], fraction: u8) {
-    // Sign and magnitude around the middle of the range, the fraction being its last bytes.
+    // The value is stored as an offset from the middle of the range, with the fraction in the last
+    // bytes.
     let middle = 1_i64 << (raw.len() * 8 - 1);
     let packed = big(raw) as i64 - middle;
     if packed < 0 {
@@ -95,7 +97,7 @@ pub fn timestamp(out: &mut Vec<u8>, raw: &[u8], fraction: u8) {
 }
 
 fn instant(out: &mut Vec<u8>, seconds: u64, stored: u64, fraction: u8) {
-    // Zero is no instant but the zero date.
+    // Zero represents the zero date, not the Unix epoch.
     if seconds == 0 && stored == 0 {
         ymd(out, 0, 0, 0);
     } else {
@@ -113,11 +115,13 @@ fn write_unix_date(out: &mut Vec<u8>, seconds: u64) {
     ymd(out, year.into(), month.into(), day.into());
 }
 
-/// Of tables made before MySQL 5.6, or by MariaDB with mysql56_temporal_format off.
+/// Legacy temporal formats, used by tables created before MySQL 5.6 or by MariaDB with
+/// `mysql56_temporal_format` off.
 pub mod old {
     use super::{digits, hms, instant, little, pad, write_unix_date, ymd};
 
-    /// Bytes of a TIME, DATETIME, TIMESTAMP with a fraction (MariaDB only).
+    /// Storage size of a legacy `TIME`, indexed by fractional precision. Only MariaDB has
+    /// fractional seconds in the legacy formats.
     pub const TIME: [usize; 7] = [3, 4, 4, 5, 5, 5, 6];
     pub const DATE_TIME: [usize; 7] = [8, 6, 6, 7, 7, 7, 8];
     pub const TIMESTAMP: [usize; 7] = [4, 5, 5, 6, 6, 7, 7];
@@ -188,7 +192,7 @@ pub mod old {
         shown(out, part, fraction);
     }
 
-    /// Within JSON: packed, six digits of fraction.
+    /// Appends a packed date or time from a binary JSON document. Times have six fractional digits.
     pub fn within_json(out: &mut Vec<u8>, packed: i64, with_date: bool, with_time: bool) {
         if packed < 0 {
             out.push(b'-');

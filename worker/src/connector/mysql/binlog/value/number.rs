@@ -1,13 +1,13 @@
-//! Numbers as the servers print them.
+//! Formats integers, floating-point numbers and binary `DECIMAL` values exactly as the server does.
 
 use std::io::Write;
 
-/// Decimal digits of a number.
+/// Returns the number of decimal digits in `number`.
 pub fn digits(number: u64) -> usize {
     number.checked_ilog10().map_or(1, |log| log as usize + 1)
 }
 
-/// `number` with at least `width` digits.
+/// Appends `number`, padded with leading zeros to at least `width` digits.
 pub fn pad(out: &mut Vec<u8>, number: u64, width: usize) {
     let width = width.max(digits(number));
     let start = out.len();
@@ -33,8 +33,8 @@ pub fn signed(out: &mut Vec<u8>, number: i64) {
     pad(out, number.unsigned_abs(), 1);
 }
 
-/// The shortest text that is this number again, plain between 1e-15 and 1e15, else with an exponent:
-/// what `my_gcvt` prints.
+/// Appends the shortest text that parses back to `number`, like the server's `my_gcvt`. Magnitudes
+/// outside 1e-15 to 1e15 use an exponent.
 pub fn double(out: &mut Vec<u8>, number: f64) {
     let mut text = [0_u8; 40];
     let mut rest = &mut text[..];
@@ -61,7 +61,7 @@ pub fn double(out: &mut Vec<u8>, number: f64) {
         to_even(number, &mut others[count - 1], count);
     }
     let others = &others[..count];
-    // Plain beyond 1e15 too, where digits follow the point.
+    // The server also omits the exponent above 1e15 if there are fractional digits.
     let plain = -15..=if count > 15 { 15 } else { 14 };
     if !plain.contains(&exponent) {
         out.push(first);
@@ -89,10 +89,11 @@ pub fn double(out: &mut Vec<u8>, number: f64) {
     }
 }
 
-/// Where a number lies exactly between the two shortest texts, the servers print the one with the
-/// even last digit, Rust the larger one. (Only with 16 digits and more can both be the number again.)
+/// Rounds the last digit to even if `number` lies exactly between two shortest representations. The
+/// server chooses the even digit, whereas Rust chooses the larger one. Such ties need at least 16
+/// digits.
 fn to_even(number: f64, last: &mut u8, others: usize) {
-    // Enough digits to see that nothing follows the 5.
+    // Print enough digits to confirm that only zeros follow the 5.
     let mut text = [0_u8; 64];
     let mut rest = &mut text[..];
     if write!(rest, "{:.*e}", others + 25, number.abs()).is_err() {
@@ -102,10 +103,10 @@ fn to_even(number: f64, last: &mut u8, others: usize) {
     if tail[0] != b'5' || tail[1..].iter().any(|digit| *digit != b'0') {
         return;
     }
-    // The digit before the 5 is the smaller text's.
+    // The digit before the 5 is the last digit of the smaller candidate.
     let smaller = text[others + 1];
     let even = if smaller == *last { *last + 1 } else { smaller };
-    // At a power of two the smaller text may be another number.
+    // At a power of two, the smaller candidate may parse to a different number.
     text[others + 1] = even;
     text[others + 2..][..25].fill(b'0');
     let end = text.iter().position(|byte| *byte == 0);
@@ -115,16 +116,17 @@ fn to_even(number: f64, last: &mut u8, others: usize) {
     }
 }
 
-/// Bytes of so many digits.
+/// Storage size of a `DECIMAL` digit group, indexed by its number of digits.
 const BYTES: [usize; 10] = [0, 1, 1, 2, 2, 3, 3, 4, 4, 4];
 
-/// Bytes of a stored DECIMAL.
+/// Returns the storage size of a `DECIMAL` with the given precision and scale.
 pub fn decimal_bytes(precision: u8, scale: u8) -> usize {
     let part = |n: usize| n / 9 * 4 + BYTES[n % 9];
     part(usize::from(precision.saturating_sub(scale))) + part(usize::from(scale))
 }
 
-/// A stored DECIMAL of [`decimal_bytes`] length; `padded` = all digits before the point.
+/// Appends a binary `DECIMAL` as text. `raw` must be [`decimal_bytes`] long. If `padded` is set,
+/// leading zeros are kept, as for `ZEROFILL`.
 pub fn decimal(out: &mut Vec<u8>, raw: &[u8], precision: u8, scale: u8, padded: bool) {
     let whole = usize::from(precision.saturating_sub(scale));
     let scale = usize::from(scale);
@@ -136,7 +138,7 @@ pub fn decimal(out: &mut Vec<u8>, raw: &[u8], precision: u8, scale: u8, padded: 
     let mut group = |digits: usize| -> u64 {
         let bytes = &raw[at..at + BYTES[digits]];
         let number = (at..).zip(bytes).fold(0, |number, (place, byte)| {
-            // The very first bit is inverted once more.
+            // The sign bit is stored inverted.
             let first = if place == 0 { 0x80 } else { 0 };
             number << 8 | u64::from(byte ^ mask ^ first)
         });
@@ -173,7 +175,7 @@ pub fn decimal(out: &mut Vec<u8>, raw: &[u8], precision: u8, scale: u8, padded: 
 }
 
 #[cfg(test)]
-#[allow(clippy::excessive_precision)] // as the server prints them
+#[allow(clippy::excessive_precision)] // The literals match the server's output.
 mod tests {
     use super::*;
 
@@ -208,7 +210,7 @@ mod tests {
     #[test]
     fn decimals_keep_their_scale() {
         let mut out = Vec::new();
-        // The example of the server's own source: 1234567890.1234 as DECIMAL(14,4).
+        // The example from the server's source code: 1234567890.1234 as DECIMAL(14,4).
         let raw = [0x81, 0x0d, 0xfb, 0x38, 0xd2, 0x04, 0xd2];
         decimal(&mut out, &raw, 14, 4, false);
         assert_eq!(String::from_utf8_lossy(&out), "1234567890.1234");

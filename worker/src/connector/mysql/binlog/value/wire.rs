@@ -1,12 +1,12 @@
-//! How values are stored in a row image, as the table map of the log says it.
+//! Binlog column type codes and the value encodings that a table map declares for row images.
 
 use super::moment;
 use super::number;
 
-/// How a value is stored in a row image.
+/// The encoding of a column's values in a row image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wire {
-    /// Numbers and moments of a fixed number of bytes, by the log's type.
+    /// A numeric or temporal value whose size is fixed by its binlog type.
     Fixed {
         raw: u8,
         bytes: usize,
@@ -16,12 +16,12 @@ pub enum Wire {
         precision: u8,
         scale: u8,
     },
-    /// ENUM, SET and BIT.
+    /// An `ENUM`, `SET` or `BIT` value, stored as an integer.
     Bits {
         raw: u8,
         bytes: usize,
     },
-    /// Bytes behind a length of so many bytes; at most `max` of them.
+    /// A string of at most `max` bytes, preceded by a length field of `prefix` bytes.
     Counted {
         raw: u8,
         prefix: usize,
@@ -29,7 +29,7 @@ pub enum Wire {
     },
 }
 
-// Types as the log numbers them; MariaDB's own are 140 and 141.
+// Binlog column type codes. 140 and 141 are specific to MariaDB.
 pub const TINY: u8 = 1;
 pub const SHORT: u8 = 2;
 pub const LONG: u8 = 3;
@@ -45,7 +45,7 @@ pub const YEAR: u8 = 13;
 pub const NEWDATE: u8 = 14;
 pub const VARCHAR: u8 = 15;
 pub const BIT: u8 = 16;
-/// A moment in UTC, with a fraction.
+/// Type code of a UTC timestamp with fractional seconds.
 pub const TIMESTAMP2: u8 = 17;
 pub const DATETIME2: u8 = 18;
 pub const TIME2: u8 = 19;
@@ -62,7 +62,8 @@ pub const STRING: u8 = 254;
 pub const GEOMETRY: u8 = 255;
 
 impl Wire {
-    /// Reads a column's metadata off a table map; None = a type that isn't known.
+    /// Consumes one column's metadata from a table map. Returns `None` for an unknown type or
+    /// invalid metadata.
     pub fn read(raw: u8, meta: &mut &[u8]) -> Option<Wire> {
         let mut take = |count: usize| -> Option<&[u8]> {
             let (taken, rest) = meta.split_at_checked(count)?;
@@ -114,7 +115,7 @@ impl Wire {
         })
     }
 
-    /// Takes one value off a row image; None = the image ends before it does.
+    /// Consumes one value from a row image. Returns `None` if the image is truncated.
     #[inline]
     pub fn take<'a>(&self, data: &mut &'a [u8]) -> Option<&'a [u8]> {
         let length = match *self {
@@ -131,7 +132,7 @@ impl Wire {
         Some(value)
     }
 
-    /// The log's number of the type.
+    /// Returns the binlog type code.
     pub fn raw(&self) -> u8 {
         match *self {
             Wire::Fixed { raw, .. } | Wire::Bits { raw, .. } | Wire::Counted { raw, .. } => raw,
@@ -140,7 +141,8 @@ impl Wire {
     }
 }
 
-/// CHAR, BINARY, ENUM and SET share a type; two bits of a long CHAR's length hide in it.
+/// Parses the metadata of `CHAR`, `BINARY`, `ENUM` and `SET`, which share one type code. The first
+/// byte holds the real type and two high bits of a long `CHAR`'s length.
 fn string([first, second]: [u8; 2]) -> Option<Wire> {
     let (raw, high) = match first & 0x30 {
         0x30 => (first, 0),

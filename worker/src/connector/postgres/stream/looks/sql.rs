@@ -1,5 +1,5 @@
-//! The question that a look is: one statement about all tables, answered by those of which there is
-//! something to say.
+//! Builds the schema poll query: one statement that covers all job tables and returns those that
+//! may have changed.
 
 use common::plan::TablePlan;
 
@@ -7,8 +7,9 @@ use super::super::super::quote::text;
 use super::super::super::session::Host;
 use super::{Known, is_whole};
 
-/// Whether the entry that transaction `xid` wrote is newer than the last look. `age` comes first: it
-/// spares nearly all of them the rest. Numbers have 32 bits in entries and 64 in snapshots.
+/// Returns an SQL condition that holds if a catalog row written by `xid` is newer than the previous
+/// poll. The cheap `age` test comes first and excludes most rows. The 32-bit ID is then widened to
+/// the 64 bits that snapshots use.
 fn new(xid: &str) -> String {
     format!(
         "(age({xid}) BETWEEN 0 AND w.age AND NOT pg_visible_in_snapshot((w.next - ((w.next - \
@@ -16,7 +17,8 @@ fn new(xid: &str) -> String {
     )
 }
 
-/// Without tables it still asks for its snapshot: one that is made now and joins later isn't new to the next look.
+/// Returns the poll query. Even without tables it takes a snapshot, so that a table created now and
+/// added to the job later does not appear new to the next poll.
 pub fn of<'a>(
     host: &Host,
     plans: impl Iterator<Item = (u32, &'a TablePlan)>,
@@ -36,14 +38,14 @@ pub fn of<'a>(
     }
     let oldest = known.seen.split(':').next().unwrap_or_default();
     let oldest = oldest.parse().map(|xid: u64| xid & 0xffff_ffff);
-    // Nobody has looked: nothing is new, but all columns are compared.
+    // On the first poll, no row counts as new, but all columns are compared with the plan.
     let (age, seen, all) = match oldest {
         Ok(xid) => (format!("age('{xid}'::xid)"), known.seen.as_str(), false),
         Err(_) => ("-1".to_owned(), "3:3:", true),
     };
     let seen = text(seen);
     let published = publication.map_or("true".to_owned(), |name| {
-        // Roots whose partitions are tables of the job need not be in it.
+        // A partitioned table need not be published if its partitions are separate job tables.
         format!(
             "coalesce(t.relkind = 'p' AND NOT t.whole, false) OR EXISTS (SELECT FROM pg_publication_rel r JOIN \
              pg_publication p ON p.oid = r.prpubid WHERE r.prrelid = t.oid AND p.pubname = {})",
@@ -70,8 +72,8 @@ pub fn of<'a>(
     )
 }
 
-/// `t`: the tables; `h`: the relations that hold their rows, with the transaction and the statement by
-/// which each came, where that is new.
+/// Returns the CTEs `t`, the job's tables, and `h`, the relations that store their rows, with the
+/// transaction and command that attached each new partition.
 fn tables() -> String {
     format!(
         "t AS MATERIALIZED (SELECT v.no, v.whole, c.oid, c.relkind, c.relispartition, {} AS touched, \
@@ -93,9 +95,9 @@ fn tables() -> String {
     )
 }
 
-/// `a`: tables with new entries of columns. VACUUM FULL and CLUSTER write rows anew as well, and with
-/// them entries of columns whose default stands for values that no row holds; only ALTER TABLE writes
-/// that default again.
+/// Returns the CTE `a`: the tables with changed `pg_attribute` rows. VACUUM FULL and CLUSTER also
+/// rewrite a table and update the entries of columns with a fast default; only ALTER TABLE rewrites
+/// the default itself, which distinguishes the cases.
 fn columns() -> String {
     format!(
         "a AS (SELECT no, bool_or(made_again) AS made_again, bool_or(rewritten) AS rewritten FROM (SELECT \
@@ -109,7 +111,8 @@ fn columns() -> String {
     )
 }
 
-/// `y`: the users' types in the tables' columns, and within these, that have new labels or fields.
+/// Returns the CTE `y`: the user-defined types, used by columns directly or nested, whose enum
+/// values or attributes have changed.
 fn types() -> String {
     format!(
         "u(no, oid) AS (SELECT t.no, a.atttypid FROM t JOIN pg_attribute a ON a.attrelid = t.oid AND \
@@ -129,7 +132,7 @@ fn types() -> String {
     )
 }
 
-/// `l`: of tables that are read with their partitions, which these are.
+/// Returns the CTE `l`: the leaf partitions of each partitioned table that is copied as one table.
 fn partitions() -> String {
     "l AS (SELECT h.no, left(md5(coalesce(string_agg(h.oid::text, ',' ORDER BY h.oid) FILTER (WHERE \
      h.relkind = 'r' AND NOT h.came), '')), 16) AS before, left(md5(coalesce(string_agg(h.oid::text, ',' ORDER BY h.oid) FILTER \
